@@ -1,14 +1,16 @@
-//! The allocator of the programs. That of the C library keeps what a crowd of clients took, in gaps that other data
-//! doesn't fit into, so a node would outgrow `memory_max`. `.cargo/config.toml` sets how this one is compiled.
+//! The global allocator of the binaries. The C library's allocator fragments after a burst of clients and keeps their
+//! memory, so a node would exceed `memory_max`. `.cargo/config.toml` sets how this allocator is compiled.
 use std::time::Duration;
 
 pub use rustfs_mimalloc::MiMalloc as Allocator;
 
-/// How often freed pages go back to the system. If each went at once, long messages would take twice the CPU.
+/// How often freed pages are returned to the OS. Returning each page immediately would double the CPU cost of large
+/// messages.
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Gives freed pages back to the system, and never returns. The allocator has no timer, so what one crowd has left would
-/// add to what the next one takes. It needs a thread of its own: after a large crowd, it takes long.
+/// Periodically returns freed pages to the OS. It never returns. The allocator has no timer, so the memory left by one
+/// burst of clients would add to that of the next. This needs its own thread, because a purge after a large burst is
+/// slow.
 pub(crate) fn purge_loop() {
     loop {
         std::thread::sleep(PURGE_INTERVAL);

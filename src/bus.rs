@@ -1,11 +1,11 @@
-//! The bus: messages between the processes of applications, on all nodes. It knows no protocol: a door brings names and
+//! The bus: cluster-wide pub/sub between application processes. It is protocol-agnostic: a frontend supplies names and
 //! payloads as bytes, and a matcher for its patterns. Decision 26 gives the reasons.
 //!
-//! A node sends a message once to each node that has a subscriber in the message's space, and that node matches the name.
-//! The messages of one sender keep their order, also across names.
+//! A node sends a message once to each node that has a subscriber in the message's topic space, and the receiving node
+//! matches the name. The messages of one sender stay in order, even across names.
 //!
-//! [`router`] decides, without a clock or a socket. This file puts it behind a lock, for the doors and the links.
-//! `bridge` joins one namespace of channels to it, if the operator wants that.
+//! The [`router`] makes the decisions, without a clock or I/O. This file wraps it in a lock for the frontends and
+//! the links. `bridge.rs` optionally bridges the bus to one channel namespace.
 mod bridge;
 mod message;
 mod metrics;
@@ -41,7 +41,7 @@ pub use router::BusMembers;
 use router::Router;
 pub use subscriber::BusSubscriber;
 
-/// The bus of one node; see the module. A clone is the same bus. All that waits is cancel-safe and bounded in time.
+/// A handle to the node's bus. Clones share the same state. All waits are cancel-safe and bounded in time.
 #[derive(Clone)]
 pub struct Bus(Arc<Inner>);
 
@@ -49,11 +49,11 @@ struct Inner {
     state: Mutex<BusState>,
     memory: MemoryBudget,
     has_capacity: AtomicBool,
-    /// Wakes publishers that wait for room.
+    /// Wakes publishers that wait for capacity.
     capacity_changed: Notify,
-    /// The last round that all living nodes have answered.
+    /// The last sync round that all live nodes have acknowledged.
     synced_round: watch::Sender<u64>,
-    /// Wakes the task that sends letters.
+    /// Wakes the task that sends packets.
     packets_due: Notify,
 }
 
@@ -71,12 +71,12 @@ impl BusState {
 }
 
 impl Bus {
-    /// The bus of a node without a mesh.
+    /// Creates the bus of a node without a mesh.
     pub fn standalone(memory: MemoryBudget) -> Self {
         Self::with_router(Router::standalone(memory.clone(), Instant::now()), memory)
     }
 
-    /// The bus of a node that may have others. It needs [`Self::set_members`], [`Self::hear`] and
+    /// Creates the bus of a node that may have peers. The caller must drive [`Self::set_members`], [`Self::hear`] and
     /// [`Self::send_packets`].
     pub fn clustered(memory: MemoryBudget) -> Self {
         Self::with_router(Router::new(memory.clone(), Instant::now()), memory)
@@ -97,22 +97,23 @@ impl Bus {
         }))
     }
 
-    /// Sets how the patterns of a space fit names. Without a matcher, none fits.
+    /// Sets the pattern matcher of a topic space. Without a matcher, no pattern matches.
     pub fn set_matcher(&self, space: BusSpace, matcher: PatternMatcher) {
         self.state().router.set_matcher(space, matcher);
     }
 
-    /// A subscriber without subscriptions. One serves a connection, in all spaces.
+    /// Creates a subscriber without subscriptions. A connection uses one subscriber for all topic spaces.
     pub fn subscriber(&self) -> BusSubscriber {
         BusSubscriber::new(self.clone())
     }
 
-    /// Whether a publisher may go on. If not, other nodes are behind, or this node hasn't heard yet who listens.
+    /// Whether publishers may proceed. They may not while peers lag behind, or before this node has learned the peers'
+    /// subscriptions.
     pub fn has_capacity(&self) -> bool {
         self.0.has_capacity.load(Ordering::Relaxed)
     }
 
-    /// Waits until a publisher may go on. A node that is stuck or dead holds it up for seconds at most.
+    /// Waits until publishers may proceed. A stalled or dead peer delays this by a few seconds at most.
     pub async fn wait_for_capacity(&self) {
         self.update(|state| state.router.activate());
         loop {
@@ -125,8 +126,8 @@ impl Bus {
         }
     }
 
-    /// Sends a message to all subscribers of the cluster, and returns their number without asking other nodes. A
-    /// subscriber counts once for the name, and once for each of its patterns that fits. Wait for [`Self::wait_for_capacity`] first.
+    /// Publishes a message to all subscribers in the cluster, and returns their number without querying other nodes. A
+    /// subscriber counts once for the name and once for each matching pattern. Call [`Self::wait_for_capacity`] first.
     pub fn publish(&self, space: BusSpace, name: &[u8], payload: &[u8]) -> Result<u64, BusError> {
         let message = BusMessage::new(space, name, payload, &self.0.memory)?;
         Ok(self.update(|state| {
@@ -135,7 +136,8 @@ impl Bus {
         }))
     }
 
-    /// Sends a message to one subscriber of the name in the whole cluster, in turn. Returns whether there is one.
+    /// Publishes a message to one subscriber of the name in the cluster, round-robin. Returns whether there is a
+    /// subscriber.
     pub fn publish_to_one(
         &self,
         space: BusSpace,
@@ -146,8 +148,8 @@ impl Bus {
         Ok(self.update(|state| state.router.publish_to_one(&message, &mut state.queues)))
     }
 
-    /// Makes a round trip to all living nodes. Then they know the subscriptions that began or ended here before the call,
-    /// and this node knows theirs. A door waits for it before it answers a subscription, and before it counts.
+    /// Makes a round trip to all live nodes. Afterwards they know all subscription changes made here before the call,
+    /// and this node knows theirs. A frontend calls it before it confirms a subscription or counts subscribers.
     pub async fn sync(&self) {
         let (round, bridge_synced) = self.update(|state| {
             let round = state.router.start_sync();
@@ -157,16 +159,16 @@ impl Bus {
         if let Some(bridge_synced) = bridge_synced {
             bridge_synced.await;
         }
-        // The bus holds the sender, so the wait ends only with the round.
+        // The bus owns the sender, so the wait can end only when the round completes.
         _ = self.0.synced_round.subscribe().wait_for(|synced_round| *synced_round >= round).await;
     }
 
-    /// How many subscribers a name has on all nodes that answer, without those of patterns.
+    /// The number of subscribers of a name on all responsive nodes, excluding pattern subscribers.
     pub fn subscriber_count(&self, space: BusSpace, name: &[u8]) -> u64 {
         self.state().router.subscriber_count(BusTopic::name(space, name))
     }
 
-    /// The names with subscribers on nodes that answer, in order. With a pattern, only those that it fits.
+    /// The sorted names that have subscribers on responsive nodes, optionally filtered by a pattern.
     pub fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let state = self.state();
         let (mut names, matches) =
@@ -176,7 +178,7 @@ impl Bus {
         names
     }
 
-    /// How many different patterns have subscribers on nodes that answer.
+    /// The number of distinct patterns that have subscribers on responsive nodes.
     pub fn pattern_count(&self, space: BusSpace) -> u64 {
         self.state().router.topics(space, TopicKind::Pattern).len() as u64
     }
@@ -185,7 +187,7 @@ impl Bus {
         lock(&self.0.state)
     }
 
-    /// Changes the state, and wakes the tasks that the change concerns.
+    /// Updates the state and wakes the affected tasks.
     fn update<T>(&self, apply: impl FnOnce(&mut BusState) -> T) -> T {
         let mut state = self.state();
         let result = apply(&mut state);

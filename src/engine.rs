@@ -1,6 +1,6 @@
-//! The engine: the one task that runs the cores. It takes events from the shells' mailbox and frames from the
-//! links, and carries out the cores' actions in order. It decides nothing but when other tasks have their
-//! turn: gossip and links may be on its thread.
+//! The engine: the single task that runs the state machine. It receives events from the frontends' mailbox and frames
+//! from the links, and executes the resulting actions in order. Its only decision is when to yield, because gossip and
+//! links may share its thread.
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -27,31 +27,31 @@ use crate::protocol::value::ValueQuery;
 use crate::tasks::lock;
 use crate::traces::Tracer;
 
-/// Events taken from a queue at once; their actions are carried out before the next are taken.
+/// How many events are received from a queue at once. Their actions are executed before the next batch is received.
 const EVENT_BATCH_SIZE: usize = 256;
-/// How long the cores handle events of one queue before the next queue has its turn, and how long the engine
-/// runs before other tasks of its thread do. Most events take some microseconds.
+/// How long the engine serves one queue before it switches to the next, and how long it runs before it yields to other
+/// tasks on its thread. Most events take a few microseconds.
 const TIME_SLICE_MS: u64 = 2;
-/// Ticks between two updates of the status.
+/// Ticks between two status updates.
 const STATUS_INTERVAL_TICKS: u64 = 4;
-/// While all slots have their copies, one count of copies is skipped for every so many slots that have data.
+/// While all slots are fully replicated, one replication report is skipped for every this many slots that have data.
 const SLOTS_PER_SKIPPED_REPORT: u64 = 1_024;
 
-/// How far the node has come in joining or leaving, as the cores say.
+/// The node's progress in joining or leaving the cluster, as reported by the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
-    /// It has a copy of all that it will own.
+    /// The node has a replica of every slot that it will own.
     pub caught_up: bool,
-    /// It owns nothing more and nobody needs it.
+    /// The node owns no slots, and no other node needs it.
     pub drained: bool,
 }
 
-/// News from the links for the node, not for the cores.
+/// A notification from the links that is for the node, not for the state machine.
 #[derive(Debug)]
 pub enum LinkNotification {
-    /// This node was refused, and trying again can't help.
+    /// A peer refused this node, and retrying can't help.
     Refused(String),
-    /// Another node has sent a frame that isn't for the cores; see [`PeerFrame::is_for_io_layer`].
+    /// A peer sent a frame that isn't for the state machine; see [`PeerFrame::is_for_io_layer`].
     Frame {
         /// The sender.
         from: Incarnation,
@@ -60,28 +60,28 @@ pub enum LinkNotification {
     },
 }
 
-/// Work on the cores that isn't an event.
+/// A closure that the engine runs on the state machine.
 type EngineCall = Box<dyn FnOnce(&mut StateMachine, Millis) + Send>;
 
-/// Lets the node look at the cores, or change them, between two events.
+/// Lets the node read or modify the state machine between two events.
 #[derive(Clone)]
 pub struct EngineHandle(mpsc::Sender<EngineCall>);
 
 impl EngineHandle {
-    /// A visitor, and the visits for the engine.
+    /// Creates a handle, and the receiver for the engine.
     pub fn new() -> (Self, mpsc::Receiver<EngineCall>) {
         let (calls, receiver) = mpsc::channel(1);
         (Self(calls), receiver)
     }
 
-    /// Does the work as soon as the engine has its turn. `None` if it has ended.
+    /// Runs `f` on the engine's task, and returns its result; `None` if the engine has stopped.
     pub async fn call<T: Send + 'static>(
         &self,
         f: impl FnOnce(&mut StateMachine, Millis) -> T + Send + 'static,
     ) -> Option<T> {
         let (done, result) = oneshot::channel();
         let call = move |machine: &mut StateMachine, now: Millis| {
-            // Sending fails if the visitor doesn't wait any more.
+            // Sending fails if the caller has stopped waiting.
             let _ignored = done.send(f(machine, now));
         };
         self.0.send(Box::new(call)).await.ok()?;
@@ -89,13 +89,13 @@ impl EngineHandle {
     }
 }
 
-/// Everything that the engine is connected to.
+/// The state machine, with all its inputs and outputs.
 pub struct Engine {
-    /// The cores.
+    /// The state machine.
     pub state_machine: SharedStateMachine,
-    /// Events from the shells and the node.
+    /// Events from the frontends and the node.
     pub mailbox: mpsc::Receiver<Event>,
-    /// Work on the cores that isn't an event.
+    /// Closures to run on the state machine.
     pub calls: mpsc::Receiver<EngineCall>,
     /// Links, if there is a mesh.
     pub peers: Option<Peers>,
@@ -103,38 +103,38 @@ pub struct Engine {
     pub peer_events: mpsc::Receiver<PeerEvent>,
     /// The gateway's shards and, last, the API's, in the order of their ids.
     pub shards: Vec<ShardSender>,
-    /// Takes what isn't for the cores.
+    /// Receives the link events that aren't for the state machine.
     pub notifications: mpsc::Sender<LinkNotification>,
-    /// Takes events for the operator's backend; `None` = it wants none. The answer is [`Event::WebhooksAcked`].
+    /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is [`Event::WebhooksAcked`].
     pub webhooks: Option<mpsc::Sender<EventBatch>>,
     /// Wakes the task that writes to the disk.
     pub disk_writer: Arc<Notify>,
-    /// Tells the node how far it has come.
+    /// Reports the node's progress in joining or leaving.
     pub progress: watch::Sender<Progress>,
-    /// The cores' status, updated some times a second.
+    /// The state machine's status, updated several times a second.
     pub status: Arc<ArcSwap<StateMachineStatus>>,
     /// The clock.
     pub clock: fn() -> Millis,
-    /// The node's memory.
+    /// The node's memory accounting.
     pub memory: MemoryBudget,
-    /// Follows some publications.
+    /// Traces a sample of the publications.
     pub tracer: Tracer,
 }
 
-/// Events that wait for the cores, each queue in order.
+/// The events that wait for the state machine, in FIFO queues.
 struct EventQueues {
     tick: Interval,
     tick_due: bool,
     frames: VecDeque<Event>,
     requests: VecDeque<Event>,
     links_open: bool,
-    /// The mailbox's senders are gone.
+    /// All senders of the mailbox were dropped.
     mailbox_closed: bool,
-    /// The cores have more to do without any event.
+    /// A channel search is in progress, so there is work even without an event.
     searching: bool,
     from_links: Vec<PeerEvent>,
     from_mailbox: Vec<Event>,
-    /// Always empty between two turns. Its room serves the next one.
+    /// Always empty between batches. It is kept to reuse its allocation.
     actions: Vec<Action>,
 }
 
@@ -161,23 +161,22 @@ impl EventQueues {
     }
 }
 
-/// The events that the cores have handled in one go.
+/// A summary of one batch of handled events.
 #[derive(Default)]
 struct BatchSummary {
     events: usize,
     /// Whether the view has changed.
     view_changed: bool,
-    /// The times of the first and the last event. They show how long it took, without another look at the
-    /// clock.
+    /// The timestamps of the first and the last event. They give the duration without another clock read.
     time_span: Option<(Millis, Millis)>,
 }
 
 impl Engine {
-    /// Runs until the mailbox's senders are gone.
+    /// Runs until all senders of the mailbox are dropped.
     pub async fn run(mut self) {
         let mut queues = EventQueues::new(self.peers.is_some());
         let mut ticks = 0_u64;
-        // When the engine handled its first event since other tasks had their turn.
+        // When the engine handled its first event since it last yielded.
         let mut slice_start = None;
         loop {
             poll_fn(|context| {
@@ -198,7 +197,7 @@ impl Engine {
             if view_changed || tick_due && ticks.is_multiple_of(STATUS_INTERVAL_TICKS) {
                 self.update_status(if view_changed { 0 } else { ticks / STATUS_INTERVAL_TICKS });
             }
-            // Shards may be on this thread, and need time to take what they were handed.
+            // Shards may share this thread, and need time to drain their mailboxes.
             let slice_expired = |(first, last): (Millis, Millis)| {
                 last.since(*slice_start.get_or_insert(first)) >= TIME_SLICE_MS
             };
@@ -209,7 +208,7 @@ impl Engine {
         }
     }
 
-    /// Takes what has come from each source whose queue is empty.
+    /// Refills each empty queue from its source.
     fn poll_events(&mut self, queues: &mut EventQueues, context: &mut Context<'_>) -> Poll<()> {
         queues.tick_due |= queues.tick.poll_tick(context).is_ready();
         while let Poll::Ready(Some(call)) = self.calls.poll_recv(context) {
@@ -241,7 +240,7 @@ impl Engine {
         }
     }
 
-    /// Lets the cores handle what waits: due work first, then each queue for a moment.
+    /// Handles one batch: first a tick if it is due, then each queue for up to one time slice.
     fn handle_batch(&self, queues: &mut EventQueues) -> BatchSummary {
         let mut actions = std::mem::take(&mut queues.actions);
         let (mut machine, mut summary) = (lock(&self.state_machine), BatchSummary::default());
@@ -254,7 +253,7 @@ impl Engine {
                 self.divert_frontend_frames(&mut event, &mut actions);
                 // A new view changes which slots this node owns, and the status must show that at once.
                 summary.view_changed |= matches!(event, Event::ClusterState(_));
-                // This process can be held up between two events, and the cores must notice it.
+                // The process can stall between two events, and the state machine must notice that.
                 let now = (self.clock)();
                 let is_last = now.since(*started_at.get_or_insert(now)) >= TIME_SLICE_MS;
                 let spans = self.tracer.start_event_spans(&event, &machine);
@@ -307,7 +306,7 @@ impl Engine {
         }
     }
 
-    /// Tells the node the frames that aren't for the cores, after it has carried out what earlier ones led to.
+    /// Passes the frames that aren't for the state machine to the node, after executing the actions of earlier frames.
     fn divert_frontend_frames(&self, event: &mut Event, actions: &mut Vec<Action>) {
         let Event::Frames { from, frames } = event else { return };
         for frame in frames.extract_if(.., |frame| frame.is_for_io_layer()) {
@@ -316,7 +315,7 @@ impl Engine {
         }
     }
 
-    /// Tells the node how much memory the cores use, and the cores how much they may use.
+    /// Reports the state machine's memory usage to the node, and updates the state machine's memory limit.
     fn update_memory_accounting(&self) {
         let mut machine = lock(&self.state_machine);
         let usage = machine.usage();
@@ -326,11 +325,11 @@ impl Engine {
         machine.set_memory_limit(self.memory.storage_capacity());
     }
 
-    /// `number` counts the updates that are due by time. It is 0 for one that must be complete.
+    /// Publishes a new status. `number` counts the periodic updates; 0 forces a complete one.
     fn update_status(&self, number: u64) {
         let (machine, previous) = (lock(&self.state_machine), self.status.load());
         let (slots_with_data, _) = machine.ownership().sizes();
-        // The roles are counted anew after each promise.
+        // The roles are recomputed after each promise.
         let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);
         let is_stable = same_roles
             && previous.replication.is_fully_replicated()
@@ -367,7 +366,7 @@ impl Engine {
                 }
             }
             Action::DispatchWebhooks(batch) => {
-                // If there is no room, the cores tell them again later.
+                // If the queue is full, the state machine dispatches the events again later.
                 if let Some(webhooks) = &self.webhooks
                     && webhooks.try_send(batch).is_err()
                 {
@@ -382,13 +381,13 @@ impl Engine {
 
     fn send(&self, OutgoingFrame { to, lane, frame }: &OutgoingFrame) {
         let Some(peers) = &self.peers else { return };
-        // The links count the frames that they drop. The cores notice a loss by their own numbers.
+        // The links count the frames that they drop. The state machines detect a loss by their sequence numbers.
         if let Err(error) = peers.send(to, *lane, frame) {
             tracing::error!(%error, "frame.not_encoded");
         }
     }
 
-    /// Drops the news if the queue is full: a node whose question is lost asks again.
+    /// Drops the notification if the queue is full: a node whose request is lost retries.
     fn notify_node(&self, notification: LinkNotification) {
         if self.notifications.try_send(notification).is_err() {
             tracing::debug!("link_news.dropped");
@@ -396,8 +395,8 @@ impl Engine {
     }
 }
 
-/// Cuts frames behind each question whose answer may be long, so that the engine can pause between two such
-/// questions. Also cuts them before a frame that passes the cores by, so that it doesn't overtake earlier ones.
+/// Splits frames into batches. A batch ends after each expensive query, so that the engine can yield between two of
+/// them. It also ends before a frame that bypasses the state machine, so that this frame doesn't overtake earlier ones.
 fn split_frames(mut frames: Vec<PeerFrame>) -> SmallVec<[Vec<PeerFrame>; 1]> {
     let mut batches = SmallVec::new();
     let in_order = frames.is_sorted_by_key(|frame| !frame.is_for_io_layer());
@@ -443,7 +442,7 @@ mod tests {
 
     fn query_frame(number: u64, query: Query) -> PeerFrame {
         let (slot, epoch, options) = (Slot(0), Epoch::NONE, ChannelOptions::default());
-        let channel = Channel::parse("room").expect("a name");
+        let channel = Channel::parse("room").expect("a valid name");
         PeerFrame::Query { number, slot, epoch, channel, options, query }
     }
 

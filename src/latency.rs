@@ -1,5 +1,5 @@
-//! How long messages take, as metrics show it. Threads that handle very many messages count on their own and
-//! bring together what they have counted from time to time.
+//! Latency histograms for metrics. Threads that handle very many messages record into a local histogram and merge it
+//! periodically.
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
@@ -9,27 +9,26 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 use crate::histogram::{BUCKET_BOUNDS_US, DurationHistogram};
 use crate::tasks::lock;
 
-/// Microseconds of a second.
 const MICROS_PER_SECOND: f64 = 1e6;
 
-/// See the module. A clone counts together with the original.
+/// A shared latency histogram. Clones record into the same histogram.
 #[derive(Clone, Debug, Default)]
 pub struct LatencyHistogram(Arc<Mutex<DurationHistogram>>);
 
 impl LatencyHistogram {
-    /// Counts one duration.
+    /// Records one duration, in microseconds.
     pub fn record(&self, us: u64) {
         lock(&self.0).record(us);
     }
 
-    /// Takes over what a thread has counted since the last time.
+    /// Merges a thread's local histogram into this one, and resets it.
     pub fn merge_from(&self, local: &mut DurationHistogram) {
         if *local != DurationHistogram::default() {
             lock(&self.0).merge(&std::mem::take(local));
         }
     }
 
-    /// Everything until now.
+    /// Returns a copy of everything recorded so far.
     pub fn snapshot(&self) -> DurationHistogram {
         *lock(&self.0)
     }
@@ -49,7 +48,7 @@ impl EncodeMetric for LatencyHistogram {
     }
 }
 
-/// Writes durations as a histogram in seconds.
+/// Encodes durations as a Prometheus histogram in seconds.
 pub fn encode(durations: &DurationHistogram, mut encoder: MetricEncoder<'_>) -> fmt::Result {
     let bounds = BUCKET_BOUNDS_US
         .map(|bound| bound as f64 / MICROS_PER_SECOND)

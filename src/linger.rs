@@ -1,6 +1,6 @@
-//! Lets a busy thread wait a moment before it looks for more work. It then reads, sends and writes together
-//! what came meanwhile, instead of being woken for each thing alone. Network cards do the same with their
-//! interrupts.
+//! Adaptive batching: a busy thread sleeps briefly before it polls for more work. It then handles everything that
+//! arrived meanwhile in one batch, instead of being woken for each event. Network cards do the same with interrupt
+//! coalescing.
 use std::cell::Cell;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,22 +8,22 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-/// How long a thread keeps to its decision whether to linger.
+/// How often a thread re-evaluates whether to linger.
 const WINDOW: Duration = Duration::from_millis(50);
-/// Pause before a thread tries to linger again after it found nothing to handle together. Perhaps a client
-/// waits for each answer before it sends more, and lingering would slow it down.
+/// Delay before a thread tries lingering again after it found nothing to batch. A client may be waiting for each
+/// response before it sends more, and lingering would slow it down.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 thread_local! {
     static ARRIVALS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Counts what came to this thread from outside: readable sockets of clients, datagrams of peers.
+/// Counts external events that arrived on this thread: readable client sockets and datagrams from peers.
 pub fn record_arrivals(count: u32) {
     ARRIVALS.set(ARRIVALS.get().saturating_add(count));
 }
 
-/// A runtime for the thread that blocks on it. The thread waits for `linger` where that pays; zero = never.
+/// Builds a single-threaded runtime whose thread sleeps for `linger` when that pays off. Zero disables lingering.
 pub fn runtime(linger: Duration) -> io::Result<LocalRuntime> {
     let policy = LingerPolicy::new(linger, Instant::now());
     build_runtime((!linger.is_zero()).then(|| Arc::new(Mutex::new(policy))))
@@ -34,7 +34,7 @@ fn build_runtime(policy: Option<Arc<Mutex<LingerPolicy>>>) -> io::Result<LocalRu
     builder.enable_all();
     if let Some(policy) = policy {
         builder.on_thread_park(move || {
-            // Only this thread takes the lock, and a panic under it would have ended the thread.
+            // Only this thread takes the lock, and a panic under it would have terminated the thread.
             let linger_time = |mut policy: MutexGuard<'_, LingerPolicy>| {
                 policy.on_park(ARRIVALS.take(), Instant::now()).then_some(policy.linger)
             };
@@ -46,18 +46,18 @@ fn build_runtime(policy: Option<Arc<Mutex<LingerPolicy>>>) -> io::Result<LocalRu
     builder.build_local(LocalOptions::default())
 }
 
-/// How much comes to a thread, and whether lingering pays.
+/// Measures a thread's arrival rate and decides whether lingering pays off.
 #[derive(Debug)]
 struct LingerPolicy {
     linger: Duration,
     is_lingering: bool,
-    /// When this window began.
+    /// When the current window started.
     window_start: Instant,
-    /// How much came since then.
+    /// Number of events that arrived in this window.
     arrivals: u32,
-    /// How often the thread had nothing to do since then.
+    /// How often the thread ran out of work in this window.
     parks: u32,
-    /// The thread doesn't try to linger before this.
+    /// The thread doesn't try to linger before this time.
     not_before: Instant,
 }
 
@@ -73,15 +73,15 @@ impl LingerPolicy {
         }
     }
 
-    /// To be called when the thread has nothing to do; `arrived` is what came since the last call. Returns
-    /// whether to linger.
+    /// Called when the thread runs out of work. `arrivals` is the number of events since the last call. Returns whether
+    /// to linger.
     fn on_park(&mut self, arrivals: u32, now: Instant) -> bool {
         self.arrivals = self.arrivals.saturating_add(arrivals);
         self.parks += 1;
         let elapsed = now.duration_since(self.window_start);
         if elapsed >= WINDOW {
-            // Lingering pays if the thread finds more than one thing at a time: to be woken by the clock
-            // costs time, too.
+            // Lingering pays off only if the thread finds more than one event per wake-up, because a timer wake-up has
+            // a cost, too.
             if self.is_lingering && u64::from(self.arrivals) * 4 < u64::from(self.parks) * 5 {
                 self.is_lingering = false;
                 self.not_before = now + RETRY_DELAY;
@@ -100,8 +100,8 @@ mod tests {
 
     const LINGER: Duration = Duration::from_micros(500);
 
-    /// Simulates a second in which each of `senders` sends something `pause` after the thread took the last
-    /// thing from it. Returns how often the thread was woken, and how much it was sent.
+    /// Simulates one second in which each of `senders` sends a message `delay` after the thread took its previous one.
+    /// Returns the number of wake-ups and the number of messages sent.
     fn simulate_second(
         policy: &mut LingerPolicy,
         now: &mut Instant,
@@ -136,12 +136,12 @@ mod tests {
         assert_eq!(
             (parks, policy.is_lingering),
             (sent, false),
-            "a thousand a second are woken for"
+            "at 1,000 messages per second, each one wakes the thread"
         );
         let (parks, sent) = simulate_second(&mut policy, &mut now, 1_000, millis(100));
-        assert!(policy.is_lingering && parks * 4 < sent, "{parks} times for {sent}");
+        assert!(policy.is_lingering && parks * 4 < sent, "{parks} wake-ups for {sent}");
         let (parks, sent) = simulate_second(&mut policy, &mut now, 100, millis(100));
-        assert!(!policy.is_lingering && parks * 10 > sent * 9, "{parks} times for {sent}");
+        assert!(!policy.is_lingering && parks * 10 > sent * 9, "{parks} wake-ups for {sent}");
     }
 
     #[test]

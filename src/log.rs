@@ -1,4 +1,4 @@
-//! The log of this process, on standard error. It never holds a node up: see [`crate::nonblocking_writer`].
+//! The process's log, written to standard error. It never blocks a node: see [`crate::nonblocking_writer`].
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::RefCell;
 use std::io::{self, IsTerminal as _, Write};
@@ -22,37 +22,38 @@ mod rate_limiter;
 
 pub use rate_limiter::LogRateLimiter;
 
-/// How long the end of the process waits for lines that are still to be written.
+/// How long the process waits at exit for buffered lines to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a thread that panics waits for the line about it, because the whole process may end with it.
+/// How long a panicking thread waits for its log line to be written, because the whole process may exit with it.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Where it goes, once it is started.
+/// The writer for standard error, once it is started.
 static WRITER: OnceLock<NonBlockingWriter> = OnceLock::new();
 
 /// How many threads and tasks have panicked.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// What the thread of the outlet logs itself goes in here.
+    /// Captures the lines that the writer thread logs itself.
     static CAPTURE: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
 }
 
-/// Changes the level, by the words of `log.level`.
+/// Changes the log level. It takes a filter in the syntax of `log.level`.
 pub type SetLevel = Box<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
 
-/// From now on, nothing that this process says on standard error holds it up.
+/// Returns the non-blocking writer for standard error, and starts it on the first call. From then on, writing to
+/// standard error never blocks this process.
 pub fn stderr_writer() -> anyhow::Result<&'static NonBlockingWriter> {
     if let Some(writer) = WRITER.get() {
         return Ok(writer);
     }
     let writer = NonBlockingWriter::new(io::stderr(), "log", Box::new(lost_lines_notice))
-        .context("cannot log")?;
+        .context("cannot start the log writer")?;
     panic::set_hook(Box::new(log_panic));
     Ok(WRITER.get_or_init(|| writer))
 }
 
-/// Starts the log.
+/// Installs the global `tracing` subscriber.
 pub fn start(config: &LogConfig) -> anyhow::Result<SetLevel> {
     let filter = EnvFilter::try_new(&config.level).context("`log.level`")?;
     let writer = stderr_writer()?;
@@ -66,7 +67,7 @@ pub fn start(config: &LogConfig) -> anyhow::Result<SetLevel> {
             (builder.try_init(), set_level)
         }
         LogFormat::Json => {
-            // JSON itself leaves some characters that a terminal obeys.
+            // JSON doesn't escape all characters that a terminal interprets.
             let builder = builder.json().flatten_event(true);
             let builder = builder.with_writer(move || SanitizingWriter::new(LogLine(writer)));
             let builder = builder.with_filter_reloading();
@@ -82,40 +83,43 @@ fn level_setter<S: 'static>(handle: Handle<EnvFilter, S>) -> SetLevel {
     Box::new(move |level| Ok(handle.reload(EnvFilter::try_new(level)?)?))
 }
 
-/// Says something on standard error: behind the log, if there is one.
+/// Prints a line to standard error, after the buffered log lines if the log is started.
 pub fn print_stderr(line: &str) {
     match WRITER.get() {
         Some(writer) => writer.push(format!("{line}\n").as_bytes()),
-        // Nothing is left to do if nobody can hear it.
+        // A failed write to standard error can't be reported anywhere.
         None => drop(writeln!(io::stderr(), "{line}")),
     }
 }
 
-/// Waits a moment for the last lines. To be called before the process ends.
+/// Waits briefly for buffered lines to be written. Call this before the process exits.
 pub fn flush() {
     if let Some(writer) = WRITER.get() {
         writer.flush(EXIT_FLUSH_TIMEOUT);
     }
 }
 
-/// Ends the process, after the last lines.
-#[cfg_attr(not(test), expect(clippy::disallowed_methods, reason = "this is the place for it"))]
+/// Flushes the log and exits the process.
+#[cfg_attr(
+    not(test),
+    expect(clippy::disallowed_methods, reason = "the only allowed call, after the flush")
+)]
 pub fn exit(code: i32) -> ! {
     flush();
     process::exit(code)
 }
 
-/// How many lines couldn't be written since the start.
+/// Number of lines that couldn't be written since startup.
 pub fn lines_lost() -> u64 {
     WRITER.get().map_or(0, NonBlockingWriter::lost)
 }
 
-/// How many tasks and threads have panicked since the start.
+/// Number of tasks and threads that have panicked since startup.
 pub fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// One line, which comes as a whole.
+/// A writer that receives one complete log line per call.
 struct LogLine<'a>(&'a NonBlockingWriter);
 
 impl Write for LogLine<'_> {
@@ -132,14 +136,14 @@ impl Write for LogLine<'_> {
     }
 }
 
-/// The event that tells of missing lines, in the format of all others.
+/// Formats the event that reports lost lines, like any other log event.
 fn lost_lines_notice(lines: u64) -> Vec<u8> {
     CAPTURE.set(Some(Vec::new()));
     tracing::error!(lines, "log.lines_lost");
     CAPTURE.take().unwrap_or_default()
 }
 
-/// Logs a panic. The standard library would write it to standard error and wait for that.
+/// Logs a panic. The default hook would do a blocking write to standard error.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     PANICS.fetch_add(1, Ordering::Relaxed);
     let thread = std::thread::current();

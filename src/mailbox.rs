@@ -1,4 +1,4 @@
-//! The queues between shells and cores. They are bounded, and only `EngineSender::push` waits for room.
+//! The bounded queues between the frontends and the engine. Only `EngineSender::push` waits for capacity.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -17,43 +17,44 @@ mod shared_delivery;
 
 pub use shared_delivery::{FrameCache, SharedDelivery};
 
-/// Events that may wait for the cores: as many as there may be requests whose answers are awaited.
+/// The capacity of the engine's mailbox: the maximum number of pending requests.
 pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
-/// Messages that may wait for one shard: there is room for what one event can bring. When a claim ends, all
-/// requests that have waited for it go on, and each brings a reply and a delivery.
+/// The capacity of a shard's mailbox, sized for the largest burst that one event can cause. When a claim finishes, all
+/// parked requests resume, and each produces a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
-/// The cores. Only the engine changes them, and only it waits for the lock. Others may read while it is free.
+/// The state machine behind a mutex. Only the engine modifies it or blocks on the lock. Others may read while it is
+/// unlocked.
 pub type SharedStateMachine = Arc<Mutex<StateMachine>>;
 
-/// The mailbox is full or its reader is gone: nothing was handed over.
+/// The mailbox is full or its receiver was dropped. The event was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the node is too busy to take this")]
+#[error("the node is too busy to accept the request")]
 pub struct Busy;
 
-/// Sends events to the cores.
+/// Sends events to the engine.
 #[derive(Clone, Debug)]
 pub struct EngineSender(mpsc::Sender<Event>);
 
 impl EngineSender {
-    /// A mailbox and its reader's end.
+    /// Creates a mailbox, and returns its sender and receiver.
     pub fn channel() -> (Self, mpsc::Receiver<Event>) {
         let (tx, rx) = mpsc::channel(ENGINE_MAILBOX_LEN);
         (Self(tx), rx)
     }
 
-    /// Hands an event over unless the mailbox is full.
+    /// Queues an event, unless the mailbox is full.
     pub fn try_push(&self, event: Event) -> Result<(), Busy> {
         self.0.try_send(event).map_err(|_| Busy)
     }
 
-    /// How many events wait.
+    /// The number of queued events.
     pub fn queued(&self) -> usize {
         self.0.max_capacity() - self.0.capacity()
     }
 
-    /// Hands an event over, and waits for room. Only for tasks that read from one peer's link, whose flow
-    /// control then slows that peer, and for events that mustn't be lost.
+    /// Queues an event, waiting for capacity. Use it only for events that must not be lost, and in tasks that read from
+    /// one peer's link, where flow control then applies backpressure to that peer.
     pub async fn push(&self, event: Event) -> Result<(), Busy> {
         self.0.send(event).await.map_err(|_| Busy)
     }
@@ -62,33 +63,33 @@ impl EngineSender {
 /// A message to a shard.
 #[derive(Debug)]
 pub enum ShardMessage {
-    /// The answer to the request of this number.
+    /// The reply to a request.
     Reply {
-        /// The number that the shard chose.
+        /// The number that the shard assigned to the request.
         number: u64,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
-    /// For all subscribers of its channel on the shard.
+    /// A delivery for all subscribers of its channel on the shard.
     Deliver(SharedDelivery),
-    /// To be answered by [`Ask::Echo`](crate::delivery::event::Ask::Echo) about this channel.
+    /// A barrier. The shard must respond with [`Ask::Echo`](crate::delivery::event::Ask::Echo) for this channel.
     Echo {
         /// The channel.
         channel: Channel,
-        /// Comes back in the echo.
+        /// The id to return in the echo.
         remote_id: (Incarnation, u64),
     },
 }
 
-/// Sends messages to one shard. If the shard can't keep up, messages are lost and it is told so. It must then
-/// close its connections: their clients connect again and recover.
+/// Sends messages to one shard. If the shard can't keep up, messages are dropped and an overflow flag is set. The shard
+/// must then close its connections; their clients reconnect and recover.
 #[derive(Clone, Debug)]
 pub struct ShardSender {
     queue: mpsc::Sender<ShardMessage>,
     overflowed: Arc<AtomicBool>,
 }
 
-/// A shard's end of its mailbox.
+/// The receiving half of a shard's mailbox.
 #[derive(Debug)]
 pub struct ShardReceiver {
     queue: mpsc::Receiver<ShardMessage>,
@@ -96,7 +97,7 @@ pub struct ShardReceiver {
 }
 
 impl ShardSender {
-    /// A mailbox and its reader's end.
+    /// Creates a mailbox, and returns its sender and receiver.
     pub fn channel() -> (Self, ShardReceiver) {
         let (tx, rx) = mpsc::channel(SHARD_MAILBOX_LEN);
         let overflowed = Arc::new(AtomicBool::new(false));
@@ -106,7 +107,7 @@ impl ShardSender {
         )
     }
 
-    /// Hands a message over, or notes that one was lost.
+    /// Queues a message, or drops it and sets the overflow flag.
     pub fn push(&self, message: ShardMessage) {
         if self.queue.try_send(message).is_err() {
             self.overflowed.store(true, Ordering::Release);
@@ -115,12 +116,12 @@ impl ShardSender {
 }
 
 impl ShardReceiver {
-    /// Waits for messages and takes up to `limit` of them. 0 = no sender is left. Cancel-safe.
+    /// Waits for messages and receives up to `limit` of them. Returns 0 if all senders were dropped. Cancel-safe.
     pub async fn recv_many(&mut self, buffer: &mut Vec<ShardMessage>, limit: usize) -> usize {
         self.queue.recv_many(buffer, limit).await
     }
 
-    /// Whether messages were lost since the last call.
+    /// Whether messages were dropped since the last call.
     pub fn take_overflowed(&self) -> bool {
         self.overflowed.swap(false, Ordering::AcqRel)
     }

@@ -1,4 +1,4 @@
-//! The `orbweb` binary: arguments in, exit code out.
+//! The entry point of the `orbweb` binary.
 use std::process::ExitCode;
 
 use orbweb::allocator::Allocator;

@@ -1,5 +1,5 @@
-//! How a running node looks after itself. These tasks and rules connect what the parts see: membership, the
-//! cores, the links, the memory, the disk. The node starts them.
+//! Background maintenance of a running node. These tasks and policies connect membership, the state machines, the
+//! links, memory and the disk. The node starts them.
 pub mod cluster_state_task;
 pub mod event_log;
 pub mod join;

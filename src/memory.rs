@@ -1,5 +1,5 @@
-//! The memory budget of a node: how much it may use, and how much each part takes. Each part reports here,
-//! and refuses more once its share is used up. The counters are plain atomics, so no part waits for another.
+//! A node's memory budget: how much it may use, and how much each category uses. Each component reports its usage here,
+//! and refuses more once its share is used up. The counters are plain atomics, so no component waits for another.
 mod limit;
 
 use std::sync::Arc;
@@ -10,48 +10,48 @@ use bytes::Bytes;
 pub use orbweb_cores::ownership::headroom::Headroom;
 
 orbweb_cores::named_enum! {
-    /// A part of the node that takes memory.
+    /// A category of memory usage.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum MemoryCategory,
-    /// The part as metrics and the log name it.
+    /// The category's name in metrics and the log.
     label {
-        /// Streams and records of users.
+        /// Streams and user records.
         Stored: "held",
         /// Operations that wait for other nodes.
         Pending: "waiting",
-        /// Answers and deliveries that clients haven't read yet.
+        /// Responses and deliveries that clients haven't read yet.
         Unsent: "unsent",
-        /// Messages and requests of clients whose end hasn't come yet.
+        /// Client messages and requests that have only partially arrived.
         Incoming: "arriving",
-        /// Unfinished messages of WebSocket clients that haven't connected yet, and their commands that wait.
+        /// Incomplete messages and queued commands of WebSocket clients that haven't finished connecting.
         Unauthenticated: "strangers",
-        /// The same of clients that have.
+        /// Incomplete messages and queued commands of connected clients.
         Messages: "messages",
-        /// Data that the node keeps for clients: subscriptions, filters, what their tokens say.
+        /// State that the node keeps for clients: subscriptions, filters and token claims.
         Clients: "clients",
         /// The program itself, and its connections.
         Process: "process",
     }
 }
 
-/// The share of streams, records and waiting operations, in sixteenths of what the process itself and its
-/// clients leave. The part that has no share is for copies that other nodes send before they learn that
-/// this one is short of memory.
+/// The share of streams, records and pending operations, in sixteenths of the memory that the process and the client
+/// state leave. The unassigned remainder is for replicated data that other nodes send before they learn that this node
+/// is low on memory.
 const STORAGE_SHARE: u64 = 10;
-/// The share of answers and deliveries that clients haven't read, in sixteenths of the same.
+/// The share of responses and deliveries that clients haven't read, in the same unit.
 const UNSENT_SHARE: u64 = 2;
-/// The share of messages and requests that haven't come to their end, in sixteenths of the same.
+/// The share of partially received messages and requests, in the same unit.
 const INCOMING_SHARE: u64 = 1;
-/// The share of unfinished messages and waiting commands of clients that haven't connected yet, in sixteenths of the
-/// same. Anybody can begin a message, so those of connected clients have as large a share of their own.
+/// The share of incomplete messages and queued commands of unauthenticated clients, in the same unit. Anyone can start
+/// a message, so connected clients have a separate share of the same size.
 const MESSAGES_SHARE: u64 = 1;
-/// The share of the program and of what clients have it keep, in sixteenths of `memory_max`. The rest stays for data.
+/// The share of the program and the client state, in sixteenths of `memory_max`. The rest is reserved for data.
 const PROCESS_SHARE: u64 = 12;
-/// The share of everything at which clients can't have the node keep more, in sixteenths of `memory_max`. The rest is
-/// for what already connected clients send and read.
+/// The total usage above which no more client state is accepted, in sixteenths of `memory_max`. The rest is for the
+/// traffic of clients that are already connected.
 const FULL_SHARE: u64 = 14;
 
-/// The budget of one node; see the module. A clone is the same budget.
+/// The memory budget of one node. Clones share the same budget.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget(Arc<BudgetState>);
 
@@ -79,43 +79,43 @@ impl MemoryBudget {
         self.0.max
     }
 
-    /// How many bytes a part takes.
+    /// How many bytes a category uses.
     pub fn used_by(&self, category: MemoryCategory) -> u64 {
         self.0.used[category as usize].load(Ordering::Relaxed)
     }
 
-    /// Notes how many bytes a part takes.
+    /// Sets how many bytes a category uses.
     pub fn set_used(&self, category: MemoryCategory, bytes: u64) {
         self.0.used[category as usize].store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that streams, records and waiting operations may take together.
+    /// Bytes that streams, records and pending operations may use together.
     pub fn storage_capacity(&self) -> u64 {
         self.share(STORAGE_SHARE)
     }
 
-    /// Notes whether the node has room for more data that it must keep.
+    /// Sets the node's headroom for more stored data.
     pub fn set_headroom(&self, headroom: Headroom) {
         self.0.headroom.store(headroom as u8, Ordering::Relaxed);
     }
 
-    /// Whether the node has room for more data that it must keep.
+    /// The node's headroom for more stored data.
     pub fn headroom(&self) -> Headroom {
         Headroom::ALL[usize::from(self.0.headroom.load(Ordering::Relaxed))]
     }
 
-    /// Whether the node refuses some data that it would have to keep.
+    /// Whether the node is low on memory and refuses some data that it would have to store.
     pub fn is_low(&self) -> bool {
         self.headroom().is_low_on_memory()
     }
 
-    /// Whether so many more bytes may wait for clients to read them.
+    /// Whether this many more bytes may be buffered for clients to read.
     pub fn has_unsent_capacity(&self, bytes: usize) -> bool {
         self.used_by(MemoryCategory::Unsent).saturating_add(bytes as u64)
             <= self.capacity_of(MemoryCategory::Unsent)
     }
 
-    /// A meter for the bytes that clients of one thread haven't read yet.
+    /// Creates a tracker for the bytes that the clients of one thread haven't read yet.
     pub fn unsent_tracker(&self) -> MemoryTracker {
         MemoryTracker {
             memory: self.clone(),
@@ -125,7 +125,7 @@ impl MemoryBudget {
         }
     }
 
-    /// A meter for the bytes of messages and requests whose end hasn't come yet. Take them by [`MemoryTracker::try_add`].
+    /// Creates a tracker for partially received messages and requests. Add bytes with [`MemoryTracker::try_add`].
     pub fn incoming_tracker(&self) -> MemoryTracker {
         MemoryTracker {
             memory: self.clone(),
@@ -135,13 +135,13 @@ impl MemoryBudget {
         }
     }
 
-    /// Makes bytes that count as unsent as long as anybody holds them.
+    /// Converts a buffer into `Bytes` that count as unsent until their last reference is dropped.
     pub fn track_unsent(&self, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();
         self.charge(MemoryCategory::Unsent, bytes.len()).attach_to(bytes)
     }
 
-    /// Bytes that a part may take.
+    /// Bytes that a category may use.
     fn capacity_of(&self, category: MemoryCategory) -> u64 {
         match category {
             MemoryCategory::Stored | MemoryCategory::Pending => self.storage_capacity(),
@@ -155,7 +155,7 @@ impl MemoryBudget {
         }
     }
 
-    /// Bytes that clients may have the node keep. Connections and data that are there already leave less.
+    /// Bytes available for client state. Existing connections and data reduce it.
     fn client_capacity(&self) -> u64 {
         let sum = |categories: &[MemoryCategory]| {
             categories.iter().map(|category| self.used_by(*category)).sum::<u64>()
@@ -167,18 +167,18 @@ impl MemoryBudget {
             .min(remaining(FULL_SHARE, data))
     }
 
-    /// Whether clients may have the node keep so many more bytes.
+    /// Whether the node can keep this many more bytes of client state.
     pub fn has_client_capacity(&self, bytes: usize) -> bool {
         self.used_by(MemoryCategory::Clients).saturating_add(bytes as u64) <= self.client_capacity()
     }
 
-    /// A meter for a part.
+    /// Creates an empty tracker for a category.
     pub fn tracker(&self, category: MemoryCategory) -> MemoryTracker {
         MemoryTracker { memory: self.clone(), category, bytes: 0, reported: 0 }
     }
 
-    /// Counts bytes that a client has the node keep, as long as anybody holds them. Short ones are a part of what a
-    /// connection takes.
+    /// Counts bytes as client state until their last reference is dropped. Small buffers aren't tracked: the estimate
+    /// per connection covers them.
     pub fn track_client_bytes(&self, bytes: Bytes) -> Bytes {
         if bytes.len() < TRACKED_BYTES_MIN {
             bytes
@@ -187,12 +187,12 @@ impl MemoryBudget {
         }
     }
 
-    /// Counts as many bytes that a client has the node keep, until the meter is dropped.
+    /// Counts this many bytes as client state until the returned tracker is dropped.
     pub fn charge_clients(&self, bytes: usize) -> MemoryTracker {
         self.charge(MemoryCategory::Clients, bytes)
     }
 
-    /// The budget learns of them at once, because many small meters may each have less than a step.
+    /// Reports the bytes immediately, because many small trackers may each stay below the report threshold.
     fn charge(&self, category: MemoryCategory, bytes: usize) -> MemoryTracker {
         let mut tracker = self.tracker(category);
         tracker.bytes = bytes as u64;
@@ -206,20 +206,20 @@ impl MemoryBudget {
     }
 }
 
-/// A budget without a bound, for a gateway that runs without a node.
+/// An unbounded budget, for a gateway that runs without a node.
 impl Default for MemoryBudget {
     fn default() -> Self {
         Self::new(u64::MAX)
     }
 }
 
-/// Longest bytes that need no meter of their own when a client has the node keep them.
+/// Client state smaller than this many bytes needs no tracker of its own.
 const TRACKED_BYTES_MIN: usize = 256;
-/// How many bytes a meter may differ from what it last told.
+/// A tracker reports when its count differs from its last report by this many bytes.
 const REPORT_THRESHOLD: u64 = 64 * 1024;
 
-/// The bytes that one thread adds to a part. It tells the budget in steps, so that threads seldom touch
-/// the same cache line. When it is dropped, its bytes are free.
+/// Tracks the bytes that one thread uses in a category. It reports to the budget in batches, so that threads rarely
+/// touch the same cache line. Dropping it releases its bytes.
 #[derive(Debug)]
 pub struct MemoryTracker {
     memory: MemoryBudget,
@@ -235,8 +235,8 @@ impl MemoryTracker {
         self.report(REPORT_THRESHOLD);
     }
 
-    /// Counts more bytes as in use if the part has room for them, and returns whether it has. The budget learns of them
-    /// at once, so that many small meters can't take more than the part may.
+    /// Counts more bytes as in use if the category has capacity for them, and returns whether it has. They are reported
+    /// immediately, so that many small trackers can't exceed the category's share.
     pub fn try_add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes as u64;
         let has_capacity = self.is_within_capacity();
@@ -247,20 +247,20 @@ impl MemoryTracker {
         has_capacity
     }
 
-    /// Counts bytes as free again.
+    /// Releases bytes.
     pub fn sub(&mut self, bytes: usize) {
-        debug_assert!(self.bytes >= bytes as u64, "only what was added is free again");
+        debug_assert!(self.bytes >= bytes as u64, "released more bytes than were added");
         self.bytes = self.bytes.saturating_sub(bytes as u64);
         self.report(REPORT_THRESHOLD);
     }
 
-    /// Whether its part is within its share, all bytes of this meter included.
+    /// Whether the category is within its share, including all bytes of this tracker.
     pub fn is_within_capacity(&mut self) -> bool {
         self.report(0);
         self.memory.used_by(self.category) <= self.memory.capacity_of(self.category)
     }
 
-    /// Makes bytes that this meter counts as long as anybody holds them.
+    /// Wraps a buffer in `Bytes` that keep this tracker alive until their last reference is dropped.
     pub fn attach_to(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         struct TrackedBytes<B> {
             bytes: B,
@@ -274,7 +274,7 @@ impl MemoryTracker {
         Bytes::from_owner(TrackedBytes { bytes, _tracker: self })
     }
 
-    /// Whether this meter has no more than one of so many equal parts of the share.
+    /// Whether this tracker uses at most its fair share, if the category is divided equally among `consumers`.
     pub fn is_within_fair_share(&self, consumers: usize) -> bool {
         self.bytes <= self.memory.capacity_of(self.category) / consumers.max(1) as u64
     }
@@ -284,13 +284,13 @@ impl MemoryTracker {
         self.bytes
     }
 
-    /// Tells the budget if the difference is at least `threshold` bytes.
+    /// Reports to the budget if the count has changed by at least `threshold` bytes.
     fn report(&mut self, threshold: u64) {
         if self.bytes.abs_diff(self.reported) < threshold {
             return;
         }
         let used = &self.memory.0.used[self.category as usize];
-        // If the number has become smaller, the difference wraps around, and so does the sum.
+        // If the count has decreased, the difference wraps around, and so does the sum.
         used.fetch_add(self.bytes.wrapping_sub(self.reported), Ordering::Relaxed);
         self.reported = self.bytes;
     }
@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(memory.storage_capacity(), 10 << 20);
         assert!(memory.has_unsent_capacity(2 << 20) && !memory.has_unsent_capacity((2 << 20) + 1));
         memory.set_used(MemoryCategory::Process, 20 << 20);
-        assert!(!memory.has_unsent_capacity(1), "the process alone takes more than it may");
+        assert!(!memory.has_unsent_capacity(1), "the process alone exceeds the budget");
     }
 
     #[test]

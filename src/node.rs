@@ -1,5 +1,5 @@
-//! The composition root of a node: binds its sockets, connects its parts and stops them again. It
-//! decides nothing.
+//! The composition root of a node. It binds the sockets, connects the components and shuts them down. It contains no
+//! protocol logic.
 mod bus;
 mod certificates;
 mod clock;
@@ -75,16 +75,15 @@ use signals::{SignalRequest, Signals};
 use systemd::SystemdNotifier;
 use task_set::TaskSet;
 
-/// How many connections a draining node closes in a second: few enough that their clients don't all
-/// come back at once.
+/// The rate at which a draining node closes connections. It is low enough that the clients don't all reconnect at once.
 const CLOSES_PER_SECOND: u32 = 2_000;
-/// Minimum time kept for stopping when a node leaves: the links still send farewells.
+/// The minimum time reserved for the final stop of a leaving node, so that the links can still send their close frames.
 const STOP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// Exit code of a node that is asked a second time to end.
+/// The exit code after a second stop signal.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 
-/// Binds, runs a node until a signal or a caller of the API asks it to leave, and drains it. Once more asked
-/// by a signal, it ends at once. SIGHUP loads the configuration again from `source`.
+/// Binds the sockets, runs a node until a signal or an API call asks it to leave, and then drains it. A second stop
+/// signal exits the process immediately. SIGHUP reloads the configuration from `source`.
 pub async fn run(config: Config, source: ConfigSource) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
     let notifier = Arc::new(SystemdNotifier::from_env(|name| std::env::var_os(name)));
@@ -110,18 +109,18 @@ async fn serve<L: Listener>(
     notifier: Arc<SystemdNotifier>,
 ) -> anyhow::Result<()> {
     let time_limit = config.drain_timeout;
-    // To hand over matters more.
+    // The handover is more important, so the notice period gets at most half of the time.
     let notice_period = config.drain_notice.min(time_limit / 2);
     let mut reloader = Reloader::new(config.clone(), source);
     let mut node = Node::start(config, environment).await?;
-    tasks::spawn_background("service", notifier.clone().run(node.vitals()));
+    tasks::spawn_background("systemd notifier", notifier.clone().run(node.vitals()));
     let drain_state = node.context.drain_state();
     loop {
         let request = tokio::select! {
             request = signals.next() => request,
             () = drain_state.requested() => SignalRequest::Leave,
             error = node.wait_for_failure() => return Err(error),
-            failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't go on")),
+            failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't continue")),
         };
         match request {
             SignalRequest::Leave => break,
@@ -143,7 +142,7 @@ async fn serve<L: Listener>(
     })
 }
 
-/// Logs that a part has ended which the node needs.
+/// Logs that a critical task has exited, and returns the error for it.
 fn critical_task_error(failure: TaskExit, consequence: &'static str) -> anyhow::Error {
     tracing::error!(part = failure.name, panicked = failure.panicked, "node.broken");
     anyhow::Error::new(failure).context(consequence)
@@ -153,14 +152,14 @@ fn critical_task_error(failure: TaskExit, consequence: &'static str) -> anyhow::
 pub struct Node<L: Listener = TcpListener> {
     engine: EngineSender,
     gateway: Gateway<L>,
-    /// Serves applications of GatewayWorker, if it is on.
+    /// Serves GatewayWorker applications, if enabled.
     gatewayworker: Option<GatewayWorker>,
-    /// The connections of an application's own processes.
+    /// The ports for application processes, with their connections.
     ports: Ports,
     bus: Bus,
-    /// The certificate that clients see, if they connect with TLS.
+    /// The certificate of the client listener, if it uses TLS.
     certificate: Option<Arc<Certificate>>,
-    /// The API with the present configuration.
+    /// The API with the current configuration.
     api: Arc<ArcSwap<Api>>,
     membership: Option<Membership>,
     peers: Option<Peers>,
@@ -171,34 +170,34 @@ pub struct Node<L: Listener = TcpListener> {
     jwks: Arc<JwksKeys>,
     data: Option<Arc<Persistence>>,
     hook_stats: HookStats,
-    /// Events that only this node knows.
+    /// Webhook events that originate on this node, outside the state machines.
     local_events: LocalEvents,
     self_check: Arc<SelfCheck>,
     tasks: TaskSet,
 }
 
 impl<L: Listener> Node<L> {
-    /// Starts a node in an environment that the caller makes. Unless it gives each shard its own
-    /// thread, the caller must be where tasks that aren't `Send` can be spawned.
+    /// Starts a node in the given environment. Unless the environment gives each shard its own thread, the caller must
+    /// run in a context that can spawn `!Send` tasks.
     pub async fn start(config: Config, environment: Environment<L>) -> anyhow::Result<Self> {
         wiring::start(config, environment).await
     }
 
-    /// The facts about this node that the API tells.
+    /// Returns the context from which the API gets information about this node.
     pub fn context(&self) -> Arc<dyn NodeContext> {
         self.context.clone()
     }
 
-    /// The slots that this node owns, in order. The list may be 0.2 s old.
+    /// Returns the slots that this node owns, in order. The list may be up to 0.2 s old.
     pub fn owned_slots(&self) -> Vec<SlotRange> {
         self.status.load().owned_ranges.to_vec()
     }
 
-    /// Waits for an error after which this node can't go on.
+    /// Waits for a fatal error.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         match self.fatal_errors.recv().await {
             Some(error) => error,
-            None => anyhow::anyhow!("the node's tasks ended"),
+            None => anyhow::anyhow!("the node's tasks have exited"),
         }
     }
 
@@ -210,9 +209,9 @@ impl<L: Listener> Node<L> {
         }
     }
 
-    /// Announces that this node leaves, hands its slots over, closes connections, and stops. This
-    /// takes at most `time_limit`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if no other node has all of its data, and its
-    /// disk doesn't, either.
+    /// Announces that this node is leaving, hands over its slots, closes its connections and stops. This takes at most
+    /// `time_limit`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if the node's data is neither fully on other nodes
+    /// nor on its disk.
     pub async fn drain(mut self, time_limit: Duration) -> Result<(), DataDirError> {
         let deadline = Instant::now() + time_limit;
         let remaining = || deadline.saturating_duration_since(Instant::now());
@@ -223,13 +222,13 @@ impl<L: Listener> Node<L> {
         if let Some(membership) = &self.membership {
             membership.set_state(MemberState::Leaving);
         }
-        // A quarter of the time is kept for closing connections.
+        // A quarter of the time is reserved for closing connections.
         let handed_over = timeout(time_limit * 3 / 4, self.hand_over()).await.is_ok();
         let owned = self.status.load().slots_owned;
         if !handed_over {
             tracing::warn!(slots_owned = owned, "drain.timed_out");
         }
-        // A node without others has nobody to hand over to, and its status may be older than the end of that.
+        // Without peers, nobody has taken over the slots. With peers, the status may predate the end of the handover.
         let slots_left = if handed_over && self.has_active_peers() { 0 } else { owned };
         self.close_connections(remaining().saturating_sub(STOP_TIMEOUT_MIN)).await;
         let connections_left = self.gateway.connections() as u64;
@@ -239,7 +238,7 @@ impl<L: Listener> Node<L> {
             Some(data) => {
                 let is_replicated = handed_over && self.has_active_peers();
                 let persist_result = data.stop(members.unwrap_or_default(), is_replicated);
-                // A disk that hangs may keep only that node from leaving whose data nobody else has.
+                // A hanging disk may block the shutdown only if no other node has the data.
                 match is_replicated {
                     true => timeout(remaining().max(STOP_TIMEOUT_MIN), persist_result)
                         .await
@@ -256,7 +255,7 @@ impl<L: Listener> Node<L> {
     }
 
     async fn hand_over(&mut self) {
-        // Sending fails only if the engine has ended, and then this node owns nothing.
+        // Sending fails only if the engine has stopped, and then this node owns nothing.
         let _stopped = self.engine.push(Event::Leave).await;
         let _stopped = self.progress.wait_for(|progress| progress.drained).await;
     }
@@ -275,7 +274,7 @@ impl<L: Listener> Node<L> {
             let drain_ports = async {
                 self.ports.drain().await;
                 if self.ports.protocols().next().is_some() {
-                    // Their last messages must reach the other nodes before the links end.
+                    // The last messages of the processes must reach the other nodes before the links close.
                     self.bus.sync().await;
                 }
             };
@@ -287,7 +286,7 @@ impl<L: Listener> Node<L> {
         }
     }
 
-    /// Stops without handing anything over, and waits no longer than `time_limit` for the parts to end.
+    /// Stops without a handover. Waits at most `time_limit` for the components to stop.
     pub async fn stop(self, time_limit: Duration) {
         let Self { gateway, ports, membership, peers, tasks, .. } = self;
         ports.stop();
@@ -307,7 +306,7 @@ impl<L: Listener> Node<L> {
     }
 }
 
-/// The error with which this process ends: the reason, and what it means for the node.
+/// Builds the fatal error of a node that the cluster has refused: the reason, and its consequence.
 fn cluster_refusal_error(reason: impl std::fmt::Display) -> anyhow::Result<()> {
     Err(anyhow::anyhow!("{reason}")).context("this node can't be part of the cluster")
 }

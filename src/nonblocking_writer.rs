@@ -1,8 +1,8 @@
-//! Output that nobody waits for: the log of a node, and what `serve` and `demo` say. A thread of its own writes it. If
-//! the disk is full, or the program that reads it is gone or stands still, lines are lost and counted, and the process
-//! goes on.
+//! A non-blocking, lossy line writer, for a node's log and the output of `serve` and `demo`. A dedicated thread does
+//! the writing. If the disk is full, or the reading program has exited or stalls, lines are dropped and counted, and
+//! the process continues.
 //!
-//! Lines stay whole and in order, and where some are missing, a line tells how many.
+//! Lines stay whole and in order. Where lines were lost, a notice line reports how many.
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
@@ -12,23 +12,23 @@ use std::time::Duration;
 
 use crate::tasks::{self, lock};
 
-/// Bytes that may wait to be written: some ten thousand lines.
+/// Maximum number of queued bytes: some tens of thousands of lines.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// A buffer that grew beyond this isn't kept.
+/// A buffer that grew beyond this size is shrunk.
 const RETAINED_BYTES_MAX: usize = 1 << 16;
-/// The kernel takes so many bytes for a pipe as a whole or not at all (`PIPE_BUF`).
+/// The kernel writes up to this many bytes to a pipe atomically (`PIPE_BUF`).
 const ATOMIC_WRITE_BYTES_MAX: usize = 4096;
-/// After it has written, the thread looks again so much later by itself. To wake it costs more than to write a line.
+/// After a write, the thread polls the queue again after this delay, because waking it costs more than writing a line.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Pause before it is tried again to tell of lost lines.
+/// The interval between attempts to report lost lines.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause before an output is asked again that is full and doesn't let its writers wait.
+/// Delay before retrying a non-blocking output that is full.
 const WOULD_BLOCK_DELAY: Duration = Duration::from_millis(10);
 
-/// Makes the line that tells how many lines are missing before it.
+/// Formats the notice line that reports how many lines were lost before it.
 pub type LossNotice = Box<dyn Fn(u64) -> Vec<u8> + Send>;
 
-/// See the module.
+/// A handle that queues lines for the writer thread. It never blocks on the output.
 #[derive(Clone, Debug)]
 pub struct NonBlockingWriter(Arc<Shared>);
 
@@ -37,31 +37,32 @@ struct Shared {
     queue: Mutex<LineQueue>,
     /// Wakes the thread.
     wake: Condvar,
-    /// The thread has written what it had.
+    /// Signals that the thread has written its batch.
     written: Condvar,
 }
 
 #[derive(Default, Debug)]
 struct LineQueue {
     lines: Vec<u8>,
-    /// How many lines found no room behind these. Later ones find none, either, until the thread has taken these.
+    /// Number of lines dropped after `lines` because the queue was full. Later lines are dropped, too, until the thread
+    /// takes the queue.
     dropped: u64,
-    /// All lines that were lost since the start.
+    /// Total number of lines lost since startup.
     lost: u64,
-    /// How often the thread has come for lines.
+    /// How often the thread has returned for a batch.
     batches: u64,
-    /// Whether it must be woken for more.
+    /// Whether the thread must be woken for new lines.
     idle: bool,
-    /// Whether somebody waits for it.
+    /// Whether a caller is waiting in a flush.
     flush_requested: bool,
-    /// Whether somebody has waited for it in vain.
+    /// Whether a flush has timed out.
     stalled: bool,
 }
 
 impl NonBlockingWriter {
-    /// Starts a thread that writes to a stream such as standard error.
+    /// Spawns a thread that writes to a stream such as standard error.
     pub fn new(stream: impl AsFd, name: &str, loss_notice: LossNotice) -> io::Result<Self> {
-        // A write that hangs must hold no lock, as it would through `io::stderr()`.
+        // A blocked write must not hold a lock, as it would through `io::stderr()`.
         let file = File::from(stream.as_fd().try_clone_to_owned()?);
         Self::spawn(file, name, loss_notice)
     }
@@ -83,7 +84,7 @@ impl NonBlockingWriter {
         Ok(Self(shared))
     }
 
-    /// Takes whole lines, or loses them. Never waits for the output.
+    /// Queues whole lines, or drops them if the queue is full. Never blocks on the output.
     pub fn push(&self, lines: &[u8]) {
         let mut queue = lock(&self.0.queue);
         if queue.dropped == 0 && queue.lines.len() + lines.len() <= QUEUED_BYTES_MAX {
@@ -97,18 +98,18 @@ impl NonBlockingWriter {
         }
     }
 
-    /// How many lines were lost since the start.
+    /// Number of lines lost since startup.
     pub fn lost(&self) -> u64 {
         lock(&self.0.queue).lost
     }
 
-    /// Waits until the lines are written that were taken before. Gives up after some time, and from then on at once
-    /// until the output takes something.
+    /// Waits until the lines queued so far are written, or until the timeout. After a timeout, later calls return
+    /// immediately until the output makes progress.
     pub fn flush(&self, timeout: Duration) {
         let mut queue = lock(&self.0.queue);
         queue.flush_requested = true;
         self.0.wake.notify_one();
-        // The thread may still write lines that came before these.
+        // The thread may still be writing an earlier batch.
         let target_batch = queue.batches + 2;
         let is_pending =
             |queue: &mut LineQueue| !(queue.idle || queue.stalled || queue.batches >= target_batch);
@@ -119,8 +120,8 @@ impl NonBlockingWriter {
 }
 
 impl Shared {
-    /// Waits for lines, no longer than `within` if that is given, and swaps them for those that were written. Returns how
-    /// many were refused behind them.
+    /// Waits for lines, up to `timeout` if given, and swaps them with the buffer that was written. Returns the number
+    /// of lines dropped after them.
     fn next_batch(&self, lines: &mut Vec<u8>, timeout: Option<Duration>) -> u64 {
         lines.clear();
         lines.shrink_to(RETAINED_BYTES_MAX);
@@ -146,13 +147,13 @@ impl Shared {
     }
 }
 
-/// What the thread writes with.
+/// The state of the writer thread.
 struct Worker<W> {
     output: W,
     loss_notice: LossNotice,
-    /// The end of a line whose beginning is written.
+    /// The unwritten rest of a partially written line.
     partial_line: Vec<u8>,
-    /// How many lines are missing here without a line that tells it.
+    /// Number of lost lines that no notice has reported yet.
     unreported: u64,
     shared: Arc<Shared>,
 }
@@ -175,7 +176,7 @@ impl<W: Write> Worker<W> {
         }
     }
 
-    /// Ends a torn line, and tells of missing ones. False if that can't be written.
+    /// Completes a partially written line, and reports lost lines. Returns false if that can't be written.
     fn write_pending(&mut self) -> bool {
         let partial_line = std::mem::take(&mut self.partial_line);
         let done = self.write_bytes(&partial_line);
@@ -189,7 +190,7 @@ impl<W: Write> Worker<W> {
         self.partial_line.is_empty() && self.unreported == 0
     }
 
-    /// Writes lines, and returns those of which nothing is written. Of a torn line, the end is kept.
+    /// Writes lines, and returns those that weren't started. The rest of a partially written line is saved.
     fn write_lines<'a>(&mut self, lines: &'a [u8]) -> &'a [u8] {
         let (written, unwritten) = lines.split_at(self.write_bytes(lines));
         if matches!(written.last(), None | Some(b'\n')) {
@@ -200,7 +201,7 @@ impl<W: Write> Worker<W> {
         unwritten
     }
 
-    /// Writes as many bytes as it can, in pieces that a pipe takes as a whole. Returns how many.
+    /// Writes as many bytes as possible, in chunks that are atomic on a pipe. Returns the number written.
     fn write_bytes(&mut self, text: &[u8]) -> usize {
         let mut done = 0;
         while done < text.len() {
@@ -218,7 +219,7 @@ impl<W: Write> Worker<W> {
     }
 }
 
-/// The first lines that fit into one write to a pipe, or a longer line alone.
+/// Returns the first lines that fit into one atomic pipe write, or a single longer line.
 fn next_chunk(lines: &[u8]) -> &[u8] {
     let Some(start) = lines.get(..ATOMIC_WRITE_BYTES_MAX) else { return lines };
     match start.iter().rposition(|&byte| byte == b'\n') {
@@ -227,7 +228,7 @@ fn next_chunk(lines: &[u8]) -> &[u8] {
     }
 }
 
-/// The length of the first line, with its end.
+/// The length of the first line, including its newline.
 fn first_line_len(lines: &[u8]) -> usize {
     lines.iter().position(|&byte| byte == b'\n').map_or(lines.len(), |end| end + 1)
 }
@@ -236,7 +237,7 @@ fn count_lines(lines: &[u8]) -> u64 {
     lines.iter().filter(|&&byte| byte == b'\n').count() as u64
 }
 
-/// Hands whole lines to an outlet. [`Write::flush`] waits a moment for them.
+/// Buffers text and passes whole lines to a [`NonBlockingWriter`]. [`Write::flush`] waits briefly for them to be written.
 #[derive(Debug)]
 pub struct LineWriter {
     writer: NonBlockingWriter,
@@ -245,7 +246,7 @@ pub struct LineWriter {
 }
 
 impl LineWriter {
-    /// Waits so long at most in [`Write::flush`].
+    /// Creates a line writer whose [`Write::flush`] waits at most `timeout`.
     pub fn new(writer: NonBlockingWriter, timeout: Duration) -> Self {
         Self { writer, buffer: Vec::new(), flush_timeout: timeout }
     }

@@ -1,15 +1,16 @@
-//! The door for applications that use Redis between their processes: messages go over the bus, and strings are values
-//! of the store. The ports have the sockets; this part translates.
+//! The Redis-compatible frontend, for applications that use Redis between their processes. Pub/Sub goes over the bus,
+//! and strings are values in the store. The ports own the sockets; this module translates commands.
 //!
 //! - [`resp`]: the wire format.
-//! - [`commands`]: the one table of all commands.
-//! - `connection` moves the bytes of one client, `session` decides about each of its commands, and `pipeline` has those
-//!   that are under way together.
-//! - [`values`]: commands on values; `transaction`: `MULTI` and `WATCH`; `cluster_wide`: commands that ask all nodes.
-//! - [`script`]: scripts in Lua.
-//! - `pubsub`: subscriptions and their messages; [`glob`]: their patterns.
-//! - `connection_commands`, `client`, `info` and `sentinel` answer about the connection, the node and the cluster.
-//! - `refusals` tells operators of commands that the node lacks, and `errors` has what clients are told.
+//! - [`commands`]: the command table.
+//! - `connection.rs` runs the I/O loop of one client, `session.rs` dispatches its commands, and `pipeline.rs` tracks
+//!   those in flight.
+//! - [`values`]: key-value commands. `transaction.rs`: `MULTI` and `WATCH`. `cluster_wide.rs`: commands that query all
+//!   nodes.
+//! - [`script`]: Lua scripting.
+//! - `pubsub.rs`: subscriptions and their messages. [`glob`]: pattern matching.
+//! - `connection_commands.rs`, `client.rs`, `info.rs` and `sentinel.rs`: commands about the connection, the node and the cluster.
+//! - `refusals.rs` reports unsupported commands to operators. `errors.rs` has the shared error replies.
 mod client;
 mod cluster_wide;
 pub mod commands;
@@ -46,31 +47,31 @@ use connection::RedisConnection;
 use refusals::UnknownCommands;
 use script::Scripts;
 
-/// The version of Redis that the node claims to be. Libraries infer from it what they may send.
+/// The Redis version that the node reports. Client libraries infer from it which commands they may send.
 const REPORTED_VERSION: &str = "7.2.0";
 
-/// The parts of the node that the door uses.
+/// The node components and settings that the Redis frontend uses.
 #[derive(Debug)]
 pub struct RedisContext {
-    /// The values.
+    /// The key-value store.
     pub store: Store,
-    /// The messages between processes.
+    /// The bus for Pub/Sub.
     pub bus: Bus,
-    /// The list of connections.
+    /// The connection list.
     pub ports: Ports,
-    /// The node's memory.
+    /// The node's memory budget.
     pub memory: MemoryBudget,
-    /// For times that count from 1970.
+    /// The clock for Unix timestamps.
     pub wall_clock: WallClock,
-    /// Where this node and the others serve Redis.
+    /// The addresses at which this node and its peers serve Redis.
     pub addresses: RedisAddresses,
-    /// The name under which clients of Sentinel ask for the master.
+    /// The master name that Sentinel clients ask for.
     pub sentinel_name: String,
-    /// How many nodes hold a value.
+    /// The number of nodes that store a value.
     pub replication_factor: usize,
 }
 
-/// See the module.
+/// Serves the Redis protocol on a port.
 #[derive(Debug)]
 pub struct RedisService {
     context: RedisContext,
@@ -81,7 +82,7 @@ pub struct RedisService {
 }
 
 impl RedisService {
-    /// A door whose metrics are in `registry`.
+    /// Creates the service and registers its metrics in `registry`.
     pub fn new(context: RedisContext, registry: &mut Registry) -> Self {
         context.bus.set_matcher(BusSpace::Redis, glob::matches);
         let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));

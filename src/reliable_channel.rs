@@ -1,5 +1,6 @@
-//! The line to another node. Letters may get lost on the way or come twice. The words in them arrive once and in their
-//! order, as long as both nodes know each other. The caller brings the words and the time, and sends the letters.
+//! A reliable, ordered channel to a peer. Packets may be lost or duplicated; each message is delivered once and in
+//! order, as long as both nodes know each other. It does no I/O: the caller supplies the messages and the time, and
+//! sends the packets.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -8,81 +9,82 @@ use tokio::time::Instant;
 
 use crate::mutant::{Rule, without};
 
-/// About how many bytes of words go into one letter.
+/// Approximate size of the messages in one packet.
 const PACKET_BYTES: usize = 256 * 1024;
-/// With more bytes on their way, further words wait. They would only fill the queue of the link.
+/// The send window. With more bytes in flight, further messages wait, because they would only fill the link's queue.
 const WINDOW_BYTES: usize = 8 << 20;
-/// With more unconfirmed bytes, the sender confirms at once.
+/// Once this many received bytes are unacknowledged, the ack is sent at once.
 const ACK_THRESHOLD_BYTES: usize = 1 << 20;
-/// How long a confirmation may wait for words that go the same way. A letter with nothing else costs as much as one with
+/// How long an ack may wait to be piggybacked on outgoing messages. A packet with only an ack costs as much as one with
 /// a message.
 const ACK_DELAY: Duration = Duration::from_millis(100);
-/// After so long without a confirmation, everything on its way is sent again.
+/// After this long without an ack, all messages in flight are retransmitted.
 pub(crate) const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What a line carries.
+/// A message that a channel carries.
 pub(crate) trait ChannelMessage: Clone {
-    /// About how long it is in a letter.
+    /// Its approximate encoded size in bytes.
     fn bytes(&self) -> usize;
 }
 
-/// The content of a letter.
+/// A batch of messages, with an ack for the opposite direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Packet<W> {
-    /// The sender's line. A later one has a higher number.
+    /// The generation of the sender's channel. It grows with each reset.
     generation: u64,
-    /// Counts the letters of the line.
+    /// The packet number within this generation.
     number: u64,
-    /// The number of the first word. The first one of a line has 0.
+    /// The sequence number of the first message. Each generation starts at 0.
     first_seq: u64,
     messages: Vec<W>,
-    /// The receiver's line, and how many of its words have come.
+    /// The generation of the receiver's channel, and how many of its messages have arrived.
     ack: (u64, u64),
-    /// How many words the line has, with those behind this letter. What follows from the receiver's words is among them.
+    /// How many messages the sender has queued in this generation, including those after this packet. Its responses to
+    /// the acknowledged messages are among them.
     end_seq: u64,
 }
 
-/// See the module.
+/// One endpoint of a reliable, ordered channel.
 #[derive(Debug)]
 pub(crate) struct ReliableChannel<W> {
     generation: u64,
-    /// The words that the other node hasn't confirmed.
+    /// The messages that the peer hasn't acknowledged.
     unacked: VecDeque<W>,
-    /// How many came before them.
+    /// How many messages the peer has acknowledged.
     acked: u64,
     unacked_bytes: usize,
-    /// How many of them are on their way, and their bytes.
+    /// How many of the unacknowledged messages are in flight, and their size.
     in_flight: usize,
     in_flight_bytes: usize,
-    /// When a word was last sent first or confirmed.
+    /// When the oldest message in flight was sent, or a message was last acknowledged.
     last_progress: Option<Instant>,
     packets_sent: u64,
-    /// The other node's line, and how many of its words have come.
+    /// The generation of the peer's channel, and how many of its messages have arrived.
     received: (u64, u64),
-    /// The newest letter of that line.
+    /// The highest packet number received in that generation.
     newest_packet: u64,
-    /// Whether everything has come that the other node had to say when it wrote its first letter.
+    /// Whether all messages have arrived that the peer had queued when it sent its first packet.
     is_synced: bool,
-    /// The other node has told all that follows from so many of our words.
+    /// How many of our messages the peer has processed. Its responses to them have all arrived.
     processed: u64,
-    /// When so many of its words have come, it will have done so for as many of ours.
+    /// `(n, count)`: once `n` messages of the peer have arrived, it is known to have processed `count` of ours.
     pending_processed: Option<(u64, u64)>,
-    /// Letters that the other node hasn't confirmed: since when, and how many bytes.
+    /// The ack that is still to be sent: since when it is pending, and for how many bytes.
     pending_ack: Option<(Instant, usize)>,
 }
 
-/// The content of a letter that has come.
+/// The result of handling a received packet.
 #[derive(Debug)]
 pub(crate) struct ChannelEvent<W> {
     pub(crate) messages: Vec<W>,
-    /// Whether the other node has begun a new line, and what it told before is void.
+    /// Whether the peer has started a new generation, which invalidates its earlier messages.
     pub(crate) peer_reset: bool,
-    /// Whether the other node doesn't know any more what it was told.
+    /// Whether the peer has lost the messages that it had acknowledged.
     pub(crate) peer_lost_state: bool,
 }
 
 impl<W: ChannelMessage> ReliableChannel<W> {
-    /// `number`: higher than those of all lines before it.
+    /// `generation` must be higher than that of every earlier channel.
     pub(crate) fn new(generation: u64) -> Self {
         Self {
             generation,
@@ -102,61 +104,61 @@ impl<W: ChannelMessage> ReliableChannel<W> {
         }
     }
 
-    /// Begins a new line to the same node.
+    /// Starts a new generation to the same peer, and drops all unacknowledged messages.
     pub(crate) fn reset(&mut self, generation: u64) {
         let Self { received, newest_packet, is_synced, pending_ack, .. } = *self;
         *self = Self { received, newest_packet, is_synced, pending_ack, ..Self::new(generation) };
     }
 
-    /// Returns the word's number.
+    /// Queues a message, and returns its sequence number.
     pub(crate) fn push(&mut self, message: W) -> u64 {
         self.unacked_bytes += message.bytes();
         self.unacked.push_back(message);
         self.acked + self.unacked.len() as u64 - 1
     }
 
-    /// Bytes of words that the other node hasn't confirmed.
+    /// The size of the messages that the peer hasn't acknowledged.
     pub(crate) fn unacked_bytes(&self) -> usize {
         self.unacked_bytes
     }
 
-    /// Bytes of words that are on their way.
+    /// The size of the messages in flight.
     pub(crate) fn in_flight_bytes(&self) -> usize {
         self.in_flight_bytes
     }
 
-    /// Whether all words are confirmed, by both nodes.
+    /// Whether all messages are acknowledged, in both directions.
     pub(crate) fn is_idle(&self) -> bool {
         self.unacked.is_empty() && self.pending_ack.is_none()
     }
 
-    /// How many words the other node has confirmed.
+    /// How many messages the peer has acknowledged.
     pub(crate) fn acked(&self) -> u64 {
         self.acked
     }
 
-    /// Whether the other node has told what it has.
+    /// Whether the peer's initial state has arrived completely.
     pub(crate) fn is_synced(&self) -> bool {
         self.is_synced
     }
 
-    /// The other node has told all that follows from so many words.
+    /// How many messages the peer has processed. Its responses to them have all arrived.
     pub(crate) fn processed(&self) -> u64 {
         self.processed
     }
 
-    /// Whether the other node hasn't confirmed anything for so long, though it should have.
+    /// Whether messages are in flight and the peer has acknowledged none for `timeout`.
     pub(crate) fn is_stalled(&self, now: Instant, timeout: Duration) -> bool {
         self.in_flight > 0
             && self.last_progress.is_some_and(|last_progress| now - last_progress >= timeout)
     }
 
-    /// Puts into the next letters what the other node hasn't confirmed.
+    /// Schedules all unacknowledged messages for the next packets.
     pub(crate) fn retransmit(&mut self) {
         (self.in_flight, self.in_flight_bytes) = (0, 0);
     }
 
-    /// The next letter; `None` if there is nothing to tell now.
+    /// Returns the next packet to send, or `None` if nothing is due.
     pub(crate) fn next_packet(&mut self, now: Instant) -> Option<Packet<W>> {
         let first_seq = self.acked + self.in_flight as u64;
         let (mut messages, mut bytes) = (Vec::new(), 0);
@@ -185,7 +187,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
         Some(Packet { generation, number, first_seq, messages, ack: self.received, end_seq })
     }
 
-    /// Takes a letter of the other node.
+    /// Handles a packet from the peer.
     pub(crate) fn handle_packet(&mut self, packet: Packet<W>, now: Instant) -> ChannelEvent<W> {
         let Packet { generation, number, first_seq, messages, ack, end_seq } = packet;
         let mut event =
@@ -201,7 +203,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
             let pending_ack = self.pending_ack.get_or_insert((now, 0));
             pending_ack.1 += bytes;
         }
-        // It is late, or something before it got lost and will be sent again.
+        // The packet is stale, or an earlier one was lost and will be retransmitted.
         let has_gap = first_seq > self.received.1 && !without(Rule::ChannelDeliversInOrder);
         if generation != self.received.0 || has_gap || end < self.received.1 {
             return event;
@@ -229,7 +231,8 @@ impl<W: ChannelMessage> ReliableChannel<W> {
                     }
                 }
                 _ if self.acked > 0 => event.peer_lost_state = true,
-                // The first letters came before that node knew this one. Many may still be on their way.
+                // The first packets arrived before the peer knew this node. If many were sent, some may still be in
+                // flight.
                 _ if self.in_flight_bytes <= PACKET_BYTES => self.retransmit(),
                 _ => {}
             }
@@ -268,7 +271,7 @@ mod tests {
     }
 
     fn message(number: u64) -> Message {
-        // Some are so long that they need letters of their own.
+        // Some messages are large enough to need a packet of their own.
         let length = if number.is_multiple_of(31) { PACKET_BYTES } else { 8 };
         let mut frame = number.to_be_bytes().to_vec();
         frame.resize(length, 0);
@@ -282,7 +285,7 @@ mod tests {
     }
 
     proptest! {
-        /// Two nodes talk, and their letters get lost, are late, or come twice.
+        /// Two nodes exchange messages while packets are lost, delayed and duplicated.
         #[test]
         fn messages_are_delivered_once_and_in_order(steps in vec((0..2_usize, 0..7_u8, any::<prop::sample::Index>()), 0..200)) {
             let mut now = Instant::now();
@@ -338,11 +341,11 @@ mod tests {
         let (mut local, mut remote) = (ReliableChannel::new(1), ReliableChannel::new(1));
         local.push(message(1));
         remote.push(message(31));
-        remote.handle_packet(local.next_packet(now).expect("a word"), now);
+        remote.handle_packet(local.next_packet(now).expect("a packet"), now);
         remote.push(message(2));
-        local.handle_packet(remote.next_packet(now).expect("a long word"), now);
+        local.handle_packet(remote.next_packet(now).expect("a large message"), now);
         assert_eq!((local.acked(), local.processed(), local.is_synced()), (1, 0, false));
-        local.handle_packet(remote.next_packet(now).expect("the answer"), now);
+        local.handle_packet(remote.next_packet(now).expect("the response"), now);
         assert_eq!((local.processed(), local.is_synced()), (1, true));
     }
 
@@ -351,18 +354,18 @@ mod tests {
         let now = Instant::now();
         let (mut local, mut remote) = (ReliableChannel::new(1), ReliableChannel::new(1));
         local.push(message(1));
-        let packet = local.next_packet(now).expect("a word");
+        let packet = local.next_packet(now).expect("a packet");
         assert_eq!(remote.handle_packet(packet, now).messages, [message(1)]);
-        let ack = remote.next_packet(now + ACK_DELAY).expect("owed");
+        let ack = remote.next_packet(now + ACK_DELAY).expect("an ack is due");
         assert!(!local.handle_packet(ack, now).peer_lost_state);
-        // The other node takes this one for dead, and then learns that it lives.
+        // The peer declares this node dead, and then learns that it is alive.
         let mut remote = ReliableChannel::new(2);
         remote.push(message(2));
-        let event = local.handle_packet(remote.next_packet(now).expect("a word"), now);
+        let event = local.handle_packet(remote.next_packet(now).expect("a packet"), now);
         assert!(event.peer_lost_state && event.messages == [message(2)]);
         local.reset(2);
         local.push(message(3));
-        let packet = local.next_packet(now).expect("a word");
+        let packet = local.next_packet(now).expect("a packet");
         let event = remote.handle_packet(packet, now);
         assert_eq!(event.messages, [message(3)]);
         assert_eq!(remote.acked(), 1);

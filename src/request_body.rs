@@ -1,5 +1,5 @@
-//! Takes the bodies of HTTP requests in, bounded in bytes, time and memory. The gateway and the server API read every
-//! body with it, so that nobody keeps a node waiting for a rest that never comes.
+//! Reads HTTP request bodies with limits on size, time and memory. The gateway and the server API read every body
+//! through this module, so that no client can keep a node waiting for data that never arrives.
 use std::time::Duration;
 
 use axum::body::Body;
@@ -10,32 +10,32 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::memory::MemoryTracker;
 
-/// How long a body may take, however short it is.
+/// The time that any body may take, however small it is.
 pub const BASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For each so many bytes, a body gets a second more. Phones at the edge of a network send as slowly.
+/// The timeout grows by one second for each this many bytes received. Phones with poor reception send this slowly.
 pub const BYTES_PER_SECOND_MIN: usize = 4 * 1024;
-/// So long a body is always taken: else a few long ones would keep out all others. The places for requests bound
-/// how many there are.
+/// A body up to this size is always accepted; otherwise a few large bodies would block all others. The request permits
+/// bound how many there are.
 pub const SMALL_BODY_BYTES_MAX: u64 = 32 * 1024;
 
-/// Why the body of a request wasn't read to its end.
+/// Why a request body wasn't read completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum BodyError {
     /// The client sends too slowly, or not at all.
     #[error(
-        "the body didn't come in time: {} s, and a second more for each {} KiB that came",
+        "timed out reading the body: the limit is {} s, plus 1 s for each {} KiB received",
         BASE_TIMEOUT.as_secs(),
         BYTES_PER_SECOND_MIN / 1024
     )]
     Timeout,
-    /// The client has ended the connection, or broken the rules of HTTP.
-    #[error("the body is cut off")]
+    /// The client closed the connection, or violated the HTTP protocol.
+    #[error("the body is truncated")]
     Truncated,
-    /// The body is longer than this.
+    /// The body is larger than this many bytes.
     #[error("the body has more than {0} bytes")]
     TooLarge(usize),
-    /// Too many other bodies are on their way.
-    #[error("this node has no memory for more requests: try again in some seconds")]
+    /// Too many other bodies are in flight.
+    #[error("this node has no memory for more requests: try again in a few seconds")]
     NoMemory,
 }
 
@@ -49,8 +49,8 @@ pub async fn read(
     if is_complete { Ok(bytes) } else { Err(BodyError::TooLarge(bytes_max)) }
 }
 
-/// Reads a body until it is longer than allowed, and returns whether that is all of it. The meter counts its memory as
-/// long as anybody holds the bytes.
+/// Reads a body until it ends or exceeds `bytes_max`, and returns whether it is complete. The tracker counts its memory
+/// until the returned bytes are dropped.
 pub async fn read_up_to(
     body: Body,
     bytes_max: usize,
@@ -65,7 +65,7 @@ pub async fn read_up_to(
         let Some(chunk) = next.map_err(|_| BodyError::Timeout)? else { break true };
         let chunk = chunk.map_err(|_| BodyError::Truncated)?;
         reserve(&mut buffer, chunk.len(), bytes_max, &mut tracker)?;
-        // Copied, because a part keeps the buffer alive that HTTP has read it into.
+        // Copy the chunk, because it keeps the HTTP read buffer alive.
         buffer.extend_from_slice(&chunk);
         if buffer.len() > bytes_max {
             break false;
@@ -74,7 +74,7 @@ pub async fn read_up_to(
     Ok((tracker.attach_to(buffer), is_complete))
 }
 
-/// Makes room for so many more bytes. The meter counts all that is reserved.
+/// Reserves capacity for `additional` bytes. The tracker counts the whole capacity.
 fn reserve(
     buffer: &mut Vec<u8>,
     additional: usize,
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use crate::memory::{MemoryBudget, MemoryCategory};
 
-    /// A client that sends a part of so many bytes each second, without end.
+    /// An endless body that sends a chunk of this many bytes each second.
     fn chunks(bytes: usize) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
         stream::unfold((), move |()| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -141,7 +141,7 @@ mod tests {
             read(large(), 1 << 20, memory.incoming_tracker()),
             read(large(), 1 << 20, memory.incoming_tracker())
         );
-        let first = first.or(second).expect("there is room for one of them");
+        let first = first.or(second).expect("there is memory for one of them");
         assert!((900_000..=1 << 20).contains(&memory.used_by(MemoryCategory::Incoming)));
         assert_eq!(
             read(large(), 1 << 20, memory.incoming_tracker()).await,
@@ -150,12 +150,12 @@ mod tests {
         let small = Body::from_stream(chunks(30_000).take(1));
         assert!(
             read(small, 1 << 20, memory.incoming_tracker()).await.is_ok(),
-            "nobody is kept out"
+            "a small body is always accepted"
         );
         drop(first);
         assert_eq!(memory.used_by(MemoryCategory::Incoming), 0);
         let (prefix, is_complete) =
-            read_up_to(large(), 500_000, memory.incoming_tracker()).await.expect("room");
+            read_up_to(large(), 500_000, memory.incoming_tracker()).await.expect("enough memory");
         assert_eq!((prefix.len(), is_complete), (600_000, false));
     }
 }

@@ -1,5 +1,4 @@
-//! The authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names, for requests by
-//! HTTPS.
+//! The root CAs for HTTPS requests: those that the system trusts, or those in the file that `SSL_CERT_FILE` names.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +10,15 @@ use rustls_native_certs::load_native_certs;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsConfigBuilder};
 
-/// Certificates for the host in the URL, from an authority that the system trusts now. So new ones count without
-/// a restart.
+/// Returns a TLS configuration that verifies the host in the URL against the system's root CAs. They are loaded on each
+/// call, so new CAs apply without a restart.
 pub fn system_tls_config() -> anyhow::Result<TlsConfig> {
     let certs = load_system_roots()?;
     let roots: Vec<_> = certs.iter().map(|cert| Certificate::from_der(cert).to_owned()).collect();
     Ok(tls_builder().root_certs(RootCerts::new_with_certs(&roots)).build())
 }
 
-/// A client for an address that the operator has configured. It goes there itself, and not where a proxy or an answer
-/// sends it.
+/// Returns an HTTP client for a URL that the operator has configured. It uses no proxy and follows no redirects.
 pub fn http_agent(url: &str, timeout: Duration) -> anyhow::Result<Agent> {
     let config = Agent::config_builder()
         .timeout_global(Some(timeout))
@@ -35,15 +33,15 @@ pub fn http_agent(url: &str, timeout: Duration) -> anyhow::Result<Agent> {
     Ok(config.build().into())
 }
 
-/// The same authorities for a client that keeps its connections.
+/// Returns a rustls configuration with the same root CAs, for a client with persistent connections.
 pub fn client_config() -> anyhow::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    // Some authorities of a system may be of a kind that isn't known here.
+    // Some of the system's CAs may have a format that rustls doesn't support.
     let (_usable, _ignored) = roots.add_parsable_certificates(load_system_roots()?);
     Ok(client_config_with_roots(roots))
 }
 
-/// A client that trusts these authorities.
+/// Returns a rustls client configuration that trusts these root CAs.
 pub fn client_config_with_roots(roots: RootCertStore) -> ClientConfig {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config =
@@ -56,30 +54,30 @@ fn load_system_roots() -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let errors = loaded.errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     ensure!(
         !loaded.certs.is_empty(),
-        "the system trusts no authority: install its certificates (on Debian `ca-certificates`) {errors}"
+        "the system has no root CAs: install its CA certificates (on Debian `ca-certificates`) {errors}"
     );
     Ok(loaded.certs)
 }
 
-/// TLS that trusts nobody yet.
+/// Returns a TLS configuration builder with the crypto provider set, and no root CAs chosen yet.
 pub fn tls_builder() -> TlsConfigBuilder {
     let provider = Arc::new(ring::default_provider());
     TlsConfig::builder().unversioned_rustls_crypto_provider(provider)
 }
 
-/// Faults that a certificate has if its issuer isn't trusted, or has the name of another one that is.
+/// The errors for a certificate whose issuer is untrusted, or only has the same name as a trusted CA.
 const ISSUER_ERRORS: [&str; 3] = ["UnknownIssuer", "BadSignature", "UnsupportedSignatureAlgorithm"];
 
-/// The error of a request, with the faults of certificates in words.
+/// Converts a request error, and replaces certificate errors with an explanation.
 pub fn explain_error(error: ureq::Error) -> anyhow::Error {
     let text = error.to_string();
     if text.contains("CaUsedAsEndEntity") {
         anyhow!(
-            "its certificate is one for authorities, which `openssl req -x509` makes unless told otherwise: make one with `-addext basicConstraints=critical,CA:FALSE`, and name it in SSL_CERT_FILE"
+            "its certificate is a CA certificate, which `openssl req -x509` creates by default: create one with `-addext basicConstraints=critical,CA:FALSE`, and set SSL_CERT_FILE to its path"
         )
     } else if ISSUER_ERRORS.iter().any(|name| text.contains(name)) {
         anyhow!(
-            "its certificate comes from nobody whom this system trusts: name the file of its authority in SSL_CERT_FILE"
+            "its certificate isn't signed by a CA that this system trusts: set SSL_CERT_FILE to the file of its CA"
         )
     } else {
         error.into()

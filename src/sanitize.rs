@@ -1,17 +1,17 @@
-//! Prints texts of others so that they can't command a terminal, nor look like something else. All commands print through
-//! [`SanitizingWriter`]. It writes such a character as JSON does, so that JSON stays what it is.
+//! Sanitizes untrusted text, so that it can't send control sequences to a terminal or spoof other text. All commands
+//! print through [`SanitizingWriter`]. It uses JSON's `\uXXXX` escapes, so JSON output keeps its values.
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
-/// Passes on text without the characters that a terminal obeys, or that nobody sees.
+/// A writer that escapes control characters and invisible characters.
 pub struct SanitizingWriter<W> {
     inner: W,
-    /// The character that came last.
+    /// The previous character.
     previous: char,
 }
 
 impl<W: Write> SanitizingWriter<W> {
-    /// A writer that passes on to another one.
+    /// Wraps a writer.
     pub fn new(inner: W) -> Self {
         Self { inner, previous: '\n' }
     }
@@ -19,7 +19,7 @@ impl<W: Write> SanitizingWriter<W> {
 
 impl<W: Write> Write for SanitizingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // All text comes in whole characters.
+        // Callers always write whole characters.
         let text = String::from_utf8_lossy(bytes);
         let is_allowed = |c: char| matches!(c, '\n' | '\t');
         self.inner.write_all(escape(&text, &mut self.previous, is_allowed).as_bytes())?;
@@ -31,7 +31,7 @@ impl<W: Write> Write for SanitizingWriter<W> {
     }
 }
 
-/// A text of others that must stay in its line.
+/// Sanitizes untrusted text that must stay on one line: newlines and tabs are escaped, too.
 pub fn single_line(text: &str) -> String {
     escape(text, &mut ' ', |_| false)
 }
@@ -51,8 +51,8 @@ fn escape(text: &str, previous: &mut char, is_allowed: impl Fn(char) -> bool) ->
     escaped
 }
 
-/// Whether a character changes the direction of the text, or can't be seen. Some scripts, and emoji, need characters that
-/// join or choose the form of the one before: those may follow anything but ASCII.
+/// Whether a character is invisible or changes the text direction. Some scripts and emoji need joiners and variation
+/// selectors, so those are allowed after any non-ASCII character.
 fn is_invisible(c: char, previous: char) -> bool {
     match c {
         '\u{34f}'
@@ -84,12 +84,12 @@ mod tests {
 
     fn sanitized(text: &str) -> String {
         let mut out = Vec::new();
-        // In pieces, as formatted text comes.
+        // Write in chunks, as the formatting macros do.
         text.split_inclusive(' ').for_each(|chunk| {
             write!(SanitizingWriter { inner: &mut out, previous: ' ' }, "{chunk}")
-                .expect("a vector takes all");
+                .expect("writing to a vector never fails");
         });
-        String::from_utf8(out).expect("text")
+        String::from_utf8(out).expect("valid UTF-8")
     }
 
     #[test]

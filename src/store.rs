@@ -1,8 +1,8 @@
-//! The store: the values and queues of the cluster, for shells. It sends requests to the cores, and completes them as
-//! replies arrive in its own mailbox. It never waits for room: a busy node refuses requests.
+//! The store: the frontends' interface to the cluster's values and job queues. It sends requests to the engine, and
+//! completes them as replies arrive in its own mailbox. It never waits for capacity: a busy node refuses requests.
 //!
-//! A request is on its way as soon as its method is called, before its result is awaited. Changes of one slot are made
-//! in the order of the calls. Nothing else keeps its order: a read may overtake a change, and the other way round.
+//! A request is sent when its method is called, before its future is awaited. Writes to one slot are applied in call
+//! order. There is no other ordering guarantee: a read may overtake a write, and vice versa.
 mod keys;
 mod outage;
 mod queues;
@@ -36,41 +36,41 @@ use crate::tasks::lock;
 pub use keys::{ClearError, KeyPage};
 pub use outage::Outage;
 
-/// Requests that may wait for replies.
+/// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
-const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "their replies have room");
-/// How many replies are taken out of the mailbox at once.
+const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "all replies fit in the mailbox");
+/// How many replies are received from the mailbox at once.
 const REPLY_BATCH_SIZE: usize = 256;
 
-/// Why a request has no result. Nothing was changed, except after [`StoreError::OutcomeUnknown`].
+/// Why a request failed. Nothing was changed, except possibly after [`StoreError::OutcomeUnknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum StoreError {
-    /// The request is over a limit.
+    /// The request exceeds a limit.
     #[error(transparent)]
     Limit(#[from] ValueLimitError),
-    /// The values that a transaction writes or tells are over the limit.
-    #[error("the values of one transaction may have {TRANSACTION_BYTES_MAX} bytes together")]
+    /// The values that a transaction writes or returns exceed the size limit.
+    #[error("the values of one transaction must not exceed {TRANSACTION_BYTES_MAX} bytes in total")]
     TooLarge,
-    /// Too many requests wait.
+    /// Too many requests are pending.
     #[error("the node is too busy; try again")]
     Busy,
-    /// A node that must hold the value is full.
-    #[error("a node that must hold the value has no memory left")]
+    /// A node that must store the value is out of memory.
+    #[error("a node that must store the value is out of memory")]
     NoMemory,
-    /// A node that must hold the value can't write to its disk.
-    #[error("a node that must hold the value can't write to its disk")]
+    /// A node that must store the value can't write to its disk.
+    #[error("a node that must store the value can't write to its disk")]
     NoDisk,
-    /// The slot's owner waits for nodes that may have later values.
+    /// The slot's owner waits for nodes that may have newer values.
     #[error("the replicas of these values are missing; try again, and see `orbweb status`")]
     NoReplica,
     /// This node is in an [`Outage`].
-    #[error("this node sees too few others to serve; try again, or at another node")]
+    #[error("this node sees too few nodes to serve; try again, or use another node")]
     NotServing,
-    /// No owner has answered a read within some seconds.
-    #[error("the cluster didn't answer a read in time; try again")]
+    /// No owner responded to a read within a few seconds.
+    #[error("the read timed out; try again")]
     ReadTimeout,
-    /// No owner has answered a change within some seconds, or it doesn't know the outcome.
-    #[error("the cluster didn't answer in time; a change may have been made or not")]
+    /// No owner responded to a write within a few seconds, or the owner doesn't know the outcome.
+    #[error("the request timed out; the write may or may not have been applied")]
     OutcomeUnknown,
 }
 
@@ -80,7 +80,7 @@ impl StoreError {
         !matches!(self, Self::Limit(_) | Self::TooLarge)
     }
 
-    /// The error for a code of the cores. `fallback` stands for all codes that don't say whether the request ran.
+    /// Converts an error code of the state machine. Codes that don't say whether the request ran become `fallback`.
     fn from_code(code: ErrorCode, fallback: Self) -> Self {
         match code {
             ErrorCode::LimitExceeded => Self::TooLarge,
@@ -93,10 +93,10 @@ impl StoreError {
     }
 }
 
-/// The outcome of each step of a transaction; `None` if a guard didn't hold, so that no step ran.
+/// The outcome of each step of a transaction; `None` if a guard failed, so that no step ran.
 pub type StepOutcomes = Option<SmallVec<[StepOutcome; 1]>>;
 
-/// See the module. Clones share everything.
+/// A handle to the cluster's values and job queues. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Store(Arc<Inner>);
 
@@ -107,17 +107,17 @@ struct Inner {
     outage: Arc<Outage>,
     shard: ShardId,
     slots: u16,
-    /// Requests to the cores name a channel. For values it doesn't matter which.
+    /// Every request must name a channel, but requests about values ignore it.
     placeholder_channel: Channel,
     pending: Mutex<PendingReplies>,
 }
 
-/// The values that this node owns. Most reads of them need no request.
+/// Reads the values that this node owns directly from the state machine. Most of these reads need no request.
 #[derive(Debug)]
 pub struct LocalReader {
-    /// The cores that hold them.
+    /// The state machine that stores the values.
     pub state_machine: SharedStateMachine,
-    /// The clock of the cores.
+    /// The state machine's clock.
     pub clock: fn() -> Millis,
 }
 
@@ -134,8 +134,8 @@ struct PendingReplies {
 }
 
 impl Store {
-    /// The store of a cluster with so many `slots`. It asks in the name of `shard`, whose mailbox goes to
-    /// [`Store::read_replies`].
+    /// Creates the store for a cluster with this many `slots`. It sends requests under the id `shard`, whose mailbox
+    /// must be passed to [`Store::read_replies`].
     pub fn new(
         engine: EngineSender,
         local: Option<LocalReader>,
@@ -147,12 +147,12 @@ impl Store {
         Self(Arc::new(Inner { engine, local, outage, shard, slots, placeholder_channel, pending }))
     }
 
-    /// The slot of a key. A transaction has keys of one slot.
+    /// The slot of a key. All keys of a transaction must be in one slot.
     pub fn slot(&self, key: &ValueKey) -> Slot {
         key.slot(self.0.slots)
     }
 
-    /// Reads a key. The result has all changes that were answered before, at any node.
+    /// Reads a key. The result reflects all writes that were acknowledged earlier, on any node.
     pub fn read(&self, key: ValueKey) -> StoreFuture<ValueState> {
         if let Some(state) = self.0.local.as_ref().and_then(|local| local.read(&key)) {
             return StoreFuture(FutureState::Ready(Some(Ok(state))));
@@ -160,7 +160,7 @@ impl Store {
         self.query_key(key)
     }
 
-    /// Reads a key. If the read `previous` is of the same slot, this one doesn't overtake it.
+    /// Reads a key without overtaking the `previous` read, if that is in the same slot.
     pub fn read_after(
         &self,
         previous: Option<&StoreFuture<ValueState>>,
@@ -179,7 +179,7 @@ impl Store {
         })
     }
 
-    /// Runs a transaction. It is answered when enough nodes hold what it has changed.
+    /// Runs a transaction. It completes once enough nodes store its changes.
     pub fn run(&self, transaction: Transaction) -> StoreFuture<StepOutcomes> {
         self.write(ValueRequest::Run(transaction), |reply| match reply {
             Reply::Values(ValueReply::Executed(outcomes)) => Some(Some(outcomes)),
@@ -196,7 +196,7 @@ impl Store {
         })
     }
 
-    /// Completes requests until the mailbox has no sender left. Only one task runs this.
+    /// Completes requests until all senders of the mailbox are dropped. Only one task may run this.
     pub async fn read_replies(self, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
         while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
@@ -205,7 +205,7 @@ impl Store {
                 if let ShardMessage::Reply { number, reply } = message
                     && let Some(caller) = pending.by_number.remove(&number)
                 {
-                    // The caller may have given up in the meantime.
+                    // The caller may have stopped waiting.
                     let _ignored = caller.send(reply);
                 }
             }
@@ -229,7 +229,7 @@ impl Store {
         StoreFuture::new(reply, extract, StoreError::OutcomeUnknown)
     }
 
-    /// The cores answer each request within some seconds, so there is no timer here.
+    /// The state machine replies to each request within a few seconds, so no timer is needed here.
     fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
         let Inner { engine, outage, shard, placeholder_channel, pending, .. } = &*self.0;
         if outage.is_prolonged() {
@@ -250,16 +250,16 @@ impl Store {
     }
 }
 
-/// The result of a request that is on its way. Dropping it doesn't take the request back.
+/// The future result of a request that was already sent. Dropping it doesn't cancel the request.
 #[derive(Debug)]
-#[must_use = "the request is made anyway, and its error would be lost"]
+#[must_use = "the request is sent anyway, and its error would be lost"]
 pub struct StoreFuture<T>(FutureState<T>);
 
 #[derive(Debug)]
 enum FutureState<T> {
-    /// `None` once it is taken.
+    /// `None` once the result is taken.
     Ready(Option<Result<T, StoreError>>),
-    /// The error is the result if no usable reply comes.
+    /// The error is the result if no usable reply arrives.
     Pending(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>, StoreError),
 }
 
@@ -276,7 +276,7 @@ impl<T> StoreFuture<T> {
     }
 }
 
-/// It never pins its result.
+/// The result is never pinned.
 impl<T> Unpin for StoreFuture<T> {}
 
 impl<T> Future for StoreFuture<T> {
@@ -285,7 +285,7 @@ impl<T> Future for StoreFuture<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match &mut self.0 {
             FutureState::Ready(result) => {
-                // A task that never has to wait still lets the others of its thread have their turns.
+                // A task whose results are always ready must still yield to the other tasks on its thread.
                 ready!(coop::poll_proceed(context)).made_progress();
                 result.take().unwrap_or(Err(StoreError::OutcomeUnknown))
             }

@@ -1,8 +1,8 @@
-//! Follows some publications on their way through the cluster. Each part of the way gives a span, in the terms of
-//! OpenTelemetry, and the node sends it to a collector.
+//! Distributed tracing of sampled publications. Each stage of a publication's path through the cluster yields an
+//! OpenTelemetry span, which the node sends to a collector.
 //!
-//! The context travels as a tag of the message, `traceparent`, which nodes of every version carry. So frames need no
-//! field for it, all other messages cost nothing, and subscribers can go on with the trace.
+//! The context is propagated as the message tag `traceparent`, which nodes of every version carry. So frames need no
+//! field for it, untraced messages cost nothing, and subscribers can continue the trace.
 mod event_spans;
 
 use std::fmt;
@@ -16,26 +16,27 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::message::{Message, TAG_BYTES_MAX};
 use crate::protocol::time::WallClock;
 
-/// The name of the tag, and of the header of HTTP.
+/// The name of the tag and of the HTTP header.
 pub const TRACEPARENT: &str = "traceparent";
-/// Bytes that the tag takes, as messages count them.
+/// The size of the tag, as counted against a message's tag limit.
 const TAG_BYTES: usize = TRACEPARENT.len() + 55 + 10;
-/// Spans that may wait for the collector. More are dropped, because messages wait for nobody who looks.
+/// Maximum number of spans queued for the collector. Further spans are dropped, because tracing must never delay
+/// messages.
 const SPANS_MAX: usize = 4_096;
 
-/// The place of a span in its trace, as W3C's Trace Context writes it.
+/// A W3C Trace Context, which identifies a span within its trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceContext {
-    /// The trace.
+    /// The trace id.
     pub trace_id: u128,
-    /// The span.
+    /// The span id.
     pub span_id: u64,
-    /// Whether its sender records the trace. If not, nobody should.
+    /// Whether the sender records the trace. If not, no node should.
     pub sampled: bool,
 }
 
 impl TraceContext {
-    /// Reads the value of a header or a tag. `None` if it is malformed.
+    /// Parses the value of a header or a tag. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('-');
         let mut hex = |len: usize| {
@@ -44,7 +45,7 @@ impl TraceContext {
             (field.len() == len && field.bytes().all(is_hex)).then_some(field)
         };
         let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
-        // Later versions may have more fields behind these.
+        // Newer versions may append more fields.
         if version == "ff" || (version == "00" && fields.next().is_some()) {
             return None;
         }
@@ -62,34 +63,34 @@ impl fmt::Display for TraceContext {
 }
 
 orbweb_cores::named_enum! {
-    /// A part of a publication's way.
+    /// A stage of a publication's path.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum SpanKind,
     /// The name of its spans.
     name {
-        /// From a client or the server API until it is acknowledged.
+        /// From the request of a client or the server API until the acknowledgement.
         Publish: "publish",
-        /// The owner gives it its place and sends it on.
+        /// The owner assigns the publication its position and forwards it.
         Owner: "own",
-        /// Another node takes its copy.
+        /// Another node stores it in its replica.
         Replicate: "copy",
-        /// A node hands it to its subscribers.
+        /// A node delivers it to its subscribers.
         Deliver: "deliver",
     }
 }
 
-/// A span that has ended. Times are in microseconds of the Unix epoch.
+/// A finished span. Times are in microseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceSpan {
-    /// Its place.
+    /// Its trace context.
     pub context: TraceContext,
-    /// The span that it belongs to, in the same trace; 0 = none.
+    /// The id of its parent span in the same trace; 0 = none.
     pub parent_id: u64,
-    /// The part of the way.
+    /// The stage that it covers.
     pub kind: SpanKind,
     /// The channel.
     pub channel: Channel,
-    /// When the part began.
+    /// When the span started.
     pub start_us: u64,
     /// When it ended.
     pub end_us: u64,
@@ -97,7 +98,7 @@ pub struct TraceSpan {
     pub failed: bool,
 }
 
-/// Begins spans. By default it is off, and none ever begins.
+/// Starts spans. The default tracer is disabled and never starts one.
 #[derive(Clone, Debug, Default)]
 pub struct Tracer(Option<Arc<TracerState>>);
 
@@ -111,7 +112,7 @@ struct TracerState {
     lost: LostSpans,
 }
 
-/// How many spans no collector has taken.
+/// Counts the spans that never reached the collector.
 pub type LostSpans = Arc<AtomicU64>;
 
 /// A span that hasn't ended.
@@ -122,8 +123,8 @@ pub struct OpenSpan {
 }
 
 impl Tracer {
-    /// A tracer, and the spans for the collector. It follows one in so many publications, and those whose publishers ask
-    /// for it; 0 = only these.
+    /// Creates a tracer, and the receiver of spans for the collector. It samples one in `sample_one_in` publications,
+    /// and also traces those whose publishers request it. With 0, it traces only the latter.
     pub fn new(
         sample_one_in: u32,
         (me, slots): (Incarnation, u16),
@@ -143,18 +144,18 @@ impl Tracer {
         )
     }
 
-    /// Counts the spans that no collector has taken; `None` if there is no collector.
+    /// Returns the counter of spans that never reached the collector; `None` if there is no collector.
     pub fn lost(&self) -> Option<LostSpans> {
         self.0.as_ref().map(|state| state.lost.clone())
     }
 
-    /// Whether any publication is followed.
+    /// Whether tracing is enabled.
     pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Begins to follow a publication, if its publisher has `incoming` for that or if it is the turn of one. Never follows
-    /// one whose publisher doesn't record its trace.
+    /// Starts tracing a publication if its publisher passed a sampled `incoming` context, or if it has no context and
+    /// is chosen at random. A publication with an unsampled context is never traced.
     pub fn start_publish_span(
         &self,
         incoming: Option<TraceContext>,
@@ -172,7 +173,7 @@ impl Tracer {
         Some(state.start_span((trace_id, parent_id), SpanKind::Publish, channel))
     }
 
-    /// Begins the span for a part of a message's way, if the message is followed.
+    /// Starts the span for one stage of a message's path, if the message is traced.
     pub fn start_child_span(
         &self,
         message: &Message,
@@ -207,12 +208,13 @@ impl TracerState {
 }
 
 impl OpenSpan {
-    /// Its place, for those to whom the request goes on.
+    /// The span's context, for propagation to downstream requests.
     pub fn context(&self) -> TraceContext {
         self.span.context
     }
 
-    /// Has all nodes follow this message, unless its tags leave no room for that.
+    /// Injects the context into the message's tags, so that all nodes trace it. Does nothing if that would exceed the
+    /// tag limit.
     pub fn inject(&self, message: &mut Arc<Message>) {
         let bytes = |(name, value): (&String, &String)| name.len() + value.len() + 10;
         if message.tags.iter().map(bytes).sum::<usize>() + TAG_BYTES <= TAG_BYTES_MAX {
@@ -224,7 +226,7 @@ impl OpenSpan {
     /// Ends the span now.
     pub fn end(mut self, failed: bool) {
         (self.span.end_us, self.span.failed) = (self.tracer.now_us(), failed);
-        // Without room, the collector is too slow or gone, which the log tells.
+        // A full or closed queue means that the collector is too slow or down, which the log reports.
         if self.tracer.spans.try_send(self.span).is_err() {
             self.tracer.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -244,12 +246,12 @@ mod tests {
 
     #[test]
     fn contexts_are_parsed_in_the_w3c_format() {
-        let context = TraceContext::parse(EXAMPLE).expect("its own example");
+        let context = TraceContext::parse(EXAMPLE).expect("the example from the W3C specification");
         assert_eq!(context.to_string(), EXAMPLE);
         let newer_version = format!("cc{}-more", &EXAMPLE[2..]);
-        assert_eq!(TraceContext::parse(&newer_version), Some(context), "a later version");
+        assert_eq!(TraceContext::parse(&newer_version), Some(context), "a newer version");
         let unsampled = EXAMPLE.replace("-01", "-00");
-        let parsed = TraceContext::parse(&unsampled).expect("not recorded, and sound");
+        let parsed = TraceContext::parse(&unsampled).expect("unsampled, but valid");
         assert_eq!(parsed, TraceContext { sampled: false, ..context });
         assert_eq!(parsed.to_string(), unsampled);
         let (long, zero) =
@@ -264,16 +266,16 @@ mod tests {
         let (tracer, mut spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
         let publish = tracer
             .start_publish_span(TraceContext::parse(EXAMPLE), &channel())
-            .expect("it was asked for");
+            .expect("the publisher requested tracing");
         let mut message = Arc::new(Message::default());
         assert!(
             tracer.start_child_span(&message, SpanKind::Replicate, &channel()).is_none(),
-            "nobody has marked it"
+            "the message has no context"
         );
         publish.inject(&mut message);
         tracer
             .start_child_span(&message, SpanKind::Replicate, &channel())
-            .expect("it is marked")
+            .expect("the context was injected")
             .end(false);
         publish.end(true);
         let (replicate, publish) =
@@ -301,7 +303,10 @@ mod tests {
         let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
         let tags = [("a".to_owned(), "b".repeat(TAG_BYTES_MAX - TAG_BYTES))].into();
         let mut message = Arc::new(Message { tags, ..Message::default() });
-        tracer.start_publish_span(None, &channel()).expect("each is followed").inject(&mut message);
+        tracer
+            .start_publish_span(None, &channel())
+            .expect("every publication is sampled")
+            .inject(&mut message);
         assert_eq!(message.tags.len(), 1);
     }
 
@@ -314,7 +319,7 @@ mod tests {
             Tracer::default()
                 .start_publish_span(TraceContext::parse(EXAMPLE), &channel())
                 .is_none(),
-            "it is off"
+            "the default tracer is disabled"
         );
     }
 }

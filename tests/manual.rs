@@ -1,16 +1,16 @@
-//! Compares the manual with the code: log events that ask for attention, codes that clients see, and links
-//! between pages. `src/cli/tests/manual.rs` compares the tables of settings and limits. Compares translated pages
-//! (`*.zh.md`) with the English ones, and the version in the chart and the changelog with that of the program.
+//! Checks the manual against the code: log events, codes that clients see, and links between pages.
+//! `src/cli/tests/manual.rs` checks the tables of settings and limits. This file also checks translated pages
+//! (`*.zh.md`) against the English ones, and the version in the Helm chart and the changelog against the crate version.
 use std::collections::BTreeSet;
 use std::fs::{read_dir, read_to_string};
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// All files with this extension in a folder and below.
+/// All files with this extension in a directory, recursively.
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in read_dir(directory).expect("a folder") {
+    for entry in read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.extend(files(&path, extension));
@@ -68,7 +68,7 @@ fn every_warning_and_error_event_is_documented() {
         let warnings = source.split("tracing::warn!(").skip(1);
         warnings.chain(source.split("tracing::error!(").skip(1)).map(arguments)
     });
-    // The name of the event is the last text of the call.
+    // The event name is the last string literal of the call.
     let events = calls.filter_map(|call| call.rsplit('"').nth(1)).map(str::to_owned);
     let events: BTreeSet<String> = events.collect();
     assert!(events.len() > 20, "{events:?}");
@@ -130,7 +130,7 @@ fn anchor(heading: &str) -> String {
     heading.trim().to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")
 }
 
-/// All pages of the manual, and those beside it.
+/// All pages of the manual, plus the READMEs and the changelog.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(ROOT);
     let top_level = ["README.md", "README.zh.md", "CHANGELOG.md", "simulations/README.md"];
@@ -139,9 +139,9 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The file that a link on a page leads to.
+/// The file that a link on a page points to.
 fn link_target(page: &Path, file: &str) -> PathBuf {
-    if file.is_empty() { page.to_owned() } else { page.parent().expect("its folder").join(file) }
+    if file.is_empty() { page.to_owned() } else { page.parent().expect("its directory").join(file) }
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn links_between_pages_resolve() {
         for link in links.filter(|link| !link.starts_with("http")) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
             let target = link_target(&page, file);
-            assert!(target.exists(), "{}: {link} isn't there", page.display());
+            assert!(target.exists(), "{}: {link} doesn't exist", page.display());
             let found = heading.is_empty()
                 || headings(&read_to_string(&target).expect("a page"))
                     .any(|it| anchor(it) == heading);
@@ -181,7 +181,7 @@ fn headings(page: &str) -> impl Iterator<Item = &str> {
     headings.map(|(_, line)| line.trim_start_matches('#').trim())
 }
 
-/// A line of code without its comment, which translations say in their own words.
+/// Strips the comment from a line of code, because comments are translated.
 fn without_comment<'a>(line: &'a str, language: &str) -> &'a str {
     let marker = if matches!(language, "js" | "php") { "//" } else { "#" };
     let (mut quote, mut before) = (None, ' ');
@@ -198,7 +198,7 @@ fn without_comment<'a>(line: &'a str, language: &str) -> &'a str {
     line.trim()
 }
 
-/// A link as the English page has it: to the English target, and to the heading at the same place there.
+/// Maps a link to its English equivalent: the English target page, and the heading at the same index there.
 fn english_link(page: &Path, link: &str) -> String {
     let english = link.replace(".zh.md", ".md");
     let (Some((file, heading)), false) = (link.split_once('#'), link.starts_with("http")) else {
@@ -233,7 +233,7 @@ fn invariant_parts(page: &Path, line: &str) -> Vec<String> {
     parts
 }
 
-/// The sections of a page, each with its heading and what a translation of it must have, too.
+/// The sections of a page, each with its heading and the elements that a translation must also have.
 fn sections(page: &Path) -> Vec<(String, BTreeSet<String>)> {
     let text = read_to_string(page).expect("a page");
     let mut sections: Vec<(String, BTreeSet<String>)> = Vec::new();
@@ -282,8 +282,9 @@ fn translations_match_the_english_pages() {
         }
         for ((heading, translated), (original_heading, english)) in translated.iter().zip(&english)
         {
-            let missing =
-                |page: &str, heading: &str, item| format!("{page}, \"{heading}\", lacks {item}");
+            let missing = |page: &str, heading: &str, item| {
+                format!("{page}, \"{heading}\", is missing {item}")
+            };
             mismatches
                 .extend(english.difference(translated).map(|item| missing(&name, heading, item)));
             mismatches.extend(

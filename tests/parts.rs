@@ -1,4 +1,5 @@
-//! No part of a node ends without a word. A test program of its own, because a process has one node.
+//! A node notices when any of its critical tasks stops. This is a separate test binary, because a process has only one
+//! node.
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 /// Longer than anything here takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A node with all parts that a configuration can ask for, except those that need another server.
+/// Enables all optional tasks, except those that need another server.
 fn config(data_dir: &Path) -> Config {
     let mut config = Config {
         name: "n1".parse().expect("a legal name"),
@@ -23,36 +24,37 @@ fn config(data_dir: &Path) -> Config {
         data_dir: Some(data_dir.to_owned()),
         ..Config::default()
     };
-    // All on this thread, where a test can end each task.
+    // Run everything on this thread, where the test can abort each task.
     config.client.shards = 1;
     config.traces.url = Some("http://127.0.0.1:9/".to_owned());
     config
 }
 
-/// Ends all parts of a node. Each must tell it.
+/// Aborts all critical tasks of a node. Each abort must be reported.
 async fn abort_each_task() {
-    let directory = TempDir::new().expect("a folder");
+    let directory = TempDir::new().expect("a directory");
     let config = config(directory.path());
     let environment = Environment::bind(&config).expect("free ports");
     let _node = Node::start(config, environment).await.expect("a node");
     let critical = tasks::critical_tasks();
     let mut unreported: BTreeSet<&str> = critical.iter().map(|(name, _)| *name).collect();
-    for name in ["data", "door of links", "engine", "membership", "outlook", "shard"] {
+    for name in ["data", "link listener", "engine", "membership", "cluster state", "shard"] {
         assert!(unreported.contains(name), "{name} is missing in {unreported:?}");
     }
     critical.iter().for_each(|(_, task)| task.abort());
     while !unreported.is_empty() {
         let failure = timeout(TIMEOUT, tasks::next_exit()).await;
-        let failure = failure.unwrap_or_else(|_| panic!("no word of {unreported:?}"));
+        let failure =
+            failure.unwrap_or_else(|_| panic!("no failure was reported for {unreported:?}"));
         unreported.remove(failure.name.as_str());
     }
 }
 
-/// Runs a node as `orbweb serve` does until one part of it ends, and returns its error.
+/// Runs a node as `orbweb serve` does, aborts one of its tasks, and returns the node's error.
 async fn error_after_abort(task_name: &str) -> String {
-    let directory = TempDir::new().expect("a folder");
+    let directory = TempDir::new().expect("a directory");
     let source = ConfigSource {
-        load: Box::new(|| anyhow::bail!("nobody asks for it")),
+        load: Box::new(|| anyhow::bail!("this test never reloads")),
         set_log_level: Box::new(|_| Ok(())),
     };
     let abort_one = async {
@@ -66,13 +68,13 @@ async fn error_after_abort(task_name: &str) -> String {
         }
     };
     let both = async { tokio::join!(run(config(directory.path()), source), abort_one) };
-    let (result, ()) = timeout(TIMEOUT, both).await.expect("an end in time");
-    format!("{:#}", result.expect_err("a node can't go on without it"))
+    let (result, ()) = timeout(TIMEOUT, both).await.expect("the node exits in time");
+    format!("{:#}", result.expect_err("a node can't run without this task"))
 }
 
 #[tokio::test]
 async fn a_node_exits_if_one_of_its_critical_tasks_stops() {
     let error = LocalSet::new().run_until(error_after_abort("membership")).await;
-    assert_eq!(error, r#"this node can't go on: its part "membership" has ended"#);
+    assert_eq!(error, r#"this node can't continue: its task "membership" has exited"#);
     LocalSet::new().run_until(abort_each_task()).await;
 }

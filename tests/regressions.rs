@@ -1,5 +1,5 @@
-//! Bugs that the simulations found, each as the shortest order of events that shows it. The cores of some
-//! nodes run here as the engine runs them, and a test can lose frames between them.
+//! Regression tests for bugs that the simulations found, each reduced to the shortest sequence of events. The state
+//! machines of a few nodes run here as they do in the engine, and a test can drop frames between them.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ const OPTIONS: ChannelOptions = ChannelOptions {
     join_leave: false,
 };
 
-/// A frame on its way.
+/// A frame in flight.
 #[derive(Clone, Debug)]
 struct Sent {
     from: Incarnation,
@@ -47,22 +47,22 @@ struct Sent {
 
 type DropFilter = Box<dyn FnMut(&Sent) -> bool>;
 
-/// Some nodes, and the frames between them.
+/// An in-memory cluster of state machines, and the frames between them.
 struct Cluster {
     machines: BTreeMap<Incarnation, StateMachine>,
     now: u64,
-    /// Whether a frame doesn't arrive.
+    /// Returns true for frames that the network drops.
     should_drop: DropFilter,
-    /// All frames that were sent, with the time.
+    /// All frames that were sent, with their send times.
     sent: Vec<(u64, Sent)>,
     last_request: u64,
     replies: BTreeMap<u64, Reply>,
-    /// Nodes whose clients got a publication.
+    /// The nodes that delivered a publication to their clients.
     delivered_on: Vec<Incarnation>,
 }
 
 impl Cluster {
-    /// So many nodes that have found each other.
+    /// Creates a cluster of this many nodes that know each other.
     fn new(nodes: u128) -> Self {
         let nodes: Vec<Incarnation> = (1..=nodes).map(Incarnation).collect();
         let machine =
@@ -81,8 +81,7 @@ impl Cluster {
         cluster
     }
 
-    /// Tells the nodes in `to` that the cluster is `nodes` from now on. Those `outside` are alive and own
-    /// nothing.
+    /// Gives the nodes in `to` a view that consists of `nodes`. The nodes in `outside` are alive but own no slots.
     fn set_view(&mut self, to: &[Incarnation], nodes: &[Incarnation], outside: &[Incarnation]) {
         let serving = if nodes.len() > 1 { Serving::Full } else { Serving::Standalone };
         let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
@@ -166,7 +165,7 @@ impl Cluster {
         matches!(self.replies.get(&number), Some(Reply::Published { .. }))
     }
 
-    /// The nodes in the order of their claim to the channel's slot: owner, follower, the others.
+    /// The nodes in preference order for the channel's slot: owner, follower, the others.
     fn roles(&self) -> Vec<Incarnation> {
         let (_, machine) = self.machines.first_key_value().expect("a node");
         machine
@@ -182,7 +181,7 @@ impl Cluster {
         self.machines.iter().filter(|(_, machine)| owns(machine)).map(|(node, _)| *node).collect()
     }
 
-    /// How many publications a node holds of the channel.
+    /// How many of the channel's publications a node stores.
     fn stored_on(&self, node: Incarnation) -> usize {
         let slot_data = self.machines[&node].ownership().slot_data(news_channel().slot(SLOTS));
         slot_data.map_or(0, |slot_data| slot_data.publications().count())
@@ -212,10 +211,10 @@ fn only_one_retransmission_is_in_flight_at_a_time() {
     let request = RequestId { shard: ShardId(0), number: 1 };
     let body = OperationBody::Publish { message: Arc::default(), key: None };
     let to = Destination { slot, channel: news_channel(), options: OPTIONS };
-    operations.try_push(request, to, body, Millis(0)).expect("room");
+    operations.try_push(request, to, body, Millis(0)).expect("the queue has capacity");
     operations.prepare_send(slot, OperationsToSend::From(0), Epoch::NONE, owner, Millis(0));
     assert!(operations.rewind(slot, 1, owner, Millis(10)));
-    assert!(!operations.rewind(slot, 1, owner, Millis(11)), "it is on its way");
+    assert!(!operations.rewind(slot, 1, owner, Millis(11)), "it is in flight");
     assert!(operations.rewind(slot, 1, owner, Millis(5_000)), "it may be lost");
 }
 
@@ -230,14 +229,14 @@ fn a_claimant_retries_before_it_proceeds_without_a_node() {
         first && !std::mem::replace(&mut lost, true)
     });
     cluster.machines.remove(&owner);
-    // The heir is told last. Otherwise the others would tell it of the dead node as if that lived.
+    // The successor gets the view last. Otherwise the others would report the dead node to it as alive.
     cluster.set_view(&[third, fourth, successor], &[successor, third, fourth], &[]);
     cluster.run(1_500);
     assert_eq!(cluster.owners(), [successor]);
     assert_eq!(
         cluster.machines[&successor].status().counters.slots_won_incomplete,
         0,
-        "it has what the third holds"
+        "it has the third's data"
     );
 }
 
@@ -248,8 +247,8 @@ fn two_owners_that_are_unaware_of_each_other_resolve_the_conflict() {
     cluster.should_drop = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&owner));
     cluster.set_view(&[successor, third], &[successor, third], &[]);
     cluster.run(2_000);
-    assert_eq!(cluster.owners().len(), 2, "nobody has told the first");
-    // The first frames after they see each other again are lost, too.
+    assert_eq!(cluster.owners().len(), 2, "the first owner is unaware");
+    // The first frames after the partition heals are lost, too.
     cluster.set_view(&[successor, third], &[owner, successor, third], &[]);
     cluster.run(200);
     cluster.should_drop = Box::new(|_| false);
@@ -263,14 +262,15 @@ fn a_client_that_subscribes_during_a_snapshot_transfer_misses_no_publication() {
     let [owner, follower, third] = cluster.roles()[..] else { panic!("three nodes") };
     cluster.publish(third, news_channel(), 1);
     cluster.run(200);
-    // The owner hears late that its follower holds the next two, and the client subscribes between them.
+    // The follower's acknowledgements of the next two publications are delayed, and the client subscribes between the
+    // two.
     cluster.should_drop = Box::new(|sent| matches!(sent.frame, PeerFrame::Replicated { .. }));
     cluster.publish(third, news_channel(), 1);
     let (client, info, recover) = (ClientId(7), None, Recover::No);
     let subscribed =
         cluster.request(third, news_channel(), RequestKind::Subscribe { client, info, recover });
     let own = cluster.publish(third, news_channel(), 1);
-    // The follower takes itself for the owner for a moment, so the owner asks for its copy.
+    // The follower briefly considers itself the owner, so the owner requests a snapshot from it.
     let slot = news_channel().slot(SLOTS);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: 1 }];
     let owned = PeerFrame::Owned { slots, is_preferred_owner: false };
@@ -285,11 +285,7 @@ fn a_client_that_subscribes_during_a_snapshot_transfer_misses_no_publication() {
     else {
         panic!("{:?}", cluster.replies.get(&subscribed));
     };
-    assert_eq!(
-        (position.offset, cluster.delivered_on.len()),
-        (2, 1),
-        "its own comes behind the answer"
-    );
+    assert_eq!((position.offset, cluster.delivered_on.len()), (2, 1), "its own follows the reply");
 }
 
 #[test]
@@ -299,7 +295,7 @@ fn a_follower_catches_up_on_what_its_substitute_stored() {
     cluster.should_drop = Box::new(move |sent: &Sent| (sent.from, sent.to) == (owner, follower));
     let number = cluster.publish(owner, news_channel(), 1);
     cluster.run(1_000);
-    assert!(cluster.is_published(number), "the third stands in");
+    assert!(cluster.is_published(number), "the third node is a substitute follower");
     assert_eq!(cluster.stored_on(follower), 0);
     cluster.should_drop = Box::new(|_| false);
     cluster.run(2_500);
@@ -312,7 +308,7 @@ fn a_follower_remembers_a_commit_that_arrives_before_its_snapshot() {
     let [owner, follower, third] = cluster.roles()[..] else { panic!("three nodes") };
     cluster.set_view(&[owner, third], &[owner, third], &[]);
     cluster.publish(owner, news_channel(), 1);
-    // The copy with the first publication takes long; the second and its commit come before it.
+    // The snapshot with the first publication is delayed. The second publication and its commit arrive before it.
     let is_snapshot = move |sent: &Sent| {
         sent.to == follower
             && matches!(&sent.frame, PeerFrame::Pulled { snapshots: copies, .. } if !copies.is_empty())
@@ -321,7 +317,7 @@ fn a_follower_remembers_a_commit_that_arrives_before_its_snapshot() {
     cluster.set_view(&[owner, third], &[owner, follower, third], &[]);
     cluster.run(200);
     let (_, snapshot) =
-        cluster.sent.iter().find(|(_, sent)| is_snapshot(sent)).expect("a copy").clone();
+        cluster.sent.iter().find(|(_, sent)| is_snapshot(sent)).expect("a snapshot").clone();
     let second = cluster.publish(owner, news_channel(), 1);
     cluster.run(300);
     assert!(cluster.is_published(second));
@@ -329,7 +325,7 @@ fn a_follower_remembers_a_commit_that_arrives_before_its_snapshot() {
     cluster.dispatch(follower, receive_event(snapshot));
     let slot_data = cluster.machines[&follower].ownership().slot_data(news_channel().slot(SLOTS));
     let stream =
-        slot_data.and_then(|slot_data| slot_data.stream(&news_channel())).expect("its copy");
+        slot_data.and_then(|slot_data| slot_data.stream(&news_channel())).expect("its replica");
     assert_eq!((stream.len(), stream.committed().offset), (2, 2));
 }
 
@@ -355,7 +351,7 @@ fn a_late_duplicate_frame_rolls_nothing_back() {
     let changes = |sent: &Sent| matches!(&sent.frame, PeerFrame::Replicate { tails } if !tails[0].changes.is_empty());
     let (_, late) =
         cluster.sent.iter().rfind(|(_, sent)| changes(sent)).expect("it was replicated").clone();
-    // The owner begins anew with its follower.
+    // The owner restarts replication to its follower.
     cluster.set_view(&[owner], &[owner], &[]);
     cluster.run(100);
     cluster.set_view(&[owner], &[owner, follower], &[]);
@@ -392,7 +388,7 @@ fn a_claimant_learns_of_gateways_that_only_the_owner_knows() {
 fn a_recently_requested_snapshot_is_not_requested_again() {
     let mut cluster = Cluster::new(3);
     let [leaving, successor, third] = cluster.roles()[..] else { panic!("three nodes") };
-    // The leaving node accepts a publication that no other node hears of, while others take its slots.
+    // The leaving node accepts a publication that no other node receives, while the others claim its slots.
     cluster.should_drop = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&leaving));
     cluster.set_view(&[successor, third], &[successor, third], &[]);
     cluster.publish(leaving, news_channel(), 1);
@@ -407,7 +403,7 @@ fn a_recently_requested_snapshot_is_not_requested_again() {
     assert_eq!(pulls.count(), 1);
 }
 
-/// A single node that holds two slots. Each is several times as large as what may be on its way at once.
+/// A single node with two slots. Each is several times as large as the in-flight limit of snapshot transfers.
 fn node_with_large_slots() -> (Cluster, Incarnation, [Slot; 2]) {
     let (mut cluster, node) = (Cluster::new(1), Incarnation(1));
     let one = news_channel().slot(SLOTS);
@@ -429,7 +425,7 @@ fn pull(pull: u64, slot: Slot) -> Event {
 }
 
 impl Cluster {
-    /// How many parts of a copy were sent.
+    /// How many snapshot chunks were sent for this pull.
     fn chunks_sent(&self, number: u64) -> u64 {
         let matches_pull =
             |sent: &Sent| matches!(sent.frame, PeerFrame::Pulled { pull, .. } if pull == number);
@@ -462,7 +458,7 @@ fn a_publication_is_acknowledged_after_history_removal_and_an_owner_change() {
     let all = [owner, follower, successor, gateway];
     cluster.set_view(&all, &[owner, follower, gateway], &[successor]);
     cluster.run(1_000);
-    // The owner takes both, and its answers are lost.
+    // The owner applies both operations, and its responses are lost.
     cluster.should_drop = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Result { .. }));
     let published = cluster.publish(gateway, news_channel(), 1);
     let removed = cluster.request(

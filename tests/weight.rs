@@ -1,5 +1,5 @@
-//! A node counts about as much memory as its process takes. A test program of its own, so that
-//! nothing else takes or frees memory meanwhile. It reads `/proc`.
+//! Checks that a node's memory accounting is close to the resident memory of its process. This is a separate test
+//! binary, so that nothing else allocates or frees memory meanwhile. It reads `/proc`.
 #![cfg(target_os = "linux")]
 use orbweb::ownership::slot_data::SlotData;
 use orbweb::protocol::channel::{Channel, ChannelOptions};
@@ -14,14 +14,14 @@ const OPTIONS: ChannelOptions = ChannelOptions {
     join_leave: false,
 };
 
-/// Resident bytes of this process, files excepted.
+/// Resident bytes of this process, excluding file-backed pages.
 fn resident_bytes() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
     let pages: Vec<usize> = pages.split(' ').map_while(|n| n.parse().ok()).collect();
     (pages[1] - pages[2]) * rustix::param::page_size()
 }
 
-/// Each case needs more memory than the ones before have left free.
+/// Each case needs more memory than the previous cases have freed.
 #[test]
 fn accounted_memory_is_close_to_resident_memory() {
     for (streams, per_stream, bytes) in [(40_000, 1, 100), (10_000, 20, 100), (60, 50, 65_000)] {
@@ -45,9 +45,9 @@ fn accounted_memory_is_close_to_resident_memory() {
         let ratio = accounted.max(resident) as f64 / accounted.min(resident) as f64;
         assert!(
             ratio < 1.25,
-            "{streams} streams of {per_stream} × {bytes} bytes: {accounted} bytes are counted, {resident} taken"
+            "{streams} streams of {per_stream} × {bytes} bytes: {accounted} bytes accounted, {resident} resident"
         );
-        // Kept until the end. Otherwise the next case would first use the memory that this one frees.
+        // Leak it. Otherwise the next case would reuse the memory that this one frees.
         std::mem::forget(slot_data);
     }
 }

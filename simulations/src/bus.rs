@@ -1,5 +1,5 @@
-//! Processes on several nodes subscribe, publish and count, while letters between the nodes get lost, are late or come
-//! twice, links break, and nodes die and join. The shipped switchboard of the bus decides.
+//! Simulates the bus with its production router. Processes on several nodes subscribe, publish and count subscribers.
+//! Meanwhile packets are lost, delayed or duplicated, links fail, and nodes crash and join.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,19 +22,19 @@ use processes::BusNode;
 
 /// Virtual milliseconds between two steps.
 const STEP_MS: u64 = 25;
-/// After the last fault has ended, everything has arrived within this time.
+/// All messages must arrive within this time after the last fault.
 const SETTLE_MS: u64 = 10_000;
 
-/// Sizes and rates of one run.
+/// Sizes and fault rates of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BusConfig {
     nodes: usize,
     fault_phase_ms: u64,
     latency_ms: u64,
     fault_interval_ms: u64,
-    /// The pause between two things that the processes of a node do.
+    /// Mean interval between two operations of a node's processes.
     operation_interval_ms: u64,
-    /// Whether a fault may last so long that nodes give each other up.
+    /// Whether a fault may last so long that the nodes time each other out.
     has_long_faults: bool,
     /// Whether publishers fill the memory of their nodes.
     has_floods: bool,
@@ -55,7 +55,7 @@ impl BusConfig {
     }
 }
 
-/// Something that happens at its time.
+/// A scheduled event.
 #[derive(Debug)]
 enum BusEvent {
     Packet {
@@ -63,7 +63,7 @@ enum BusEvent {
         to: Incarnation,
         packet: bytes::Bytes,
     },
-    /// Membership at one node changes its mind about another.
+    /// The membership of node `at` marks `peer` as alive or dead.
     MembershipChange {
         at: Incarnation,
         peer: Incarnation,
@@ -77,13 +77,13 @@ struct BusWorld {
     timeline: Timeline,
     started_at: Instant,
     now: u64,
-    /// Processes act until the last fault has ended and some time has passed.
+    /// Processes keep working until some time after the last fault.
     busy_until: u64,
     nodes: BTreeMap<Incarnation, BusNode>,
     network: BusNetwork,
-    /// By time, and in the order in which they were caused.
+    /// Ordered by time, then by insertion.
     events: BTreeMap<(u64, u64), BusEvent>,
-    /// Numbers events, subscribers and messages.
+    /// The last id given to an event, subscriber or message.
     last_id: u64,
     checker: MessageChecker,
     outcome: Outcome,
@@ -144,11 +144,11 @@ impl BusWorld {
                 if !self.nodes.contains_key(&at) {
                     return Ok(());
                 }
-                // A round that has ended in this step couldn't ask a node that is seen only now.
+                // A round that completed in this step could not query a node that is only now discovered.
                 self.complete_waits(at)?;
                 let is_alive = is_alive && self.nodes.contains_key(&peer);
                 self.node(at).set_peer_alive(peer, is_alive, now);
-                let verb = if is_alive { "sees" } else { "misses" };
+                let verb = if is_alive { "sees" } else { "no longer sees" };
                 self.log(format_args!("{at:?} {verb} {peer:?}"));
                 Ok(())
             }
@@ -167,7 +167,7 @@ impl BusWorld {
 
     fn send_packets(&mut self, from: Incarnation) -> anyhow::Result<()> {
         let now = self.instant();
-        // The shipped task sleeps while the switchboard isn't busy.
+        // The production task sleeps while the router is idle.
         let Some(node) = self.nodes.get_mut(&from).filter(|it| it.router.has_pending_work()) else {
             return Ok(());
         };

@@ -1,6 +1,6 @@
-//! Nodes that serve applications of GatewayWorker die, pause, restart and leave, while their clients come and go, and
-//! letters between them are late or get lost. The shipped code decides which node has workers told that the clients of a
-//! dead one are gone.
+//! Simulates the client backups of GatewayWorker: the `closings` scenario. Nodes crash, pause, restart and leave while
+//! clients connect and disconnect, and packets between nodes are delayed or lost. The production code decides which
+//! node sends workers the close events for the clients of a dead node.
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -23,12 +23,12 @@ use process::{Message, PendingReport, Process};
 
 /// Virtual milliseconds between two steps.
 const STEP_MS: u64 = 10;
-/// Pause between two looks of a node for dead ones.
+/// Interval at which a node checks for dead nodes.
 const POLL_INTERVAL_MS: u64 = 200;
-/// Without faults, everything comes to rest within this time: a silent node counts as dead after 10 s.
+/// Without faults, the cluster settles within this time. An unreachable node counts as dead after 10 s.
 const SETTLE_MS: u64 = 20_000;
 
-/// Sizes and rates of one run.
+/// Sizes and fault rates of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BackupConfig {
     nodes: usize,
@@ -36,11 +36,11 @@ pub(crate) struct BackupConfig {
     /// Whether workers reach all nodes at one address.
     shared_address: bool,
     latency_ms: u64,
-    /// Letters lost, in 100.
+    /// Percentage of lost packets.
     loss_percent: u32,
-    /// Letters that take up to two seconds, in 100.
+    /// Percentage of packets that are delayed by up to two seconds.
     delay_percent: u32,
-    /// Milliseconds between two faults.
+    /// Mean interval between two faults.
     fault_interval_ms: u64,
     pause_ms_max: u64,
 }
@@ -67,16 +67,16 @@ impl BackupConfig {
     }
 }
 
-/// The changes that a node sees in another one.
+/// The state in which one node sees another.
 #[derive(Clone, Copy, Debug)]
 enum PeerState {
     Up(ServingNode),
     Missing,
-    /// Missing, and its process is known to be gone.
+    /// Missing, and its process is known to have exited.
     Dead,
 }
 
-/// Something that happens at its time.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event {
     Packet { from: Incarnation, to: Incarnation, number: u64, message: Message },
@@ -92,9 +92,10 @@ struct BackupWorld {
     started_at: Instant,
     now: u64,
     processes: BTreeMap<Incarnation, Process>,
-    /// By time, and in the order in which they were caused.
+    /// Ordered by time, then by insertion.
     events: BTreeMap<(u64, u64), Event>,
-    /// Letters and sights keep their order between two nodes: the last time of each.
+    /// The latest scheduled time for each pair of nodes, separately for packets (`false`) and membership changes
+    /// (`true`). It keeps both in FIFO order.
     last_scheduled: BTreeMap<(Incarnation, Incarnation, bool), u64>,
     last_id: u64,
     checker: OnCloseChecker,
@@ -161,7 +162,7 @@ impl BackupWorld {
         self.timeline.log(self.now, event);
     }
 
-    /// Lets something happen later, behind everything that is on the same way.
+    /// Schedules an event, after all earlier events of the same queue.
     fn schedule(&mut self, queue: (Incarnation, Incarnation, bool), at: u64, event: Event) {
         let last = self.last_scheduled.entry(queue).or_default();
         *last = at.max(*last);
@@ -173,7 +174,7 @@ impl BackupWorld {
         if let Event::Packet { to: at, .. } | Event::MembershipChange { at, .. } = &event
             && let Some(process) = self.processes.get(at)
         {
-            // A node that stood still doesn't believe what it sees at first.
+            // A node that was paused ignores membership changes for a moment.
             let is_suspect =
                 process.paused_until > 0 && matches!(event, Event::MembershipChange { .. });
             let ready = process.paused_until + if is_suspect { 300 } else { 0 };
@@ -206,9 +207,11 @@ impl BackupWorld {
             Message::Report(report) => process.backups.handle_report(from, report),
             Message::RequestClose(dead, turn) => {
                 let allowed = process.backups.handle_approval_request(dead, turn);
-                let response = if allowed { "lets" } else { "doesn't let" };
-                self.log(format_args!("{to:?} {response} {from:?} tell of {dead:?}"));
-                self.outcome.mark("refused to tell of a dead node", u64::from(!allowed));
+                let response = if allowed { "allows" } else { "forbids" };
+                self.log(format_args!(
+                    "{to:?} {response} {from:?} to close the clients of {dead:?}"
+                ));
+                self.outcome.mark("report of a dead node denied", u64::from(!allowed));
                 match allowed {
                     true => self.checker.hand_over(dead, to, from),
                     false => self.checker.hand_over(dead, from, to),
@@ -220,7 +223,9 @@ impl BackupWorld {
                     process.handle_response(request_number, accepted, self.now)
                 {
                     if self.checker.backup_node(to) != Some(backup_node) {
-                        self.log(format_args!("{backup_node:?} knows the clients of {to:?}"));
+                        self.log(format_args!(
+                            "{backup_node:?} has a backup of the clients of {to:?}"
+                        ));
                     }
                     self.checker.record_backup(to, backup_node, at);
                     let is_paused = |it: &Process| it.paused_until > self.now;
@@ -234,7 +239,7 @@ impl BackupWorld {
         self.send(to, from, Message::Response(number, response));
     }
 
-    /// Returns the letter's number.
+    /// Returns the packet's number.
     fn send(&mut self, from: Incarnation, to: Incarnation, message: Message) -> u64 {
         let BackupConfig { latency_ms, loss_percent, delay_percent, .. } = self.config;
         let is_delayed = self.rng.random_range(0..100) < delay_percent;
@@ -248,18 +253,18 @@ impl BackupWorld {
         number
     }
 
-    /// Lets a process do what is due.
+    /// Runs the work of a process that is due.
     fn step_process(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let now = self.now;
         let is_running = |it: &&mut Process| it.paused_until <= now;
         let Some(process) = self.processes.get_mut(&id).filter(is_running) else { return Ok(()) };
         let may_die = now < self.config.fault_phase_ms && !process.is_leaving;
         if let Some((to, report)) = process.next_report(now) {
-            // Two nodes know the clients now, and one of them is to forget them.
+            // Two nodes have the backup now, and this report makes the old one drop it.
             let is_release =
                 !report.complete && report.updated.is_empty() && report.removed.is_empty();
             if is_release && may_die && self.rng.random_bool(0.2) {
-                self.outcome.mark("crash with two keepers", 1);
+                self.outcome.mark("crash with two backup nodes", 1);
                 self.kill(id);
                 return Ok(());
             }
@@ -274,7 +279,7 @@ impl BackupWorld {
         if now.is_multiple_of(POLL_INTERVAL_MS) { self.poll_dead_nodes(id) } else { Ok(()) }
     }
 
-    /// Lets a process look for dead nodes.
+    /// Lets a process check for dead nodes.
     fn poll_dead_nodes(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let at = self.started_at + Duration::from_millis(self.now);
         let Some(process) = self.processes.get_mut(&id) else { return Ok(()) };
@@ -290,8 +295,11 @@ impl BackupWorld {
                     }
                 }
                 BackupAction::SendCloseEvents(_, clients) => {
-                    self.log(format_args!("{id:?} tells of {} clients of {dead:?}", clients.len()));
-                    self.outcome.mark("closed for a dead node", clients.len() as u64);
+                    self.log(format_args!(
+                        "{id:?} sends close events for {} clients of {dead:?}",
+                        clients.len()
+                    ));
+                    self.outcome.mark("client of a dead node closed", clients.len() as u64);
                     for backup in clients {
                         self.checker.check_close_event(id, backup.id, self.now)?;
                     }
@@ -301,7 +309,7 @@ impl BackupWorld {
         Ok(())
     }
 
-    /// Clients come and go, and get other sessions.
+    /// Clients connect, disconnect and change their sessions.
     fn churn_clients(&mut self, id: Incarnation) {
         self.last_id += 1;
         let (roll, number, now) = (self.rng.random_range(0..100), self.last_id as u32, self.now);

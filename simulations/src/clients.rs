@@ -1,4 +1,4 @@
-//! Virtual clients: what they publish, what is acknowledged to them, and what they see.
+//! Simulated clients: what they publish, what is acknowledged to them, and what they receive.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb::delivery::event::RequestId;
@@ -15,7 +15,7 @@ use crate::checkers::user_records::UserWrites;
 use crate::checkers::values::{Counter, LockChecker, PersistentValues};
 use crate::checkers::webhook_events::EventIds;
 
-/// The configuration of most channels of a run: their histories outlast it.
+/// The options of most channels of a run, the *retained* channels: their histories outlast the run.
 pub(crate) const RETAINED: ChannelOptions = ChannelOptions {
     history_size: 100_000,
     history_ttl_ms: 600_000,
@@ -23,89 +23,88 @@ pub(crate) const RETAINED: ChannelOptions = ChannelOptions {
     join_leave: true,
 };
 
-/// The configuration of brief channels: as busy as others, but old publications are dropped.
+/// The options of *capped* channels: as busy as the others, but with a small history that drops old publications.
 pub(crate) const CAPPED: ChannelOptions = ChannelOptions { history_size: 30, ..RETAINED };
 
-/// The configuration of fleeting channels: short histories, forgotten when idle for a moment.
+/// The options of *expiring* channels: a tiny history that expires after a moment without publications.
 pub(crate) const EXPIRING: ChannelOptions =
     ChannelOptions { history_size: 3, history_ttl_ms: 300, presence: false, join_leave: false };
 
-/// A request that waits for its answer.
+/// A request that waits for its response.
 #[derive(Clone, Debug)]
 pub(crate) enum PendingRequest {
-    /// A publication of this payload, with an idempotency key or without.
+    /// A publication of this payload, with or without an idempotency key.
     Publish { channel: Channel, payload: u64, keyed: bool },
     /// A subscription.
     Subscribe { client: ClientId },
-    /// A question for a channel's presence.
+    /// A presence query.
     Presence { channel: Channel },
-    /// A change of one field of a user's record; `number` counts the changes of this field.
+    /// A change of one field of a user's record. `number` is its index among the changes of this field.
     ChangeUser { user: Channel, change: UserChange, number: usize },
-    /// A publication of this payload that isn't kept, with an idempotency key.
+    /// A publication of this payload that has an idempotency key and skips the history.
     PublishSkipHistory { channel: Channel, payload: u64 },
-    /// The removal of a channel's history; `number` counts those of this channel.
+    /// A removal of a channel's history. `number` is its index among the removals of this channel.
     RemoveHistory { channel: Channel, number: usize },
-    /// A question for a user's attributes.
+    /// A query for a user's attributes.
     Attributes { user: Channel, requested_at: u64 },
-    /// A connection of a user who comes and goes.
+    /// A connection of a tracked user.
     Connect { user_index: usize, client: ClientId },
-    /// A subscription to the status of a user who comes and goes.
+    /// A subscription to the status of a tracked user.
     Watch { user_index: usize, client: ClientId },
-    /// Is this user connected?
+    /// A query for the status of a tracked user.
     Status { user_index: usize },
-    /// A question for a channel's history. The answer must contain the first `acknowledged` of its acknowledged
-    /// publications.
+    /// A history query. The response must contain the channel's first `acknowledged` acknowledged publications.
     History { channel: Channel, acknowledged: usize, requested_at: u64 },
-    /// Something about values.
+    /// A request of the value workload.
     Value(ValueOp),
     /// An operation in one of the recorded histories of values.
     Recorded { history: usize, call: usize },
 }
 
-/// A request about values. `min` is the highest number that its counter was known to have when it began.
+/// A request of the value workload. `min` is the highest value that its counter was known to have when it started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ValueOp {
-    /// Add 1 to a counter.
+    /// Increment a counter.
     Increment { counter: usize, min: i64 },
-    /// Read a counter, and perhaps add 1 by a `CompareAndSwap` then.
+    /// Read a counter, and optionally increment it afterwards with a [`Self::CompareAndSwap`].
     ReadCounter { counter: usize, min: i64, then_increment: bool },
-    /// Set a counter to a number, if it still is as it was read.
+    /// Set a counter, if it has not changed since it was read.
     CompareAndSwap { counter: usize, min: i64, to: i64 },
-    /// Take a lock, which then doesn't end before `until`.
+    /// Acquire a lock, which then does not expire before `until`.
     Acquire { lock: usize, token: u64, until: u64 },
-    /// Set a key that lasts.
+    /// Set a key that never expires.
     Set { number: u64 },
-    /// Read such a key, which was acknowledged.
+    /// Read such a key after its write was acknowledged.
     Get { number: u64 },
     /// Add a job to a queue.
     Enqueue { job: u64 },
     /// Wait until a queue has a job.
     Reserve { queue: usize },
-    /// Take it.
+    /// Lease that job.
     Take { queue: usize, requested_at: u64 },
     /// Release a lock, or confirm a job.
     Unchecked,
 }
 
-/// A subscriber on one node that keeps its position as SDKs do.
+/// A subscriber on one node. It tracks its position as SDKs do.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscriber {
     pub(crate) node: Incarnation,
     pub(crate) channel: Channel,
     pub(crate) position: Option<Position>,
-    /// When it got this position.
+    /// When it reached this position.
     pub(crate) reached_at: u64,
-    /// All nodes have lost their power since, and may not have written the position to their disks before.
+    /// Whether all nodes have lost power since then, possibly before they synced the position to disk.
     pub(crate) maybe_unsynced: bool,
     pub(crate) subscribed: bool,
-    /// Payloads in the order seen since the last start without recovery.
+    /// The payloads received since the last subscription without recovery, in order.
     pub(crate) received: Vec<u64>,
-    /// When that start was; `None` before it.
+    /// When that subscription started; `None` before it.
     pub(crate) subscribed_at: Option<u64>,
-    /// The payload that it published right after its last subscription request, while that isn't answered;
-    /// and the epoch of the slot at that time.
+    /// While its last subscribe request is pending: the payload that it published right after that request, and the
+    /// slot's epoch at that time.
     pub(crate) pending_publish: Option<(u64, Epoch)>,
-    /// All payloads that it published so. It must see those that are acknowledged.
+    /// All payloads that it published this way. It must receive the acknowledged ones.
     pub(crate) own_payloads: BTreeSet<u64>,
 }
 
@@ -127,7 +126,7 @@ impl Subscriber {
         }
     }
 
-    /// Takes a position, and returns the one before.
+    /// Sets the position, and returns the previous one.
     pub(crate) fn set_position(
         &mut self,
         position: Option<Position>,
@@ -139,7 +138,7 @@ impl Subscriber {
         std::mem::replace(&mut self.position, position)
     }
 
-    /// Forgets what it has seen, because it starts anew where the channel is now.
+    /// Clears what it has received, because it restarts at the channel's current position.
     pub(crate) fn reset(&mut self) {
         self.received.clear();
         self.subscribed_at = None;
@@ -147,33 +146,33 @@ impl Subscriber {
     }
 }
 
-/// The losses of clients when their node dies.
+/// What clients lose when their node dies.
 pub(crate) struct Disconnected {
     pub(crate) subscribers: Vec<ClientId>,
     /// Publications with idempotency keys whose result is unknown.
     pub(crate) unknown: Vec<(Channel, u64)>,
 }
 
-/// Everything that clients know.
+/// The state of all clients, and the checkers for what they observe.
 #[derive(Default)]
 pub(crate) struct Clients {
     pub(crate) pending: BTreeMap<(Incarnation, RequestId), PendingRequest>,
     pub(crate) subscribers: BTreeMap<ClientId, Subscriber>,
-    /// In the order of the acknowledgements.
+    /// The acknowledged payloads of retained channels, in acknowledgement order.
     pub(crate) acknowledged: BTreeMap<Channel, Vec<u64>>,
-    /// The same of brief channels.
+    /// The same for capped channels.
     pub(crate) acknowledged_capped: BTreeMap<Channel, Vec<u64>>,
     pub(crate) sent: u64,
     /// When each payload was first sent.
     pub(crate) sent_at: Vec<u64>,
-    /// The node that was asked to publish each payload. None if several were asked or the request failed:
-    /// then it may be applied at any time.
+    /// The node that received each payload. `None` if it was retried or the request failed: then it may be applied at
+    /// any time.
     pub(crate) sent_by: Vec<Option<Incarnation>>,
     /// When each payload was first acknowledged.
     pub(crate) acknowledged_at: BTreeMap<u64, u64>,
-    /// The epoch under which each payload was first acknowledged.
+    /// The epoch in which each payload was first acknowledged.
     pub(crate) acknowledged_epoch: BTreeMap<u64, Epoch>,
-    /// Users who come and go.
+    /// Users who connect and disconnect, and whose status is tracked.
     pub(crate) tracked_users: Vec<TrackedUser>,
     /// Changes of users' records.
     pub(crate) writes: UserWrites,
@@ -183,20 +182,20 @@ pub(crate) struct Clients {
     pub(crate) jobs: JobChecker,
     /// Operations on values that are checked for linearizability.
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
-    /// Histories that are removed.
+    /// History removals.
     pub(crate) removals: RemovalChecker,
-    /// The events that the operator's backend was told.
+    /// The webhook events that the backend received.
     pub(crate) event_ids: EventIds,
-    /// Publications of which the operator's backend is told.
+    /// Publications that have webhook events.
     pub(crate) publication_events: PublicationEvents,
-    /// Publications and changes whose result is unknown.
+    /// The number of publications and changes whose result is unknown.
     pub(crate) failed: u64,
     /// Acknowledged publications that were published with an idempotency key.
     pub(crate) keyed: BTreeSet<u64>,
     pub(crate) retried: u64,
     pub(crate) unrecovered: u64,
     pub(crate) recovered: u64,
-    /// The clients that presence showed in each channel at the end.
+    /// The clients that presence listed in each channel at the end.
     pub(crate) presence: BTreeMap<Channel, BTreeSet<ClientId>>,
     last_id: u64,
 }
@@ -215,20 +214,20 @@ impl Clients {
         self.subscribers.values().map(|subscriber| subscriber.own_payloads.len() as u64).sum()
     }
 
-    /// Subscribers of channels that outlast the run.
+    /// Subscribers of retained channels.
     pub(crate) fn retained_subscribers(&self) -> impl Iterator<Item = (&ClientId, &Subscriber)> {
         let is_retained = |s: &Subscriber| s.channel.as_str().starts_with('c');
         self.subscribers.iter().filter(move |(_, s)| s.subscribed && is_retained(s))
     }
 
-    /// Subscribers of brief channels.
+    /// Subscribers of capped channels.
     pub(crate) fn capped_subscribers(&self) -> impl Iterator<Item = (&ClientId, &Subscriber)> {
         let is_capped = |s: &Subscriber| s.channel.as_str().starts_with('b');
         self.subscribers.iter().filter(move |(_, s)| s.subscribed && is_capped(s))
     }
 
-    /// All nodes lost their power, and their disks were last synced at `at`: what was acknowledged since then counts
-    /// as unknown, and positions from then may be.
+    /// Called with the time of the last disk sync when all nodes have lost power. Everything acknowledged since then
+    /// becomes unknown, and positions reached since then may be lost.
     pub(crate) fn unacknowledge_since(&mut self, at: u64) {
         let is_unsynced =
             |payload: &u64| self.acknowledged_at.get(payload).is_some_and(|it| *it >= at);
@@ -241,8 +240,8 @@ impl Clients {
         self.jobs.acknowledged.retain(|_, acknowledged| *acknowledged < at);
     }
 
-    /// Ends all connections of a node that is gone. Its subscribers must look for another node, and the
-    /// results of their requests are unknown.
+    /// Closes all connections of a node that is gone. Its subscribers must reconnect to another node, and the results
+    /// of their requests are unknown.
     pub(crate) fn disconnect_node(&mut self, node: Incarnation) -> Disconnected {
         let mut unknown = Vec::new();
         self.pending.retain(|(at, _), pending| {

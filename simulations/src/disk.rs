@@ -1,5 +1,5 @@
-//! A disk that loses its power: each file may be cut anywhere behind its last sync. It can also fill up, fail, be slow, lose
-//! bits, or be an old copy of itself.
+//! A simulated disk. On power loss, each file may be truncated anywhere after its last sync. The disk can also fill up,
+//! fail, be slow, flip bits, or revert to an old state.
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,37 +11,37 @@ use rand::rngs::StdRng;
 #[derive(Clone, Default, Debug)]
 struct File {
     bytes: Vec<u8>,
-    /// So many bytes outlive a power loss.
+    /// The number of bytes that survive a power loss.
     synced: usize,
-    /// The same, if the power is lost while the last sync is under way.
+    /// The same, if power is lost while the last sync is in progress.
     synced_before: usize,
-    /// Bytes that were cut off its end. Until that is synced, a power loss may bring some of them back.
+    /// Bytes that were truncated. Until the truncation is synced, a power loss may restore some of them.
     truncated: Vec<u8>,
 }
 
-/// A fault that a disk has until it is mended.
+/// A fault that a disk has until it is cleared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// It takes no more bytes.
+    /// Appends fail.
     Full,
-    /// It takes bytes, and can't sync them.
+    /// Appends succeed, but syncs fail.
     Broken,
-    /// Its next sync fails.
+    /// The next sync fails.
     BrokenOnce,
-    /// It can only be read.
+    /// Only reads succeed.
     ReadOnly,
-    /// Each sync takes so many milliseconds longer.
+    /// Each sync takes this many extra milliseconds.
     Slow(u64),
 }
 
 #[derive(Clone, Default, Debug)]
 struct State {
     files: BTreeMap<u64, File>,
-    /// Deleted files that a power loss may bring back.
+    /// Deleted files that a power loss may restore.
     deleted: BTreeMap<u64, File>,
-    /// Whether the last sync is over. What the node did after it, such as deleting files, came later.
+    /// Whether the last sync has completed. What the node did after it, such as deleting files, happened later.
     sync_completed: bool,
-    /// How many more bytes it takes; `None` = any number.
+    /// Remaining capacity in bytes; `None` is unlimited.
     free_bytes: Option<usize>,
     fault: Option<Fault>,
 }
@@ -58,7 +58,7 @@ impl State {
     }
 }
 
-/// See the module. Clones are the same disk.
+/// A handle to a simulated disk. Clones share the same disk.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Disk(Arc<Mutex<State>>);
 
@@ -67,29 +67,29 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last sync is over.
+    /// Completes the last sync.
     pub(crate) fn complete_sync(&self) {
         let mut state = self.state();
         state.files.values_mut().for_each(|file| file.synced_before = file.synced);
         state.sync_completed = true;
     }
 
-    /// Another disk with the same content.
+    /// An independent disk with the same content.
     pub(crate) fn snapshot(&self) -> Self {
         Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
-    /// Takes so many bytes from now on, and then fails; `None` = it never does.
+    /// Sets how many more bytes the disk accepts before appends fail; `None` is unlimited.
     pub(crate) fn set_free_bytes(&self, free_bytes: Option<usize>) {
         self.state().free_bytes = free_bytes;
     }
 
-    /// Gives it a fault, or mends it.
+    /// Sets or clears the fault.
     pub(crate) fn set_fault(&self, fault: Option<Fault>) {
         self.state().fault = fault;
     }
 
-    /// How many milliseconds longer a sync takes.
+    /// The extra latency of a sync.
     pub(crate) fn delay_ms(&self) -> u64 {
         match self.state().fault {
             Some(Fault::Slow(ms)) => ms,
@@ -97,7 +97,7 @@ impl Disk {
         }
     }
 
-    /// Loses what wasn't synced, from any byte on.
+    /// Truncates each file at a random point in its unsynced data.
     pub(crate) fn lose_power(&self, rng: &mut StdRng) {
         let State { files, deleted, free_bytes, sync_completed, .. } = &mut *self.state();
         for (number, file) in std::mem::take(deleted) {
@@ -114,7 +114,7 @@ impl Disk {
         *free_bytes = None;
     }
 
-    /// Changes one bit of one file.
+    /// Flips one bit of one file.
     pub(crate) fn flip_bit(&self, rng: &mut StdRng) {
         let files = &mut self.state().files;
         let at = rng.random_range(0..files.len().max(1));
@@ -157,7 +157,7 @@ impl LogFiles for Disk {
         let mut state = self.state();
         state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
         if state.fault.take_if(|fault| *fault == Fault::BrokenOnce).is_some() {
-            return Err(io::Error::other("this sync fails"));
+            return Err(io::Error::other("injected sync failure"));
         }
         let State { files, deleted, sync_completed, .. } = &mut *state;
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;

@@ -1,6 +1,6 @@
-//! The entropy of this process, which a run draws from its seed. Hash maps, `select!` and the random numbers
-//! of every library call the C library's `getrandom`; this module replaces it. Only keys of the links come
-//! from elsewhere, and no size or time depends on them.
+//! Deterministic entropy for this process, derived from the run's seed. Hash maps, `select!` and the random number
+//! generators of all libraries call the C library's `getrandom`, which this module overrides. Only the keys of the
+//! links have another source, and no size or timing depends on them.
 use std::fs::File;
 use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 static SEEDED: AtomicBool = AtomicBool::new(false);
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// From now on, all entropy follows from the seed. Call it before the thread of the run has drawn any.
+/// Derives all further entropy from the seed. Call it before the run's thread has used any.
 pub(crate) fn seed(seed: u64) {
     STATE.store(seed, Ordering::SeqCst);
     SEEDED.store(true, Ordering::SeqCst);
@@ -33,17 +33,20 @@ fn fill(bytes: &mut [u8]) -> bool {
     true
 }
 
-/// Replaces the C library's function of this name in this program.
+/// Overrides the C library's `getrandom` in this program.
 ///
 /// # Safety
-/// `buffer` must point to `length` bytes that may be written.
-#[expect(unsafe_code, reason = "only a C function of this name reaches every library's entropy")]
+/// `buffer` must point to `length` writable bytes.
+#[expect(
+    unsafe_code,
+    reason = "only overriding this C function controls the entropy of every library"
+)]
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     if length == 0 {
         return 0;
     }
-    // SAFETY: the caller promises so; bytes that were never written are only written here.
+    // SAFETY: the caller guarantees that the buffer is writable, and it is zeroed before the slice is created.
     let bytes = unsafe {
         std::ptr::write_bytes(buffer, 0, length);
         std::slice::from_raw_parts_mut(buffer, length)

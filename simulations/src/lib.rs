@@ -1,11 +1,15 @@
-//! Runs Orbweb in three kinds of worlds and checks its promises.
+//! Runs Orbweb under injected faults in three kinds of environments, and checks its guarantees.
 //!
-//! In reading order: [`simulate`] is the program of the first two. `world` runs the cores under a virtual
-//! clock, and `cluster` runs whole nodes under one. `client_backup` runs the part that tells applications of
-//! GatewayWorker who is gone, and `bus` the part that carries messages between processes. `membership_cost` measures membership.
-//! `plans` enumerates short plans of faults for the cores.
-//! [`chaos`] is the program of the third: real processes of the shipped binary.
-//! `checkers` has one file for each promise.
+//! The modules, in reading order:
+//!
+//! - [`simulate`] is the entry point of the two deterministic simulators, which use a virtual clock. `world` runs the
+//!   state machines, and `cluster` runs whole nodes.
+//! - `client_backup.rs` simulates how GatewayWorker applications learn that the clients of a dead node have closed.
+//! - `bus` simulates the message bus between processes.
+//! - `membership_cost.rs` measures the CPU cost of membership.
+//! - `plans` enumerates short fault plans for the state machines.
+//! - [`chaos`] is the entry point of the third kind: real processes of the production binary.
+//! - `checkers` has one file for each guarantee.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod bus;

@@ -1,9 +1,9 @@
-//! The `simulations` program: arguments in, exit code out.
+//! Entry point of the `simulations` binary.
 use std::process::ExitCode;
 
 use orbweb::allocator::Allocator;
 
-/// The same as in `orbweb`. With the allocator of the C library, a run spends a quarter of its time there.
+/// The same allocator as in `orbweb`. With the C library's, a run spends a quarter of its time allocating.
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 

@@ -1,5 +1,5 @@
-//! Virtual membership: what each node believes of the others. Each learns news at its own time, and may be
-//! told something wrong.
+//! Simulated membership: what each node believes about the others. Each node learns of changes at its own time, and may
+//! get wrong information.
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use orbweb::ownership::view::{Member, View};
 use orbweb::protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb::protocol::time::Millis;
 
-/// The state of a node in its life.
+/// The lifecycle state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum State {
-    /// Back after a pause, and not in the view again yet.
+    /// Resumed after a pause, but not yet back in the view.
     Resuming,
     Joining,
     Up,
@@ -22,17 +22,17 @@ pub(crate) enum State {
     Dead,
 }
 
-/// A node as others may see it.
+/// A node as another node sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct MemberInfo {
     pub(crate) id: NodeId,
     pub(crate) state: State,
-    /// The number of copies that it is set to.
+    /// Its configured replication factor.
     pub(crate) copies: u8,
 }
 
-/// How many nodes are to hold each slot, for a node that sees these nodes: the least number that a living one is
-/// set to. Joining nodes count only if there are no others.
+/// The effective replication factor for a node that sees these members: the minimum over the live ones. Joining nodes
+/// count only if there are no others.
 pub(crate) fn replication_factor(members: &[MemberInfo]) -> u8 {
     let min_copies = |is_joining: bool| {
         let alive = members.iter().filter(|members| members.state != State::Dead);
@@ -42,18 +42,18 @@ pub(crate) fn replication_factor(members: &[MemberInfo]) -> u8 {
     min_copies(false).or_else(|| min_copies(true)).unwrap_or(1)
 }
 
-/// The view of a node that sees these nodes.
+/// The view of a node that sees these members.
 pub(crate) fn view(members: &[MemberInfo]) -> View {
     let up = members.iter().filter(|s| s.state == State::Up);
     View::new(up.map(|members| Member { id: members.id.clone(), weight: 1 }))
 }
 
-/// The names of those among these nodes that leave.
+/// The names of the leaving members.
 pub(crate) fn leaving(members: &[MemberInfo]) -> Vec<NodeName> {
     members.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
 }
 
-/// Whether a node that sees these nodes may serve, by the gate that nodes ship with.
+/// Whether a node that sees these members may serve, according to the production [`ServingGate`].
 pub(crate) fn serving(
     gate: &mut ServingGate,
     members: &[MemberInfo],
@@ -83,7 +83,7 @@ pub(crate) fn serving(
     )
 }
 
-/// The outlook of a node that sees these nodes.
+/// The cluster state of a node that sees these members.
 pub(crate) fn cluster_state(
     members: &[MemberInfo],
     slots: u16,
@@ -111,10 +111,10 @@ pub(crate) fn cluster_state(
     })
 }
 
-/// How many placements are kept: nodes see the same views, one after the other.
+/// The number of cached placements. Nodes go through the same views, one node after the other.
 const PLACEMENT_CACHE_LEN: usize = 16;
 
-/// The placement of a view. Computes it only if it isn't kept from an earlier call.
+/// Returns the placement of a view, from the cache if possible.
 fn placement(view: &View, slots: u16) -> Arc<Placement> {
     thread_local! {
         static CACHE: RefCell<VecDeque<(u64, u16, Arc<Placement>)>> = RefCell::default();
@@ -131,8 +131,8 @@ fn placement(view: &View, slots: u16) -> Arc<Placement> {
     })
 }
 
-/// A name that a node keeps over its restarts.
+/// Builds a node id. The name depends only on `number`, so it survives restarts.
 pub(crate) fn node_id(number: usize, incarnation: u128) -> NodeId {
-    let name = format!("n{number}").parse().expect("a short plain name is allowed");
+    let name = format!("n{number}").parse().expect("a valid node name");
     NodeId { name, incarnation: Incarnation(incarnation) }
 }

@@ -1,6 +1,6 @@
-//! Measures the CPU that a node of a large cluster needs to learn of a death: for its snapshots, and for the outlooks
-//! that the cores get. Each node has the roster of a real one. Gossip itself is left out: in each round, a node just
-//! learns what half of the others say.
+//! Measures the CPU time that a node of a large cluster needs to process a node failure: for its membership snapshots,
+//! and for the cluster states that the state machines receive. Each node has a production [`MemberTracker`]. Gossip itself is
+//! not simulated: in each round, a node simply learns the state of half of the others.
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use orbweb::protocol::time::Millis;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-/// The pause between two rounds of gossip that the manual names for hundreds of nodes.
+/// The gossip interval that the manual recommends for hundreds of nodes.
 const GOSSIP_INTERVAL_MS: u64 = 1_000;
-/// After this time at the latest, all have heard what a node says.
+/// A node's state reaches all others within this time.
 const PROPAGATION_MS: u64 = 4 * GOSSIP_INTERVAL_MS;
 /// How long each phase lasts.
 const PHASE_MS: u64 = 4 * PROPAGATION_MS;
@@ -38,7 +38,7 @@ impl fmt::Display for MembershipCost {
         let failure_ms = self.with_failure.saturating_sub(self.idle).as_secs_f64() * 1e3;
         write!(
             f,
-            "membership of a node: {idle_ms:.1} ms of CPU a second, and {failure_ms:.1} ms more for a death"
+            "membership per node: {idle_ms:.1} ms of CPU per second, and {failure_ms:.1} ms more per node failure"
         )
     }
 }
@@ -46,7 +46,7 @@ impl fmt::Display for MembershipCost {
 struct MeasuredNode {
     roster: MemberTracker,
     state_builder: ClusterStateBuilder,
-    /// Of all nodes, in their order.
+    /// One for each node, in node order.
     observations: Vec<MemberObservation>,
     probe_results: Vec<ProbeResult>,
     last_snapshot: Option<Snapshot>,
@@ -59,7 +59,7 @@ struct MeasuredCluster {
     rng: StdRng,
 }
 
-/// Measures a cluster of so many nodes.
+/// Measures a cluster of this many nodes.
 pub(crate) fn measure(nodes: usize, seed: u64) -> anyhow::Result<MembershipCost> {
     let mut cluster = MeasuredCluster::new(nodes, seed)?;
     cluster.run_phase()?;
@@ -92,7 +92,7 @@ impl MeasuredCluster {
         Ok(Self { nodes: all, linked, now: Millis(0), rng: StdRng::seed_from_u64(seed) })
     }
 
-    /// The others notice it by their lifelines.
+    /// Kills the last node. The others detect it through their liveness connections.
     fn kill_last(&mut self) {
         self.nodes.pop();
         let Some(node) = self.linked.pop() else { return };
@@ -104,7 +104,7 @@ impl MeasuredCluster {
         }
     }
 
-    /// Lets a phase pass, after which all must have all in their views. Returns the mean CPU time of a node.
+    /// Runs one phase, after which every view must contain all nodes. Returns the mean CPU time of a node.
     fn run_phase(&mut self) -> anyhow::Result<Duration> {
         let mut elapsed = Duration::ZERO;
         for _ in 0..PHASE_MS / TICK_MS {
@@ -120,7 +120,10 @@ impl MeasuredCluster {
         let sees_all = |it: &MeasuredNode| {
             it.last_snapshot.as_ref().is_some_and(|last| last.view.len() == nodes)
         };
-        anyhow::ensure!(self.nodes.iter().all(sees_all), "not all of {nodes} nodes see all");
+        anyhow::ensure!(
+            self.nodes.iter().all(sees_all),
+            "some of the {nodes} nodes have an incomplete view"
+        );
         Ok(elapsed / u32::try_from(nodes)?)
     }
 
@@ -144,7 +147,7 @@ impl MeasuredCluster {
 }
 
 impl MeasuredNode {
-    /// Does what the tasks of a node do at a tick.
+    /// Does the work that a node's tasks do on each tick.
     fn tick(&mut self, linked: &[NodeId], now: Millis) {
         if self.roster.is_throttled(now) && self.probe_results.is_empty() {
             return;

@@ -1,5 +1,5 @@
-//! The virtual network. Frames cross it as bytes; each lane of each pair of nodes keeps its order, unless the
-//! run's faults change that.
+//! The simulated network. Frames cross it in encoded form. Each lane between two nodes is FIFO, unless the run's faults
+//! reorder it.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -12,10 +12,10 @@ use orbweb::protocol::peer::{Lane, PeerFrame};
 
 use crate::options::RunConfig;
 
-/// Most frames fit into this.
+/// Initial buffer capacity, enough for most frames.
 const INITIAL_CAPACITY: usize = 256;
 
-/// A frame on its way.
+/// A frame in flight.
 #[derive(Clone)]
 pub(crate) struct InFlightFrame {
     pub(crate) from: Incarnation,
@@ -26,7 +26,7 @@ pub(crate) struct InFlightFrame {
 
 impl InFlightFrame {
     pub(crate) fn frame(&self) -> anyhow::Result<PeerFrame> {
-        PeerFrame::decode(&self.bytes).context("a frame that was encoded can be decoded")
+        PeerFrame::decode(&self.bytes).context("failed to decode a frame")
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -40,7 +40,7 @@ impl fmt::Debug for InFlightFrame {
     }
 }
 
-/// See the module.
+/// The links between all nodes, and their current faults.
 pub(crate) struct Network {
     config: RunConfig,
     healed: bool,
@@ -49,19 +49,19 @@ pub(crate) struct Network {
     outbound_blocked: BTreeSet<Incarnation>,
     inbound_blocked: BTreeSet<Incarnation>,
     isolated: BTreeSet<Incarnation>,
-    /// The part of the network that each node is in; 0 if it isn't listed.
+    /// The side of the partition that each node is on; 0 if it is not listed.
     sides: BTreeMap<Incarnation, usize>,
     stats: FaultStats,
 }
 
-/// How many frames faults have hit.
+/// Counts of the frames that faults have affected.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct FaultStats {
-    /// Frames lost by chance, on a cut link or with a dead node. Frames that mute and deaf nodes lose don't
-    /// count.
+    /// Frames lost at random, on a cut link or with a dead node. Frames lost to a permanent inbound or outbound block
+    /// don't count.
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
-    /// Frames that overtook those before them.
+    /// Frames that overtook earlier ones.
     pub(crate) reordered: u64,
 }
 
@@ -80,7 +80,7 @@ impl Network {
         }
     }
 
-    /// Cuts one direction of a link, which then loses everything, or mends it.
+    /// Cuts one direction of a link, which then drops every frame, or restores it.
     pub(crate) fn set_cut(&mut self, from: Incarnation, to: Incarnation, cut: bool) {
         if cut {
             self.cut_links.insert((from, to))
@@ -89,12 +89,12 @@ impl Network {
         };
     }
 
-    /// The directions of links that lose everything.
+    /// The link directions that are cut.
     pub(crate) fn cuts(&self) -> &BTreeSet<(Incarnation, Incarnation)> {
         &self.cut_links
     }
 
-    /// Cuts a node off from all others, or connects it again.
+    /// Isolates a node from all others, or reconnects it.
     pub(crate) fn set_isolated(&mut self, node: Incarnation, isolated: bool) {
         if isolated {
             self.isolated.insert(node);
@@ -103,27 +103,27 @@ impl Network {
         }
     }
 
-    /// Whether nothing passes between a node and all others.
+    /// Whether a node is isolated from all others.
     pub(crate) fn is_isolated(&self, node: Incarnation) -> bool {
         self.isolated.contains(&node)
     }
 
-    /// Puts a node into a part of the network. Nothing passes between different parts.
+    /// Puts a node on a side of the partition. No frame passes between different sides.
     pub(crate) fn set_side(&mut self, node: Incarnation, side: usize) {
         self.sides.insert(node, side);
     }
 
-    /// Whether two nodes are in different parts.
+    /// Whether two nodes are on different sides of the partition.
     pub(crate) fn are_partitioned(&self, one: Incarnation, other: Incarnation) -> bool {
         self.sides.get(&one).unwrap_or(&0) != self.sides.get(&other).unwrap_or(&0)
     }
 
-    /// From now on, everything that this node sends is lost.
+    /// Permanently drops every frame that this node sends.
     pub(crate) fn block_outbound(&mut self, node: Incarnation) {
         self.outbound_blocked.insert(node);
     }
 
-    /// From now on, everything that is sent to this node is lost.
+    /// Permanently drops every frame that is sent to this node.
     pub(crate) fn block_inbound(&mut self, node: Incarnation) {
         self.inbound_blocked.insert(node);
     }
@@ -132,7 +132,7 @@ impl Network {
         self.inbound_blocked.contains(&node)
     }
 
-    /// Counts frames that were lost on their way.
+    /// Counts frames that were lost in flight.
     pub(crate) fn count_lost(&mut self, frames: usize) {
         self.stats.lost += frames as u64;
     }
@@ -141,7 +141,7 @@ impl Network {
         self.stats
     }
 
-    /// Ends the faults, so copies are no longer slow. Returns by when the frames on their way must arrive.
+    /// Ends the faults, including the delay of snapshots. Returns the time by which the frames in flight must arrive.
     pub(crate) fn heal(&mut self, now: u64) -> u64 {
         self.healed = true;
         let deadline = now + self.config.latency_ms.max(1);
@@ -150,7 +150,7 @@ impl Network {
         deadline
     }
 
-    /// Sends a frame. Returns when it arrives, once or twice; nothing if it is lost.
+    /// Sends a frame. Returns its arrivals: none if it is lost, two if it is duplicated.
     pub(crate) fn send(
         &mut self,
         (from, to, lane): (Incarnation, Incarnation, Lane),
@@ -159,7 +159,7 @@ impl Network {
         rng: &mut StdRng,
     ) -> anyhow::Result<Vec<(u64, InFlightFrame)>> {
         let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-        frame.encode(&mut bytes).context("a frame can be encoded")?;
+        frame.encode(&mut bytes).context("failed to encode a frame")?;
         let delay = rng.random_range(1..=self.config.latency_ms.max(1));
         let mut happens = |rate: u32| !self.healed && rng.random_range(0..10_000) < rate;
         let lost = happens(self.config.loss_rate);

@@ -1,4 +1,4 @@
-//! The options of a run. Scenario and seed come from the command line; sizes and fault rates are drawn from
+//! The options of a run. The scenario and the seed come from the command line; sizes and fault rates are derived from
 //! the seed.
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
@@ -11,40 +11,40 @@ use rand::{Rng, SeedableRng};
 use crate::plans::plan::{ClusterSpec, Plan, STEPS_MAX};
 use crate::scenario::Scenario;
 
-/// How many whole nodes there may be. Three is the least with a node between two others.
+/// The allowed numbers of whole nodes. Three is the minimum that has a node between two others.
 const NODES: Range<u64> = 3..101;
-/// How many nodes `--scale` can measure.
+/// The cluster sizes that `--scale` can measure.
 const SCALE_NODES: Range<u64> = 3..1_001;
-/// How much longer runs are in which all nodes lose their power.
+/// Extra duration of runs in which all nodes lose power.
 const BLACKOUTS_MS: u64 = 15_000;
-/// How much longer runs are in which nodes are cut off alone.
+/// Extra duration of runs in which single nodes are isolated.
 const ISOLATION_MS: u64 = 8_000;
-/// How much longer runs are in which the network splits.
+/// Extra duration of runs with network partitions.
 const PARTITIONS_MS: u64 = 30_000;
-/// How long one fault lasts in some of them: longer than every timer of the cores.
+/// The duration of one long fault in some of these runs. It exceeds every timer of the state machines.
 pub(crate) const LONG_FAULT_MS: u64 = 300_000;
-/// Clients of whole nodes.
+/// The allowed numbers of clients of whole nodes.
 const CLIENTS: Range<u64> = 1..201;
 
-/// How many steps enumerated plans may have.
+/// The allowed numbers of steps of enumerated plans.
 const DEPTHS: Range<u64> = 1..STEPS_MAX as u64 + 1;
 
-/// Simulations of Orbweb's cores.
+/// Deterministic simulations of Orbweb.
 #[derive(Parser, Debug)]
 pub(crate) struct Arguments {
-    /// The scenario; without it, all scenarios of the cores.
+    /// The scenario to run. The default is all state machine scenarios.
     #[arg(long)]
     pub(crate) scenario: Option<Scenario>,
-    /// All scenarios of whole nodes, if `--scenario` isn't given.
+    /// Run all whole-node scenarios, unless `--scenario` is given.
     #[arg(long, conflicts_with = "scenario")]
     pub(crate) whole: bool,
-    /// Run one seed of each scenario of whole nodes twice, and compare.
+    /// Check determinism: run one seed of each whole-node scenario twice, and compare.
     #[arg(long)]
     pub(crate) meta: bool,
-    /// One seed, to replay it.
+    /// Replay one seed.
     #[arg(long, conflicts_with_all = ["seeds", "minutes"])]
     pub(crate) seed: Option<u64>,
-    /// How many seeds, from 0 or from `--from`.
+    /// The number of seeds to run, starting at `--from`.
     #[arg(long, default_value_t = 200, conflicts_with = "minutes")]
     pub(crate) seeds: u64,
     /// The first seed.
@@ -53,50 +53,50 @@ pub(crate) struct Arguments {
     /// Run random seeds for this many minutes.
     #[arg(long)]
     pub(crate) minutes: Option<f64>,
-    /// Switch a rule of the cores off (needs a build with `--cfg mutants`); a check must then fail.
+    /// Disable a protocol rule; a check must then fail. Needs a build with `--cfg mutants`.
     #[arg(long)]
     pub(crate) without: Option<String>,
-    /// Measure the cores of clusters of these sizes, without faults: 3,10,30,100.
+    /// Measure the cost of the state machines at these cluster sizes, without random faults: 3,10,30,100.
     #[arg(long, value_delimiter = ',', value_parser = size_parser(SCALE_NODES), value_name = "NODES")]
     pub(crate) scale: Vec<usize>,
-    /// Run enumerated plans of faults on values, with up to so many steps.
+    /// Run enumerated fault plans against values, with up to this many steps.
     #[arg(long, value_parser = size_parser(DEPTHS), value_name = "DEPTH", num_args = 0..=1)]
     #[arg(default_missing_value = "3", conflicts_with_all = ["scenario", "whole", "seed", "minutes"])]
     pub(crate) plans: Option<usize>,
-    /// The most plans of each length for each cluster. `--from 1` runs the next so many.
+    /// The maximum number of plans per length and cluster. `--from 1` runs the next sample.
     #[arg(long, default_value_t = 60, requires = "plans", value_name = "PLANS")]
     pub(crate) sample: u64,
-    /// Go on after plans that fail, and print how many show each anomaly.
+    /// Continue after failing plans, and print how many plans show each anomaly.
     #[arg(long, requires = "plans")]
     pub(crate) keep_going: bool,
     /// Run one plan: '3 majority: cut a 6s inside; +pause b 15s both'.
     #[arg(long, conflicts_with_all = ["scenario", "whole", "plans"])]
     pub(crate) plan: Option<Plan>,
-    /// Print the names of the rules that can be switched off.
+    /// List the rules that `--without` can disable.
     #[arg(long)]
     pub(crate) rules: bool,
-    /// The number of whole nodes at the start, instead of the seed's.
+    /// Override the initial number of whole nodes.
     #[arg(long, value_parser = size_parser(NODES))]
     pub(crate) nodes: Option<usize>,
-    /// The number of clients of whole nodes, instead of the seed's.
+    /// Override the number of clients of whole nodes.
     #[arg(long, value_parser = size_parser(CLIENTS))]
     pub(crate) clients: Option<usize>,
-    /// Steps of a swarm's plan to leave out, by number: 3,5.
+    /// Steps of a `swarm` plan to skip, by number: 3,5.
     #[arg(long, value_delimiter = ',')]
     pub(crate) leave_out: Vec<usize>,
-    /// Find the smallest run of a failing seed of `swarm` that fails in the same way.
+    /// Shrink a failing `swarm` seed to the smallest run that fails in the same way.
     #[arg(long, requires = "seed", requires = "scenario")]
     pub(crate) shrink: bool,
-    /// Write a page that shows what happened in the run of one seed of whole nodes.
+    /// Write an HTML report of one whole-node run.
     #[arg(long, requires = "seed", value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
-    /// Print what happens: faults, claims, what clients see. Twice: every frame, too.
+    /// Print the timeline: faults, claims, and what clients see. Give it twice to print every frame, too.
     #[arg(long, action = clap::ArgAction::Count)]
     pub(crate) trace: u8,
 }
 
 impl Arguments {
-    /// Whether an option was given that only runs of whole nodes have.
+    /// Whether an option is given that applies only to whole-node runs.
     pub(crate) fn has_whole_node_options(&self) -> bool {
         let has_sizes = self.nodes.is_some() || self.clients.is_some();
         has_sizes || !self.leave_out.is_empty() || self.report.is_some()
@@ -107,72 +107,72 @@ fn size_parser(within: Range<u64>) -> impl TypedValueParser<Value = usize> {
     value_parser!(u64).range(within).map(|number| number as usize)
 }
 
-/// The numbers of copies, if they vary.
+/// The range of the replication factor, if it varies between nodes.
 const COPIES: RangeInclusive<u8> = 2..=3;
-/// Milliseconds between two publications to one channel in `crashes`, on average and at least.
+/// Minimum mean interval between two publications to one channel in `crashes`.
 const CHANNEL_INTERVAL_MS_MIN: u64 = 20;
 
-/// Sizes and rates of one run. Each seed draws its own subset of the faults.
+/// Sizes and fault rates of one run. Each seed enables its own subset of the faults (swarm testing).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunConfig {
     pub(crate) scenario: Scenario,
     pub(crate) nodes: usize,
-    /// Users who come and go, and are watched.
+    /// The number of users whose online status is watched.
     pub(crate) watched_users: usize,
     pub(crate) slots: u16,
     pub(crate) copies: u8,
-    /// Whether each node is set to 2 or 3 copies when it starts, as if an operator changed the number.
+    /// Whether each node starts with a random replication factor of 2 or 3, as if an operator changed the setting.
     pub(crate) copies_vary: bool,
     pub(crate) channels: usize,
-    /// Channels whose streams are short.
+    /// The number of capped channels, which have a small history.
     pub(crate) capped_channels: usize,
-    /// Channels whose streams are short and expire.
+    /// The number of expiring channels, which have a tiny history with a short TTL.
     pub(crate) expiring_channels: usize,
-    /// Bytes beside each publication's payload.
+    /// Extra bytes in each publication.
     pub(crate) padding_bytes: usize,
-    /// Virtual milliseconds with faults.
+    /// Virtual duration of the phase with faults.
     pub(crate) fault_phase_ms: u64,
-    /// Milliseconds between two publications of the run.
+    /// Interval between two publications.
     pub(crate) publish_interval_ms: u64,
-    /// Milliseconds between two reads.
+    /// Interval between two reads.
     pub(crate) read_interval_ms: u64,
     pub(crate) latency_ms: u64,
-    /// Milliseconds between two parts of a copy on their lane, while there are faults; 0 = no delay.
+    /// Delay between two snapshot chunks on the bulk lane during the fault phase; 0 is no delay.
     pub(crate) bulk_delay_ms: u64,
-    /// Frames lost, in 10,000.
+    /// Lost frames per 10,000.
     pub(crate) loss_rate: u32,
-    /// Frames that arrive twice, in 10,000.
+    /// Duplicated frames per 10,000.
     pub(crate) duplicate_rate: u32,
-    /// Frames that overtake those before them, in 10,000.
+    /// Reordered frames per 10,000.
     pub(crate) reorder_rate: u32,
-    /// Milliseconds between two crashes; 0 = none.
+    /// Interval between two crashes; 0 disables them.
     pub(crate) crash_interval_ms: u64,
-    /// Milliseconds between two joins or leaves; 0 = none.
+    /// Interval between two joins or leaves; 0 disables them.
     pub(crate) churn_interval_ms: u64,
-    /// Milliseconds between two false suspicions; 0 = none.
+    /// Interval between two false suspicions; 0 disables them.
     pub(crate) suspect_interval_ms: u64,
-    /// Milliseconds between two subscribers that move to another node with their position.
+    /// Interval at which a subscriber moves to another node with its position.
     pub(crate) reconnect_interval_ms: u64,
-    /// Milliseconds between two cuts of a link, both ways or one way; 0 = none.
+    /// Interval between two link cuts, in one or both directions; 0 disables them.
     pub(crate) cut_interval_ms: u64,
-    /// Milliseconds between two pauses of a node; 0 = none.
+    /// Interval between two pauses of a node; 0 disables them.
     pub(crate) pause_interval_ms: u64,
-    /// Milliseconds after which the links of a paused node end; frames to it are then lost.
+    /// Time after which the links of a paused node close. Frames to it are then lost.
     pub(crate) idle_timeout_ms: u64,
     /// Whether pauses may be as long as an operator's SIGSTOP.
     pub(crate) long_pauses: bool,
-    /// When the faults stop, so many nodes become mute: nobody hears them any more. Fewer if the copies can't
-    /// bear it.
+    /// When the faults stop, this many nodes permanently lose all outbound traffic; fewer if the replication factor
+    /// cannot tolerate that.
     pub(crate) outbound_blocked_nodes: u8,
-    /// Likewise, so many become deaf: they hear nobody any more.
+    /// Likewise, this many nodes permanently lose all inbound traffic.
     pub(crate) inbound_blocked_nodes: u8,
-    /// Whether nodes acknowledge only what is on disks, as with `data_sync = "0s"`.
+    /// Whether nodes acknowledge only what is synced to disk, as with `data_sync = "0s"`.
     pub(crate) sync_before_ack: bool,
-    /// Milliseconds between two requests about values, which then take the place of publications; 0 = none.
+    /// Interval between two requests of the value workload, which replaces publications; 0 disables it.
     pub(crate) value_interval_ms: u64,
-    /// Milliseconds between two times that nodes are cut off alone; 0 = never.
+    /// Interval between two isolations of single nodes; 0 disables them.
     pub(crate) isolate_interval_ms: u64,
-    /// Whether the network may split into parts, and faults may overlap and last long. All nodes are seeds then.
+    /// Whether the network may partition, and faults may overlap and last long. All nodes are then seeds.
     pub(crate) partitions: bool,
     /// Whether `partition` is `majority`.
     pub(crate) majority: bool,
@@ -238,7 +238,7 @@ impl RunConfig {
                 0 => 1_000,
                 drawn => drawn,
             },
-            // Drawn last, so that all else is as it would be without this.
+            // Drawn last, so that it does not change the other values of a seed.
             copies_vary: maybe_draw(0.4, 1..2) > 0,
             sync_before_ack: maybe_draw(only_in(&[Scenario::Blackouts], 0.5), 1..2) > 0,
             value_interval_ms: 0,
@@ -246,20 +246,20 @@ impl RunConfig {
             partitions: false,
             majority: false,
         };
-        // In `crashes` all positions must be recovered. So a client that looks for a node mustn't miss more
-        // of a channel than one answer carries.
+        // In `crashes`, all positions must be recovered. So a reconnecting client must not miss more publications of a
+        // channel than fit into one response.
         let interval_ms_min =
             if scenario == crashes { CHANNEL_INTERVAL_MS_MIN / drawn.channels as u64 } else { 0 };
         let publish_interval_ms = drawn.publish_interval_ms.max(interval_ms_min);
         if scenario == Scenario::Blackouts {
-            // Time for some of them. Events of people have no disk of their own.
+            // Leave time for several blackouts. Events about users are not persisted, so no users are tracked.
             let fault_phase_ms = drawn.fault_phase_ms + BLACKOUTS_MS;
             return Self { publish_interval_ms, fault_phase_ms, watched_users: 0, ..drawn };
         }
         Self { publish_interval_ms, ..drawn }
     }
 
-    /// The faults of another scenario, whose promises then hold, with values instead of channels.
+    /// Uses the faults and guarantees of another scenario, with values instead of channels.
     fn for_values(seed: u64) -> Self {
         let base = match seed % 8 {
             0 => Scenario::Blackouts,
@@ -285,7 +285,7 @@ impl RunConfig {
         if matches!(seed % 8, 5 | 7) { values.with_partitions(&mut rng) } else { values }
     }
 
-    /// The same with splits and pauses of any length, in place of the usual pauses.
+    /// Replaces the usual pauses with partitions and pauses of any length.
     fn with_partitions(self, rng: &mut StdRng) -> Self {
         let long_ms = if rng.random_bool(0.3) { LONG_FAULT_MS } else { 0 };
         Self {
@@ -298,7 +298,7 @@ impl RunConfig {
         }
     }
 
-    /// A cluster with one slot and a fast network that loses nothing. Only its plan causes faults.
+    /// A cluster with one slot and a fast, lossless network. Only its plan injects faults.
     pub(crate) fn for_plan(ClusterSpec { nodes, majority, disks }: ClusterSpec) -> Self {
         Self {
             scenario: if disks { Scenario::Blackouts } else { Scenario::Crashes },
@@ -317,7 +317,7 @@ impl RunConfig {
         }
     }
 
-    /// The numbers of copies that nodes may be set to.
+    /// The replication factors that nodes may be configured with.
     pub(crate) fn copies_range(&self) -> RangeInclusive<u8> {
         if self.copies_vary { COPIES } else { self.copies..=self.copies }
     }

@@ -1,80 +1,80 @@
-//! The outcome of one run or of all runs, and the rare things that must happen in a set of runs.
+//! The statistics of one or more runs, with coverage marks: counts of the rare events that a set of runs must reach.
 use std::collections::BTreeMap;
 use std::fmt;
 
 use orbweb::ownership::owner::SlotCounters;
 
-/// Rare things that must happen in a set of runs; otherwise it has shown nothing about them.
+/// The coverage marks that a set of runs must hit. Otherwise it proves nothing about these rare events.
 const REQUIRED_MARKS: [&str; 45] = [
-    "acknowledged when on disks",
+    "acknowledged after fsync",
     "attributes read",
     "claim incomplete",
     "claim rejected",
     "claim won",
-    "closed for a dead node",
-    "committed late by a spare",
-    "counted",
+    "client of a dead node closed",
+    "committed by a substitute follower",
+    "counter incremented",
     "crash",
-    "crash amid a claim",
-    "crash amid a copy",
+    "crash during a claim",
+    "crash during a snapshot transfer",
     "crash before replicate",
-    "crash with two keepers",
-    "cut",
-    "cut off alone",
-    "deaf for ever",
+    "crash with two backup nodes",
+    "link cut",
+    "node isolated",
+    "permanent inbound loss",
     "duplicate suppressed",
-    "fault of minutes",
+    "minutes-long fault",
     "fenced with changes pending",
-    "guard outdated",
+    "guard version outdated",
     "history linearizable",
     "history removed",
-    "job given out",
+    "job leased",
     "join",
     "leave",
     "lock acquired",
-    "mute for ever",
+    "permanent outbound loss",
     "one-way cut",
     "parked, then served",
     "pause",
     "position recovered",
-    "question deferred to a commit",
+    "query deferred until commit",
     "read checked",
-    "refused for want of memory",
-    "refused to tell of a dead node",
-    "repeated by key",
+    "refused: out of memory",
+    "report of a dead node denied",
+    "retried with idempotency key",
     "restart",
     "snapshot, then tail",
-    "split",
-    "stray adopted",
-    "subscribed and published in one breath",
-    "subscriber told of a gap",
+    "network partition",
+    "orphaned replica adopted",
+    "published right after subscribing",
+    "subscriber notified of a gap",
     "subscribers counted exactly",
-    "taught before up",
+    "learner caught up",
     "user changed",
 ];
 
-/// The classes of faults that a run causes.
+/// The marks that count injected faults.
 const FAULT_MARKS: [&str; 17] = [
     "crash",
     "restart",
     "pause",
-    "taken for dead",
+    "falsely declared dead",
     "join",
     "leave",
-    "cut",
-    "cut off alone",
-    "split",
-    "fault of minutes",
+    "link cut",
+    "node isolated",
+    "network partition",
+    "minutes-long fault",
     "one-way cut",
-    "mute for ever",
-    "deaf for ever",
-    "two out for ever",
+    "permanent outbound loss",
+    "permanent inbound loss",
+    "two nodes permanently unreachable",
     "frame lost",
-    "frame twice",
-    "frame overtook others",
+    "frame duplicated",
+    "frame reordered",
 ];
 
-/// See the module.
+/// The statistics of one run, or the sum over several runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) runs: u64,
@@ -92,7 +92,7 @@ impl Outcome {
         }
     }
 
-    /// Marks what happened between two events, by the node's own counts.
+    /// Adds coverage marks from the change of a node's own counters between two events.
     pub(crate) fn mark_counts(&mut self, before: SlotCounters, after: SlotCounters) {
         for (mark, before, after) in [
             ("claim won", before.slots_won, after.slots_won),
@@ -100,12 +100,20 @@ impl Outcome {
             ("claim incomplete", before.slots_won_incomplete, after.slots_won_incomplete),
             ("fenced with changes pending", before.changes_fenced, after.changes_fenced),
             ("snapshot, then tail", before.snapshots_pulled, after.snapshots_pulled),
-            ("committed late by a spare", before.substitutes_added, after.substitutes_added),
+            (
+                "committed by a substitute follower",
+                before.substitutes_added,
+                after.substitutes_added,
+            ),
             ("parked, then served", before.requests_unparked, after.requests_unparked),
             ("duplicate suppressed", before.duplicate_operations, after.duplicate_operations),
-            ("question deferred to a commit", before.queries_deferred, after.queries_deferred),
-            ("stray adopted", before.publications_reappended, after.publications_reappended),
-            ("refused for want of memory", before.refused_for_memory, after.refused_for_memory),
+            ("query deferred until commit", before.queries_deferred, after.queries_deferred),
+            (
+                "orphaned replica adopted",
+                before.publications_reappended,
+                after.publications_reappended,
+            ),
+            ("refused: out of memory", before.refused_for_memory, after.refused_for_memory),
         ] {
             self.mark(mark, after - before);
         }
@@ -132,7 +140,7 @@ impl fmt::Display for Outcome {
         let hours = self.virtual_ms as f64 / 3_600_000.0;
         writeln!(
             f,
-            "{} runs passed: {hours:.2} virtual hours, {} publications and {} changes of users \
+            "{} runs passed: {hours:.2} virtual hours, {} publications and {} user changes \
              acknowledged, {} unknown",
             self.runs,
             self.acknowledged,
@@ -143,10 +151,10 @@ impl fmt::Display for Outcome {
         for fault in FAULT_MARKS {
             writeln!(f, "  {fault}: {}", self.marks.get(fault).unwrap_or(&0))?;
         }
-        writeln!(f, "what came of them:")?;
+        writeln!(f, "effects:")?;
         for (mark, count) in self.marks.iter().filter(|(mark, _)| !FAULT_MARKS.contains(mark)) {
             writeln!(f, "  {mark}: {count}")?;
         }
-        writeln!(f, "fingerprint of all that nodes sent and answered: {:016x}", self.fingerprint)
+        writeln!(f, "fingerprint of all frames and responses: {:016x}", self.fingerprint)
     }
 }

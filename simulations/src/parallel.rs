@@ -1,4 +1,4 @@
-//! Does many runs at once, one on each thread. The report doesn't depend on the number of threads.
+//! Executes runs in parallel, one per thread. The report does not depend on the number of threads.
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError, mpsc};
@@ -8,20 +8,20 @@ use anyhow::bail;
 
 use crate::scenario::Scenario;
 
-/// The first run that failed, in the order of the runs.
+/// The first run that failed, in submission order.
 pub(crate) struct FailedRun {
     pub(crate) scenario: Scenario,
     pub(crate) seed: u64,
     pub(crate) error: anyhow::Error,
 }
 
-/// How many threads use all cores of this machine.
+/// The number of threads that uses all CPU cores.
 pub(crate) fn available_threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Does all runs on so many threads. Hands `done` the result of each that passes, in any order. Starts no
-/// more runs once one has failed.
+/// Executes all runs on `threads` threads. Calls `done` with the result of each passing run, in any order. Starts no
+/// more runs after a failure.
 pub(crate) fn run_all<T: Send>(
     threads: usize,
     runs: impl Iterator<Item = (u64, Scenario)> + Send,
@@ -40,7 +40,8 @@ pub(crate) fn run_all<T: Send>(
                 };
                 while let Some((number, (seed, scenario))) = next() {
                     let run = AssertUnwindSafe(|| run(scenario, seed));
-                    let result = panic::catch_unwind(run).unwrap_or_else(|_| bail!("it panicked"));
+                    let result =
+                        panic::catch_unwind(run).unwrap_or_else(|_| bail!("the run panicked"));
                     stop.fetch_or(result.is_err(), Ordering::Relaxed);
                     if sender.send((number, scenario, seed, result)).is_err() {
                         return;
@@ -81,7 +82,7 @@ mod tests {
             let failed = failed.expect("17 fails");
             assert_eq!((failed.seed, failed.error.to_string()), (17, "17 is bad".into()));
             assert!((0..17).all(|seed| passed.contains(&seed)), "{passed:?}");
-            assert!(passed.len() < 500, "it goes on: {}", passed.len());
+            assert!(passed.len() < 500, "runs continued after the failure: {}", passed.len());
         }
         let mut passed = 0;
         assert!(run_all(3, runs(), |_, _| Ok(()), |()| passed += 1).is_ok());

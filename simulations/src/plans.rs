@@ -1,8 +1,8 @@
-//! Enumerates short plans of faults, runs each on the cores, and checks what is promised of values. Random runs rarely
-//! have the long and overlapping faults that these have.
+//! Enumerates short fault plans, runs each against the state machines, and checks the guarantees for values. Plans have
+//! long and overlapping faults that random runs rarely produce.
 //!
-//! [`plan`]: what a plan is. `enumerate`: all of them. [`workload`]: what clients do. `anomalies`: what must hold.
-//! [`crate::world::scripted`] runs one.
+//! [`plan`] defines plans, `enumerate` generates them, [`workload`] defines what clients do, and `anomalies.rs` checks
+//! the result. [`crate::world::scripted`] runs a plan.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic::{self, AssertUnwindSafe};
@@ -27,7 +27,7 @@ use anomalies::{Anomalies, Anomaly};
 use enumerate::PlanSpace;
 use plan::Plan;
 
-/// Runs one plan, as `--plan` asks.
+/// Runs one plan, for `--plan`.
 pub(crate) fn replay(plan: &Plan, args: &Arguments) -> anyhow::Result<()> {
     let seed = args.seed.unwrap_or(0);
     let anomalies = run(plan, seed, Timeline::new(args.trace));
@@ -36,7 +36,7 @@ pub(crate) fn replay(plan: &Plan, args: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the plans of up to `depth` steps, as `--plans` asks. The shortest come first.
+/// Runs the plans of up to `depth` steps, shortest first, for `--plans`.
 pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
     let plans: Vec<Plan> = (1..=depth).flat_map(|length| sample(length, args)).collect();
     let first_seed = args.from * plans.len() as u64;
@@ -48,7 +48,7 @@ pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
         ensure!(may_continue, "{}", report(plan_of(seed), seed, &anomalies, args));
         Ok((seed, anomalies))
     };
-    // The seeds and evidence of each kind of anomaly, without and with `majority`.
+    // The seeds and evidence of each kind of anomaly, with and without `majority`.
     let mut found: BTreeMap<(Anomaly, bool), BTreeMap<u64, String>> = BTreeMap::new();
     let collect = |(seed, anomalies): (u64, Anomalies)| {
         for (anomaly, evidence) in anomalies {
@@ -86,14 +86,14 @@ fn sample(length: usize, args: &Arguments) -> Vec<Plan> {
 fn run(plan: &Plan, seed: u64, timeline: Timeline) -> Anomalies {
     let result =
         AssertUnwindSafe(|| Ok(anomalies::find_anomalies(&scripted::run(plan, seed, timeline)?)));
-    let result = panic::catch_unwind(result).unwrap_or_else(|_| Err(anyhow!("it panicked")));
+    let result = panic::catch_unwind(result).unwrap_or_else(|_| Err(anyhow!("the run panicked")));
     result.unwrap_or_else(|error| [(Anomaly::Aborted, format!("{error:#}"))].into())
 }
 
 fn report(plan: &Plan, seed: u64, anomalies: &Anomalies, args: &Arguments) -> String {
     let mut report = format!("{plan}\n");
     for (anomaly, evidence) in anomalies {
-        writeln!(report, "  {anomaly:?}: {evidence}").expect("a string takes any text");
+        writeln!(report, "  {anomaly:?}: {evidence}").expect("writing to a string cannot fail");
     }
     let replay = format!("--plan '{plan}' --seed {seed} --trace");
     format!("{report}  replay: {}", replay_command(&replay, args.without.as_deref()))

@@ -1,110 +1,111 @@
-//! The scenarios of the cores, by name.
+//! The names of all scenarios.
 use std::fmt;
 
 use clap::ValueEnum;
 
-/// The faults that a run may have.
+/// A scenario selects the faults that a run may have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Scenario {
     /// Nodes join and leave while clients publish; nothing fails.
     Moves,
-    /// Nodes crash, pause and restart, one at a time; the next when the copies are back. Links lose nothing.
-    /// Nothing may be lost or come twice, every position must resume, and every read must be current.
+    /// Nodes crash, pause and restart one at a time, each after the replicas are restored. Links lose nothing. Nothing
+    /// may be lost or duplicated, every position must be recovered, and no read may be stale.
     Crashes,
-    /// Nodes join, leave and pause, and are taken for dead; frames are lost and links are cut. No node dies,
-    /// so nothing that was acknowledged may be lost.
+    /// Nodes join, leave, pause, and are falsely declared dead; frames are lost and links are cut. No node dies, so no
+    /// acknowledged write may be lost.
     Storms,
-    /// Everything at once.
+    /// All faults at once.
     Chaos,
-    /// All nodes lose their power at once, again and again, and come back with their disks. What was acknowledged before
-    /// the last sync may not be lost, though one disk is.
+    /// All nodes repeatedly lose power at once, and restart from their disks. What was acknowledged before the last
+    /// sync must survive, even if one disk is lost.
     Blackouts,
-    /// Processes count, take locks and work on queues, under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
-    /// With `crashes`, nodes are also cut off, alone or in groups. While one part serves, values must behave as one copy.
+    /// Processes use counters, locks and job queues under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
+    /// With `crashes`, nodes are also partitioned, alone or in groups. While only one side serves, values must behave
+    /// like a single replica.
     Values,
-    /// Nodes that serve applications of GatewayWorker die, pause, restart and leave. Workers must hear once of each
-    /// client of a dead node that it is gone.
+    /// Nodes that serve GatewayWorker applications crash, pause, restart and leave. Workers must get exactly one close
+    /// event for each client of a dead node.
     Closings,
-    /// Processes subscribe and publish on the bus, while letters get lost, links break, and nodes die and join. Each
-    /// subscriber must get each message once and in order, or be told that it didn't.
+    /// Processes subscribe and publish on the bus while packets are lost, links fail, and nodes crash and join. Each
+    /// subscriber must receive each message once and in order, or be notified of the gap.
     Bus,
-    /// Whole nodes: nothing bad happens.
+    /// Whole nodes: no faults.
     Smoke,
-    /// Whole nodes: owners lose their power, and come back after repair.
+    /// Whole nodes: owners lose power, and restart after their slots are repaired.
     KillOwner,
-    /// Whole nodes: nodes with clients lose their power, and come back at once.
+    /// Whole nodes: nodes with clients lose power, and restart at once.
     KillGateway,
-    /// Whole nodes: a node that claims slots loses its power during the claim.
+    /// Whole nodes: a node loses power while it claims slots.
     KillClaimant,
-    /// Whole nodes: each node leaves and comes back.
+    /// Whole nodes: each node leaves and restarts.
     RollingRestart,
-    /// Whole nodes: leaving nodes lose their power.
+    /// Whole nodes: leaving nodes lose power.
     KillLeaving,
     /// Whole nodes: one node joins, then another.
     Join,
     /// Whole nodes: five nodes join at once.
     JoinFive,
-    /// Whole nodes: fifty start at once, and owners lose their power.
+    /// Whole nodes: fifty nodes start at once, and owners lose power.
     Fifty,
-    /// Whole nodes: all clients are cut off at once, and come back.
+    /// Whole nodes: all clients are disconnected at once, and reconnect.
     ReconnectStorm,
-    /// Whole nodes: some clients stand still for a while.
+    /// Whole nodes: some clients stall for a while.
     SlowClients,
-    /// Whole nodes: one node is cut off.
+    /// Whole nodes: one node is isolated.
     IsolateOne,
-    /// Whole nodes: one node hears nothing, another is heard by nobody.
+    /// Whole nodes: one node loses all inbound traffic, another all outbound traffic.
     OneWay,
-    /// Whole nodes: the link between two nodes breaks and works, again and again.
+    /// Whole nodes: the link between two nodes fails and recovers repeatedly.
     FlappingLink,
-    /// Whole nodes: frames between two nodes take long.
+    /// Whole nodes: the link between two nodes has a high latency.
     SlowLink,
-    /// Whole nodes: two parts are cut off from each other.
+    /// Whole nodes: a network partition with two sides.
     SplitHalves,
-    /// Whole nodes: three parts are cut off from each other.
+    /// Whole nodes: a network partition with three sides.
     ThreeWay,
-    /// Whole nodes: two parts are cut off from each other, and each takes more publications than are kept.
+    /// Whole nodes: a partition with two sides, each of which accepts more publications than histories retain.
     Overflow,
-    /// Whole nodes: one node is cut off, and later an owner loses its power.
+    /// Whole nodes: one node is isolated, and later an owner loses power.
     Aftermath,
-    /// Whole nodes: two parts are cut off from each other, and only one node reaches both.
+    /// Whole nodes: a partition with two sides, and one node that reaches both.
     Bridge,
-    /// Whole nodes: a bad network.
+    /// Whole nodes: a lossy network.
     Loss,
-    /// Whole nodes: a very bad network.
+    /// Whole nodes: a very lossy network.
     HeavyLoss,
-    /// Whole nodes: a network that repeats and reorders datagrams.
+    /// Whole nodes: a network that duplicates and reorders datagrams.
     Disorder,
-    /// Whole nodes: all traffic of one node stands still for a while.
+    /// Whole nodes: all traffic of one node stalls for a while.
     Standstill,
-    /// Whole nodes: processes are stopped, and go on.
+    /// Whole nodes: processes are paused and resumed.
     Pause,
-    /// Whole nodes: processes get little of the CPU.
+    /// Whole nodes: processes are starved of CPU.
     Starvation,
     /// Whole nodes: all clients are in one channel.
     HotChannel,
-    /// Whole nodes: owners of users' attributes lose their power or leave.
+    /// Whole nodes: the owners of user attributes lose power or leave.
     Records,
-    /// Whole nodes: clocks differ and are set.
+    /// Whole nodes: clocks are skewed and jump.
     Clocks,
-    /// Whole nodes: another cluster runs beside this one.
+    /// Whole nodes: a foreign cluster runs on the same network.
     Strangers,
-    /// Whole nodes: nodes with another configuration try to join.
+    /// Whole nodes: nodes with an incompatible configuration try to join.
     Misfits,
-    /// Whole nodes: one after the other comes back in another version.
+    /// Whole nodes: a rolling upgrade to another version.
     Upgrade,
-    /// Whole nodes: one after the other comes back with another number of copies.
+    /// Whole nodes: a rolling restart with another replication factor.
     OtherCopies,
-    /// Whole nodes: all are stopped at once and started again.
+    /// Whole nodes: all nodes are stopped at once and restarted.
     Outage,
-    /// Whole nodes: disks fill up, fail, are slow, lost, damaged or old, while all nodes lose their power.
+    /// Whole nodes: all nodes lose power, while disks are full, failing, slow, lost, corrupted or outdated.
     Disks,
-    /// Whole nodes: a plan of many faults, drawn from the seed.
+    /// Whole nodes: a random plan of many faults, derived from the seed.
     Swarm,
 }
 
 impl Scenario {
-    /// The scenarios of the cores.
+    /// The state machine scenarios.
     pub(crate) const STATE_MACHINE: [Self; 8] = [
         Self::Moves,
         Self::Crashes,
@@ -115,7 +116,7 @@ impl Scenario {
         Self::Closings,
         Self::Bus,
     ];
-    /// The scenarios of whole nodes, without [`Self::Fifty`], which takes ten times as long.
+    /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
     pub(crate) const WHOLE_NODE: [Self; 35] = [
         Self::Smoke,
         Self::KillOwner,
@@ -158,8 +159,7 @@ impl Scenario {
         self == Self::Fifty || Self::WHOLE_NODE.contains(&self)
     }
 
-    /// Whether two parts of the cluster may serve without knowing of each other. In a swarm, the plan decides
-    /// that.
+    /// Whether two sides of a partition may serve without knowing of each other. In `swarm`, the plan decides that.
     pub(crate) fn may_partition(self) -> bool {
         matches!(
             self,
@@ -176,7 +176,7 @@ impl Scenario {
         )
     }
 
-    /// Whether two nodes never serve a slot at once, and nothing that was acknowledged is lost.
+    /// Whether two nodes never serve a slot at once, and no acknowledged write is lost.
     pub(crate) fn is_strict(self) -> bool {
         matches!(self, Self::Moves | Self::Crashes)
     }
@@ -184,7 +184,7 @@ impl Scenario {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = self.to_possible_value().expect("none is hidden from the command line");
+        let value = self.to_possible_value().expect("no scenario is hidden from the command line");
         f.write_str(value.get_name())
     }
 }

@@ -1,5 +1,5 @@
-//! Shrinks a failing swarm to the smallest that fails in the same way. It leaves out whole classes of faults,
-//! then single steps, then nodes and clients. Each try is a process of its own.
+//! Shrinks a failing `swarm` run to the smallest one that fails in the same way. It removes whole fault classes, then
+//! single steps, then nodes and clients. Each attempt runs in its own process.
 mod minimise;
 
 use std::collections::BTreeSet;
@@ -15,14 +15,14 @@ use crate::parallel::{self, FailedRun};
 use crate::scenario::Scenario;
 use crate::whole_nodes::replay_command;
 
-/// How many runs a search may take.
+/// Maximum number of runs in a search.
 const RUNS_MAX: usize = 400;
-/// Numbers of nodes to try, the fewest first, if the seed gives more.
+/// Node counts to try, smallest first, if the seed has more.
 const FEWER_NODES: [usize; 2] = [3, 4];
-/// Numbers of clients to try, the fewest first, if the seed gives more.
+/// Client counts to try, smallest first, if the seed has more.
 const FEWER_CLIENTS: [usize; 7] = [1, 2, 3, 5, 8, 12, 16];
 
-/// Shrinks the seed that the command line names, and prints what is left of it.
+/// Shrinks the seed from the command line, and prints the result.
 pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     let (Some(Scenario::Swarm), Some(seed)) = (args.scenario, args.seed) else {
         bail!("only a seed of {} can be shrunk", Scenario::Swarm);
@@ -30,8 +30,8 @@ pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     let without = args.without.as_deref();
     let original = RunSpec::new(Scenario::Swarm, seed, args);
     let decision = run::failure_in_subprocess(&original, without)?;
-    let decision =
-        decision.with_context(|| format!("it passes: {}", replay_command(&original, without)))?;
+    let decision = decision
+        .with_context(|| format!("the run passes: {}", replay_command(&original, without)))?;
     println!("{} steps fail: {decision}", original.plan().steps.len());
     let mut search =
         Search { without, signature: failure_signature(&decision), smallest: original, runs: 1 };
@@ -43,7 +43,7 @@ pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     search.verify_and_print()
 }
 
-/// The kind of a failure: the number of the first broken promise, and the message without numbers and lists.
+/// The signature of a failure: the number of the first violated invariant, and the message without numbers and lists.
 fn failure_signature(decision: &str) -> String {
     let invariant = decision.match_indices('I').find_map(|(at, _)| {
         let (number, message) = decision[at + 1..].split_once(':')?;
@@ -63,13 +63,13 @@ fn failure_signature(decision: &str) -> String {
     signature
 }
 
-/// The error of a run that fails in the same way as the whole one.
+/// The error of a run that fails in the same way as the original.
 #[derive(Debug)]
 struct SameFailure;
 
 impl fmt::Display for SameFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it fails in the same way")
+        f.write_str("the run fails in the same way")
     }
 }
 
@@ -77,7 +77,7 @@ impl std::error::Error for SameFailure {}
 
 struct Search<'a> {
     without: Option<&'a str>,
-    /// The kind of failure that is searched for.
+    /// The signature of the failure to reproduce.
     signature: String,
     /// The smallest run so far that fails in this way.
     smallest: RunSpec,
@@ -127,8 +127,8 @@ impl Search<'_> {
         self.try_candidates(&candidates.collect::<Vec<_>>()).map(|_| ())
     }
 
-    /// Tries these courses. The first in order that fails in the same way becomes the smallest, and its index
-    /// is returned. None if no course does, or if there were too many runs.
+    /// Tries these candidates. The first one that fails in the same way becomes the smallest run, and its index is
+    /// returned. Returns `None` if none does, or if the search has used up its runs.
     fn try_candidates(&mut self, candidates: &[RunSpec]) -> anyhow::Result<Option<usize>> {
         if self.runs + candidates.len() > RUNS_MAX {
             return Ok(None);
@@ -160,13 +160,16 @@ impl Search<'_> {
         format!("{} runs: {steps} steps, {nodes} nodes, {clients} clients", self.runs)
     }
 
-    /// Runs the smallest twice more, to be sure that it always fails alike, and prints it.
+    /// Runs the smallest run twice more to verify that it fails deterministically, and prints it.
     fn verify_and_print(&self) -> anyhow::Result<()> {
         let decision = || run::failure_in_subprocess(&self.smallest, self.without);
         let (first, second) = (decision()?, decision()?);
-        ensure!(first == second, "one time {first:?}, another time {second:?}");
-        let failed = first.context("the smallest passes")?;
-        println!("\nthe smallest after {}\n{failed}", self.sizes());
+        ensure!(
+            first == second,
+            "the failure is not deterministic: first {first:?}, then {second:?}"
+        );
+        let failed = first.context("the smallest run passes")?;
+        println!("\nthe smallest run after {}\n{failed}", self.sizes());
         self.smallest.plan().steps.iter().for_each(|step| println!("  step {step}"));
         println!("{}", replay_command(&self.smallest, self.without));
         Ok(())

@@ -1,6 +1,6 @@
-//! Runs the cores, or whole nodes, under a virtual clock and network, and checks what they promise. A run of
-//! one seed first prints what was drawn from the seed. A failure prints the timeline and the command that
-//! replays it.
+//! Runs the state machines or whole nodes under a virtual clock and network, and checks their guarantees. A single-seed
+//! run first prints the configuration derived from the seed. A failure prints the timeline and the command that replays
+//! it.
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
 use std::time::Instant;
@@ -19,7 +19,7 @@ use crate::whole_nodes;
 use crate::world::timeline::Timeline;
 use crate::world::{World, scaling};
 
-/// The program `simulations`.
+/// The entry point of the `simulations` binary.
 pub fn main() -> ExitCode {
     let args = Arguments::parse();
     if args.rules {
@@ -51,7 +51,7 @@ pub fn main() -> ExitCode {
         return whole_nodes::run(&args, &scenarios);
     }
     if args.has_whole_node_options() {
-        println!("nodes, clients, steps and reports are of whole nodes alone");
+        println!("--nodes, --clients, --leave-out and --report apply only to whole-node scenarios");
         return ExitCode::FAILURE;
     }
     let mut totals = Outcome::default();
@@ -75,8 +75,8 @@ pub fn main() -> ExitCode {
     if missing.is_empty() || args.scenario.is_some() || args.seed.is_some() {
         return ExitCode::SUCCESS;
     }
-    println!("never happened in any run, so nothing was shown of it: {}", missing.join(", "));
-    // Some faults are rare, and a busy machine gets through few runs in a given time.
+    println!("not covered by any run: {}", missing.join(", "));
+    // Some faults are rare, and a busy machine completes few runs in a given time.
     if args.minutes.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -90,7 +90,7 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// Prints what clusters of these sizes cost.
+/// Prints the cost of clusters of these sizes.
 fn scale(args: &Arguments) -> anyhow::Result<()> {
     for nodes in &args.scale {
         let seed = args.seed.unwrap_or(args.from);
@@ -100,7 +100,7 @@ fn scale(args: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The seeds to run: those asked for, or random ones until the time is over.
+/// The seeds to run: the requested ones, or random ones until the time is up.
 pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
     if let Some(seed) = args.seed {
         return Box::new(std::iter::once(seed));
@@ -115,25 +115,25 @@ pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
     Box::new(args.from..args.from + args.seeds)
 }
 
-/// Switches off the rule of that name.
+/// Disables the rule with this name.
 fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
     let rules = orbweb::mutant::Rule::ALL;
     let names: Vec<&str> = rules.iter().map(|(_, name)| *name).collect();
     let Some((rule, _)) = rules.into_iter().find(|(_, known)| *known == name) else {
-        anyhow::bail!("no rule is called {name:?}; there are {}", names.join(", "));
+        anyhow::bail!("unknown rule {name:?}; expected one of {}", names.join(", "));
     };
     #[cfg(mutants)]
     orbweb::mutant::switch_off(rule);
     anyhow::ensure!(
         orbweb::mutant::without(rule),
-        "switching rules off needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
+        "disabling rules needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
     );
     Ok(())
 }
 
-/// The command that runs this again in a build like this one. A build that can switch rules off also has some
-/// other sizes.
+/// The command that replays a run in a build like this one. The build matters, because some sizes differ with `--cfg
+/// mutants`.
 pub(crate) fn replay_command(args: &str, without: Option<&str>) -> String {
     let wrapper = match cfg!(mutants) {
         true => "RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants ",
@@ -143,7 +143,7 @@ pub(crate) fn replay_command(args: &str, without: Option<&str>) -> String {
     format!("{wrapper}cargo run --profile sim --bin simulations -- {args}{rule}")
 }
 
-/// The scenario, the seed, and what was drawn from it.
+/// The scenario, the seed, and the configuration derived from it.
 fn title(scenario: Scenario, seed: u64) -> String {
     match scenario {
         Scenario::Closings => {
@@ -162,7 +162,7 @@ fn run(scenario: Scenario, seed: u64, trace: u8) -> anyhow::Result<Outcome> {
         _ => World::new(RunConfig::from_seed(scenario, seed), seed, timeline.clone()).run(),
     }));
     decision
-        .unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked")))
+        .unwrap_or_else(|_| Err(anyhow::anyhow!("the run panicked")))
         .map_err(|error| anyhow::anyhow!("{}{}\n{error:#}", timeline.tail(), title(scenario, seed)))
 }
 
@@ -186,7 +186,7 @@ mod tests {
             .for_each(check_determinism);
     }
 
-    /// Its runs are the longest.
+    /// A separate test, because these runs are the longest.
     #[test]
     fn the_same_seed_gives_the_same_trace_for_values() {
         check_determinism(Scenario::Values);

@@ -1,5 +1,5 @@
-//! Runs whole nodes as the command line says: one seed in this process, many in processes of their own, or
-//! one seed twice.
+//! Runs whole-node scenarios: one seed in this process, many seeds in a process each, or one seed twice to check
+//! determinism.
 use std::process::ExitCode;
 
 use crate::cluster::run;
@@ -12,7 +12,7 @@ use crate::simulate;
 /// The seed that is run twice.
 const META_SEED: u64 = 1;
 
-/// The command that runs a course again.
+/// The command that replays a run.
 pub(crate) fn replay_command(spec: &RunSpec, without: Option<&str>) -> String {
     simulate::replay_command(&spec.arguments().join(" "), without)
 }
@@ -47,7 +47,7 @@ pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if args.seed.is_none() {
-        println!("{runs} runs of whole nodes passed");
+        println!("{runs} whole-node runs passed");
     }
     ExitCode::SUCCESS
 }

@@ -1,15 +1,19 @@
-//! The world of a run of the cores: one thread, one clock and one seeded generator. It has nodes, each with a
-//! view of its own, and their clients. After a phase with faults comes a quiet one, in which everything must
-//! settle.
+//! The discrete-event simulator for the state machines: one thread, one virtual clock and one seeded random number
+//! generator. It has nodes, each with its own view, and their clients. A phase with faults is followed by a quiet
+//! phase, in which the cluster must converge.
 //!
-//! This file has the queue of what is due, and the course of a run. [`nodes`]: their life, what they are told
-//! and what they do. [`scaling`]: what a cluster costs. [`faults`]: what goes wrong. [`crashes`]: when nodes
-//! die. [`blackouts`]: when all lose their power. [`disks`]: what is written to their disks. [`traffic`]: what clients
-//! do. [`responses`]: what clients are told. [`tracked_users`]: users who come and go. [`backend`]: who is told of them.
-//! [`removals`]: histories that are removed. [`value_workload`]: processes that share values. [`isolation`]: nodes that are cut
-//! off alone. [`partitions`]: parts of the network. [`majority`]: which part may serve. [`observer`]: which parts did.
-//! [`disruptions`]: random splits and pauses. [`history_recorder`] and [`random_operations`]: histories of values.
-//! [`scripted`]: a run whose faults a plan dictates. [`timeline`]: the log of a run.
+//! This file has the event queue and the phases of a run. The submodules are:
+//!
+//! - Nodes: [`nodes`] has their lifecycle, inputs and actions, [`disks`] their disk writes, and [`majority`] their
+//!   quorum.
+//! - Faults: [`faults`], [`crashes`], [`blackouts`], [`isolation`] and [`partitions`] inject them. [`disruptions`]
+//!   schedules random partitions and pauses, and [`scripted`] follows a fault plan.
+//! - Workloads: [`traffic`] publishes and subscribes, [`tracked_users`] connects and watches users, [`removals`]
+//!   removes histories, and [`value_workload`] uses values. [`history_recorder`] and [`random_operations`] record
+//!   histories for the linearizability checker.
+//! - Observation: [`responses`] checks responses and deliveries, [`backend`] receives webhook events, [`observer`]
+//!   tracks which sides of a partition served, and [`timeline`] logs the run.
+//! - Cost: [`scaling`] measures how a cluster scales.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
@@ -70,37 +74,37 @@ use partitions::Sides;
 use scaling::TrafficStats;
 use timeline::Timeline;
 
-/// After the faults, everything must be where it belongs within this time: ten intervals of gossip, and 5 s.
+/// The cluster must converge within this time after the faults: ten gossip intervals plus 5 s.
 const CONVERGENCE_TIMEOUT_MS: u64 = 6_000;
-/// How long before that time the checks begin, and how often they are repeated.
+/// How long before that deadline the convergence checks start, and their interval.
 const CONVERGENCE_WINDOW_MS: u64 = 1_000;
 const CONVERGENCE_POLL_MS: u64 = 200;
-/// How long a run goes on after the faults, so that unfinished work shows.
+/// How long a run continues after the faults, so that unfinished work shows.
 const QUIET_MS: u64 = 9_000;
-/// The same if users are watched: by then, users who are away are offline, and their watchers know it.
+/// The same if users are watched. By then, disconnected users are offline, and their watchers know it.
 const QUIET_WITH_WATCHERS_MS: u64 = 16_000;
-/// How long before the end clients ask for presence.
+/// How long before the end clients query presence.
 const PRESENCE_QUERY_LEAD_MS: u64 = 1_500;
-/// Publications for each change of a user's record.
+/// Publications per change of a user's record.
 const PUBLICATIONS_PER_USER_CHANGE: u64 = 4;
-/// How often to compare what nodes hold with what they held before.
+/// Interval of the checks that nodes have not dropped data.
 const RETENTION_CHECK_INTERVAL_MS: u64 = 2_000;
-/// A node checks every so many ticks whether it may serve.
+/// A node re-evaluates whether it may serve once in this many ticks.
 const REFRESH_TICKS: u64 = 2;
-/// So long after a fault, only slow timers still run. Nodes then tick rarely, which makes long waits cheap.
+/// This long after a fault, only slow timers still run. Nodes then tick rarely, which makes long waits cheap.
 const SLOW_TICKS_AFTER_MS: u64 = 20_000;
 const SLOW_TICK_MS: u64 = 1_000;
 
 enum SimEvent {
     Tick(Incarnation),
     DeliverFrame(InFlightFrame),
-    /// A node learns of another's state.
+    /// A node learns the state of another.
     LearnMember {
         observer: Incarnation,
         member: MemberInfo,
     },
     Publish,
-    /// A client publishes again with the same idempotency key.
+    /// A client retries a publication with the same idempotency key.
     RetryPublish {
         channel: Channel,
         payload: u64,
@@ -108,9 +112,9 @@ enum SimEvent {
     ChangeUser,
     RemovalStep,
     ValueStep,
-    /// A process of this node wants a lock.
+    /// A process on this node tries to acquire a lock.
     AcquireLock(Incarnation, usize),
-    /// The holder of a lock, by its token, releases it.
+    /// The holder of a lock, identified by its token, releases it.
     ReleaseLock(usize, u64),
     StartWorkers,
     InvokeRandomOperation,
@@ -135,26 +139,26 @@ enum SimEvent {
     Pause,
     Resume(Incarnation),
     DeclareDead(Incarnation, Incarnation),
-    /// A node finds out whether it hears another one.
+    /// A node detects whether it can reach another one.
     DetectPeer(Incarnation, Incarnation),
     ObserveReplicas,
     CloseLinks(Incarnation),
     ReopenLinks(Incarnation),
     CheckRetention,
-    /// A node writes to its disk, as it does from time to time, or because something waits for that.
+    /// A node writes to its disk: periodically, or on demand because something waits for the write.
     PeriodicWrite(Incarnation),
     WriteDisk(Incarnation),
-    /// The disk has a batch for which the node waits.
+    /// The disk has synced a batch that the node waits for.
     Synced(Incarnation, u64),
     Blackout,
     PowerLoss(usize, u8),
     PowerOn(usize),
     Recover(usize),
-    /// The operator's backend answers a node.
+    /// The backend acknowledges a batch of webhook events.
     AckWebhook(Incarnation, Slot, u64),
 }
 
-/// See the module.
+/// The state of one run: nodes, clients, network, event queue and checkers.
 pub(crate) struct World {
     config: RunConfig,
     rng: StdRng,
@@ -165,35 +169,35 @@ pub(crate) struct World {
     nodes: BTreeMap<Incarnation, Node>,
     network: Network,
     traffic: TrafficStats,
-    /// Whether to check each step of each node. Off where the cost of a step is measured: there, [`scaling`] says what
-    /// nodes learn.
+    /// Whether to check each step of each node. Off while costs are measured; [`scaling`] then controls what nodes
+    /// learn.
     checks_enabled: bool,
-    /// Whether syncs fail at times, and disks are read again and compared.
+    /// Whether syncs sometimes fail, and disks are reread and compared with memory.
     disk_checks_enabled: bool,
-    /// The time between two ticks of a node. It is longer than usual while a fault lasts for minutes.
+    /// The tick interval of nodes. It is longer than usual during a fault that lasts for minutes.
     tick_ms: u64,
     clients: Clients,
-    /// The channels that outlast the run.
+    /// The retained channels, by slot.
     channels: BTreeMap<Slot, Vec<Channel>>,
     promises: PromiseChecker,
     positions: PositionChecker,
     write_stamps: WriteStamps,
     retention: RetentionChecker,
-    /// The node whose answer is being handled; none if a node answers its own client.
+    /// The node whose response is being handled; `None` if a node responds to its own client.
     responder: Option<Incarnation>,
     /// Nodes that died, and when.
     dead: Vec<(u64, Incarnation, StateMachine)>,
-    /// Nodes that are mute or deaf for ever.
+    /// Nodes that have permanently lost all inbound or all outbound traffic.
     blocked: BTreeSet<Incarnation>,
-    /// Nodes that are cut off from all others, and run.
+    /// Running nodes that are isolated from all others.
     isolated: BTreeSet<Incarnation>,
     sides: Sides,
     observer: Observer,
-    /// How many nodes have died since all copies were there.
+    /// How many nodes have died since the cluster was last fully replicated.
     recent_crashes: u8,
-    /// The work amid which a second node may die while a copy is missing.
+    /// The activity during which a second node may crash while a replica is missing.
     second_crash: Option<CrashPoint>,
-    /// The living node that was last taken for dead.
+    /// The live node that was last falsely declared dead.
     last_suspected: Option<Incarnation>,
     timeline: Timeline,
     outcome: Outcome,
@@ -242,7 +246,7 @@ impl World {
             timeline,
             outcome: Outcome { runs: 1, ..Outcome::default() },
             quiet: false,
-            // In `moves` no publication may fail, and a full node refuses some.
+            // In `moves` no publication may fail, and a node that is out of memory refuses some.
             memory_pressure: memory::has_pressure(seed) && config.scenario != Scenario::Moves,
             last_change: 0,
             power: Power::default(),
@@ -295,21 +299,20 @@ impl World {
         self.outcome.virtual_ms = self.now;
         self.outcome.acknowledged = self.clients.acknowledged_count();
         self.outcome.failed = self.clients.failed;
-        self.outcome.mark("repeated by key", self.clients.retried);
+        self.outcome.mark("retried with idempotency key", self.clients.retried);
         self.outcome.mark("position recovered", self.clients.recovered);
-        self.outcome
-            .mark("subscribed and published in one breath", self.clients.own_payload_count());
+        self.outcome.mark("published right after subscribing", self.clients.own_payload_count());
         self.outcome.mark("position not recovered", self.clients.unrecovered);
         let FaultStats { lost, duplicated, reordered } = self.network.stats();
         self.outcome.mark("frame lost", lost);
-        self.outcome.mark("frame twice", duplicated);
-        self.outcome.mark("frame overtook others", reordered);
+        self.outcome.mark("frame duplicated", duplicated);
+        self.outcome.mark("frame reordered", reordered);
         self.outcome.fingerprint = self.timeline.fingerprint();
         Ok(self.outcome)
     }
 
-    /// When the last fault has ended: nodes that died are back, and leaving nodes are gone. Others may wait
-    /// for such a node for as long as any node counts on it. Workers of queues go on for longer.
+    /// When the last fault has ended: dead nodes have restarted, and leaving nodes have exited. Others may wait for
+    /// such a node for as long as it is in any view. Queue workers run for longer.
     fn faults_end_at(&self) -> u64 {
         let worker_grace_ms =
             if self.config.value_interval_ms > 0 { value_workload::WORKER_GRACE_MS } else { 0 };
@@ -346,7 +349,7 @@ impl World {
         }
     }
 
-    /// The time until clients act again. They slow down while ticks are rare.
+    /// The delay until clients act again. They slow down while ticks are rare.
     fn client_interval(&self, usual_ms: u64) -> u64 {
         if self.tick_ms == TICK_MS { usual_ms } else { self.tick_ms }
     }
@@ -406,7 +409,7 @@ impl World {
             SimEvent::Recover(number) => self.recover(number),
             SimEvent::StartWorkers => self.start_workers(),
             SimEvent::Rejoin(node) => self.rejoin(node),
-            // Links refuse a second node of the same name, but they aren't simulated here.
+            // Real links refuse a second node with the same name, but they are not simulated here.
             SimEvent::Restart(number) if self.nodes.values().any(|node| node.number == number) => {
                 Ok(())
             }
@@ -414,7 +417,7 @@ impl World {
                 self.outcome.mark("restart", 1);
                 self.start(number, false).map(drop)
             }
-            // The rest starts something new, which mustn't happen in the quiet phase.
+            // The remaining events start new work, which must not happen in the quiet phase.
             _ if self.quiet => Ok(()),
             SimEvent::Publish => {
                 self.schedule(SimEvent::Publish, self.config.publish_interval_ms);
@@ -499,13 +502,13 @@ impl World {
             let mut replicas =
                 replicas.filter_map(|slot| checked.machine.ownership().slot_data(slot));
             let is_accounted = replicas.all(|data| data.is_size_consistent());
-            anyhow::ensure!(is_accounted, "I10: {node:?} doesn't know how much it holds");
+            anyhow::ensure!(is_accounted, "I10: the memory accounting of {node:?} is wrong");
         }
         Ok(())
     }
 
-    /// Waits until everything is where it belongs, and fails if that takes too long. Later it needn't be so
-    /// at each moment: for example, a user who has been away for long enough is still called offline.
+    /// Waits until the cluster has converged, and fails if that takes too long. It need not stay converged at every
+    /// later moment: for example, a user who has been disconnected for long enough still goes offline.
     fn await_converged(&mut self) -> anyhow::Result<()> {
         self.advance(self.config.fault_phase_ms + RESTART_MS)?;
         let until = self.faults_end_at() + CONVERGENCE_TIMEOUT_MS;
@@ -514,7 +517,7 @@ impl World {
             .with_context(|| format!("{CONVERGENCE_TIMEOUT_MS} ms after faults stopped"))
     }
 
-    /// Runs until the nodes have converged, and fails if they haven't by this time.
+    /// Runs until the nodes have converged, and fails if they haven't by `until`.
     fn converge_until(&mut self, until: u64) -> anyhow::Result<()> {
         while self.now < until && self.check_converged().is_err() {
             self.advance(self.now + CONVERGENCE_POLL_MS)?;
@@ -522,31 +525,31 @@ impl World {
         self.check_converged()
     }
 
-    /// Whether every slot is where it belongs, with its copies.
+    /// Checks that every slot has its assigned owner and all its replicas.
     fn check_converged(&self) -> anyhow::Result<()> {
         let last = cluster_state(&self.true_members(), self.config.slots, Serving::Full);
         let placement: &Placement = &last.placement;
         convergence::check(&self.reachable_nodes(), placement, self.config.slots, last.copies)
     }
 
-    /// The nodes that are neither mute nor deaf for ever.
+    /// The nodes whose traffic is not permanently blocked.
     fn reachable_nodes(&self) -> Vec<(Incarnation, &StateMachine)> {
         let reachable = self.nodes.iter().filter(|(node, _)| !self.blocked.contains(node));
         reachable.map(|(node, n)| (*node, &n.machine)).collect()
     }
 
     fn check_final(&mut self) -> anyhow::Result<()> {
-        // An owner may have begun a change of its own a moment ago, such as forgetting a gateway.
+        // An owner may just have started a change of its own, such as removing a gateway.
         self.converge_until(self.now + CONVERGENCE_WINDOW_MS)?;
         self.check_histories()?;
         self.check_values()?;
         if let Some(((node, _), pending)) = self.clients.pending.first_key_value() {
-            anyhow::bail!("I1: {node} never answered {pending:?}");
+            anyhow::bail!("I1: {node} never responded to {pending:?}");
         }
         let nodes = self.reachable_nodes();
         convergence::check_no_orphans(&nodes)?;
         presence::check(&self.clients)?;
-        // A node that nobody reaches for ever also goes on telling the backend what it sees.
+        // A permanently unreachable node also keeps sending its own events to the backend.
         if self.blocked.is_empty() {
             for (number, user) in self.clients.tracked_users.iter().enumerate() {
                 let (channel, strict) =
@@ -570,7 +573,7 @@ impl World {
             anyhow::ensure!(unrecovered == 0, "I1: {unrecovered} positions were not recovered");
         }
         if self.config.scenario != Scenario::Chaos {
-            // No node dies as the last one that holds something acknowledged.
+            // Here no node dies as the last replica of an acknowledged write.
             durability::check_delivered(&self.clients)?;
         }
         if self.has_disks() {
@@ -590,12 +593,12 @@ impl World {
     }
 }
 
-/// The channels of a run: those that outlast it, and those that are soon forgotten.
+/// The channels of a run: retained, capped and expiring ones.
 fn all_channels(config: &RunConfig) -> Vec<Channel> {
     let retained = (0..config.channels).map(|number| format!("c{number}"));
     let names = retained.chain((0..config.capped_channels).map(|number| format!("b{number}")));
     let names = names.chain((0..config.expiring_channels).map(|number| format!("x{number}")));
-    names.map(|name| Channel::parse(&name).expect("a short name is allowed")).collect()
+    names.map(|name| Channel::parse(&name).expect("a valid channel name")).collect()
 }
 
 /// Whether a channel's stream keeps all publications of a run.
@@ -603,7 +606,7 @@ fn is_retained(channel: &Channel) -> bool {
     channel.as_str().starts_with('c')
 }
 
-/// Whether a channel is as busy as the lasting ones, and keeps little.
+/// Whether a channel is as busy as the retained ones, but has a small history.
 fn is_capped(channel: &Channel) -> bool {
     channel.as_str().starts_with('b')
 }

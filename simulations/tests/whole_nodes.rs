@@ -1,5 +1,5 @@
-//! A few fixed seeds of the simulation of whole nodes; `.ci/sim` runs all scenarios. Each run needs a process of its
-//! own. Only on Linux does all entropy of that process follow from the seed.
+//! Runs a few fixed seeds of the whole-node simulation; `.ci/sim` runs all scenarios. Each run needs its own process.
+//! Only on Linux is all entropy of that process derived from the seed.
 #![cfg(target_os = "linux")]
 use std::process::Command;
 

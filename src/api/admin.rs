@@ -1,6 +1,6 @@
-//! The admin page: what the cluster does, for people. It opens with a key of the server API that may read. The page is
-//! one file, which fetches nothing from elsewhere; it calls methods of the server API with its session's key. All
-//! addresses in it are relative to `/admin`, so that it works in a folder behind a proxy, too.
+//! The admin page: a web UI that shows the state of the cluster. Login requires a server API key with the right `read`.
+//! The page is a single file that loads no external resources, and it calls server API methods with the session's key.
+//! All its URLs are relative to `/admin`, so it also works under a path prefix behind a proxy.
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -25,15 +25,15 @@ mod session;
 pub(super) use login_limiter::LoginLimiter;
 pub(super) use session::AdminSessions;
 
-/// Longest body of a login: several times as long as a key.
+/// Maximum size of a login body in bytes: several times the length of a key.
 const LOGIN_BYTES_MAX: usize = 4096;
 
-/// The address of the person who asks, as trusted proxies name it. The composition root adds it to the requests for
-/// these routes.
+/// The caller's IP address, as reported by trusted proxies. The composition root adds it to the requests for these
+/// routes.
 #[derive(Clone, Copy, Debug)]
 pub struct CallerAddress(pub IpAddr);
 
-/// The routes of the page. They belong where the server API is.
+/// The routes of the admin page. Serve them on the same listener as the server API.
 pub fn page_router(api: Arc<Api>) -> Router {
     Router::new()
         .route("/admin", get(index))
@@ -47,7 +47,7 @@ pub fn page_router(api: Arc<Api>) -> Router {
         .with_state(api)
 }
 
-/// The page, or the form for a key. Nothing else is there without a session.
+/// Serves the page, or only the login form if the request has no session.
 async fn index(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     match api.session(&headers) {
         Some(_) => page::main(),
@@ -56,12 +56,12 @@ async fn index(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     }
 }
 
-/// Answers a reload of a page that a form has led to. The page itself is one level above.
+/// Redirects a reload of a form's target URL to the page, which is one level up.
 async fn redirect_back() -> Response {
     redirect_to_page(None)
 }
 
-/// Takes the form: `key=KEY`.
+/// Handles the login form: `key=KEY`.
 async fn login(State(api): State<Arc<Api>>, request: Request) -> Response {
     let address =
         request.extensions().get().map_or(Ipv4Addr::UNSPECIFIED.into(), |CallerAddress(ip)| *ip);
@@ -96,12 +96,12 @@ async fn login(State(api): State<Arc<Api>>, request: Request) -> Response {
     redirect_to_page(Some(&api.sessions.create(api_key, api.unix_seconds(), uses_tls)))
 }
 
-/// Ends a session in this browser.
+/// Clears the session cookie in this browser.
 async fn logout(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     redirect_to_page(api.session(&headers).is_some().then_some(session::CLEAR_COOKIE))
 }
 
-/// Tells the page the name and the rights of its key.
+/// Returns the name and the rights of the session's key.
 async fn key_info(State(api): State<Arc<Api>>, headers: HeaderMap) -> Result<Response, ApiError> {
     let key = api.session(&headers).ok_or(NO_SESSION)?;
     let rights: Vec<&str> = with_page_rights(key).rights.iter().map(|right| right.name()).collect();
@@ -116,7 +116,7 @@ async fn call(
     request: Request,
 ) -> Result<Response, ApiError> {
     let key = api.session(request.headers()).ok_or(NO_SESSION)?;
-    // Browsers let no form of another site send this.
+    // CSRF protection: a cross-site form can't send this content type.
     let is_json =
         |content_type: &HeaderValue| content_type.as_bytes().starts_with(b"application/json");
     if !request.headers().get(header::CONTENT_TYPE).is_some_and(is_json) {
@@ -126,7 +126,7 @@ async fn call(
     Ok(json(api.reply(&with_page_rights(key), &method, &body).await?.get()))
 }
 
-/// The key of a person, who may send test messages by the right `manage`, too.
+/// Returns the key with the rights that it has on the admin page, where `manage` also allows test messages.
 fn with_page_rights(key: &ApiKey) -> Cow<'_, ApiKey> {
     match key.rights.contains(&ApiRight::Manage) {
         true => Cow::Owned(key.clone().with_right(ApiRight::Publish)),
@@ -134,9 +134,9 @@ fn with_page_rights(key: &ApiKey) -> Cow<'_, ApiKey> {
     }
 }
 
-const NO_SESSION: ApiError = ApiError::Unauthorized("the session is over: reload the page");
+const NO_SESSION: ApiError = ApiError::Unauthorized("the session has expired: reload the page");
 
-/// Leads the browser to the page, with a new cookie.
+/// Redirects the browser to the page, and sets the cookie if one is given.
 fn redirect_to_page(cookie: Option<&str>) -> Response {
     let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, "../admin")]).into_response();
     if let Some(cookie) = cookie.and_then(|cookie| HeaderValue::from_str(cookie).ok()) {
@@ -145,13 +145,13 @@ fn redirect_to_page(cookie: Option<&str>) -> Response {
     response
 }
 
-/// Whether a proxy in front says that the browser speaks TLS with it.
+/// Whether a reverse proxy reports that the browser connected over TLS.
 fn is_forwarded_https(headers: &HeaderMap) -> bool {
     headers.get("x-forwarded-proto").is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"https"))
 }
 
 impl Api {
-    /// The key of a request's session.
+    /// Returns the API key of the request's session.
     fn session(&self, headers: &HeaderMap) -> Option<&ApiKey> {
         let api_key = self.sessions.find(&self.keys, headers, self.unix_seconds());
         api_key.filter(|key| key.rights.contains(&ApiRight::Read))

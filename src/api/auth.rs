@@ -1,4 +1,4 @@
-//! The keys that open the server API, and what each is good for.
+//! Authentication and authorization for the server API: API keys and their rights.
 use std::borrow::Cow;
 use std::sync::Mutex;
 
@@ -10,7 +10,7 @@ use crate::config::{ApiKey, ApiRight};
 use crate::log::LogRateLimiter;
 use crate::tasks::lock;
 
-/// Logs calls whose key is missing, wrong or not good for them.
+/// Logs calls whose key is missing or invalid, or lacks the required right.
 #[derive(Debug, Default)]
 pub(super) struct RefusedCallers(Mutex<LogRateLimiter>);
 
@@ -23,8 +23,8 @@ impl RefusedCallers {
     }
 }
 
-/// Finds the key that a request carries: as `X-API-Key: KEY`, as `Authorization: apikey KEY`, or as
-/// `?api_key=KEY`. Nothing logs the URL of a request, so no log holds a key.
+/// Finds the API key of a request in `X-API-Key: KEY`, `Authorization: apikey KEY` or `?api_key=KEY`. Request URLs are
+/// never logged, so keys don't leak into the log.
 pub(super) fn find<'a>(
     keys: &'a [ApiKey],
     uri: &Uri,
@@ -42,7 +42,7 @@ pub(super) fn find<'a>(
         .ok_or(ApiError::Unauthorized("the API key is wrong"))
 }
 
-/// Refuses a method for which a key isn't good.
+/// Fails if the key lacks the right that the method requires.
 pub(super) fn authorize(key: &ApiKey, method: &str, required: ApiRight) -> Result<(), ApiError> {
     if key.rights.contains(&required) {
         return Ok(());

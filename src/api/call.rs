@@ -1,4 +1,4 @@
-//! Calls a method by its name with a JSON body, and returns a JSON result. A batch calls many methods.
+//! Dispatches a method by name: takes a JSON body and returns a JSON result. A batch calls many methods.
 use axum::response::Response;
 use futures_util::stream::{StreamExt as _, iter};
 use serde::Serialize;
@@ -19,12 +19,12 @@ use crate::protocol::codes::ErrorCode;
 
 /// Maximum number of commands in a batch.
 pub const BATCH_COMMANDS_MAX: usize = 1000;
-/// How many parts of one call the cores get at the same time. Requests of others wait behind these
-/// parts, and not behind a thousand. Fewer parts aren't better: less is sent together to other
-/// nodes and clients, so all of it takes longer. Beside a channel that got 60 publications in each
-/// call, others waited longer with 8, and longest with 2.
+/// How many sub-requests of one call are in flight at once. Other callers then queue behind this many requests instead
+/// of a thousand. A lower value isn't better: fewer messages are batched to other nodes and clients, so everything
+/// takes longer. Measured next to a channel with 60 publications per call, other callers waited longer with 8, and
+/// longest with 2.
 const CONCURRENCY: usize = 32;
-/// With more parts, more go at the same time: all must be answered before the call's time is over.
+/// Maximum number of rounds. Larger calls get a higher concurrency, so that they complete before their deadline.
 const ROUNDS_MAX: usize = 128;
 
 /// The parameters of `batch`.
@@ -34,16 +34,16 @@ pub(super) const BATCH: &[FieldSpec] = &[
         List(&Map(&Json), BATCH_COMMANDS_MAX),
         "Each with one field, `METHOD: BODY`.",
     ),
-    optional("parallel", Bool, "Whether they needn't be carried out one after the other."),
+    optional("parallel", Bool, "Whether the commands may run concurrently."),
 ];
 
-/// Replies of a batch, one for each command: an object with one field, named like the method or `error`.
+/// The replies of a batch, one per command. Each is an object with one field: the method name or `error`.
 #[derive(Serialize)]
 struct BatchReply {
     replies: Vec<BTreeMap<String, Box<RawValue>>>,
 }
 
-/// Runs the futures, some of them together. They start in the input order, and the results keep it.
+/// Runs the futures with bounded concurrency. They start in input order, and the results keep that order.
 pub(super) async fn run_buffered<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let concurrency = CONCURRENCY.max(futures.size_hint().0.div_ceil(ROUNDS_MAX));
     iter(futures).buffered(concurrency).collect().await
@@ -63,7 +63,7 @@ impl Api {
         Ok(to_raw(&ResultReply { result: self.call(key, method, body).await? }))
     }
 
-    /// Calls `history` or `presence`. Most of a long answer is shared by equal calls, so nothing is copied.
+    /// Calls `history` or `presence`. Identical calls share most of a large response, so it isn't copied.
     pub(super) async fn zero_copy_reply(
         &self,
         key: &ApiKey,
@@ -80,7 +80,7 @@ impl Api {
         Ok(chunked_json(self.record_call(key, method, parts.await)?))
     }
 
-    /// Calls a method and counts the call.
+    /// Calls a method and records the call in the metrics.
     pub(super) async fn call(
         &self,
         key: &ApiKey,
@@ -160,7 +160,7 @@ impl Api {
     }
 }
 
-/// Refuses a method that doesn't exist, or for which the key isn't good.
+/// Fails if the method doesn't exist or the key lacks the required right.
 fn authorize(key: &ApiKey, method: &str) -> Result<(), ApiError> {
     let spec = methods::method(method).ok_or_else(|| method_not_found(method))?;
     super::auth::authorize(key, spec.name, spec.right)
@@ -180,7 +180,7 @@ fn only_field(command: &RawValue) -> Result<(String, &RawValue), ApiError> {
 
 pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
     to_raw_value(value).unwrap_or_else(|error| {
-        // This never happens: our own types have text keys and no fields that fail.
+        // Unreachable: our own types have string keys and no fields that fail to serialize.
         tracing::error!(code = ErrorCode::Internal.code(), %error, "api.result.unserialisable");
         RawValue::NULL.to_owned()
     })
@@ -198,7 +198,7 @@ mod tests {
         let task = async |n: usize| {
             running.update(|running| running + 1);
             peak.set(peak.get().max(running.get()));
-            // Of the parts that run together, the later ones end first.
+            // Among concurrent tasks, the later ones finish first.
             for _ in 0..CONCURRENCY - n % CONCURRENCY {
                 tokio::task::yield_now().await;
             }

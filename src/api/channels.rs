@@ -1,5 +1,5 @@
-//! The methods of the server API that concern channels. Each checks the call, asks the cores, and answers in
-//! the format of `cent`. The permissions of clients don't bind the API; the options of channels do.
+//! Server API methods for channels. Each validates the call, sends a request to the state machines, and responds in the
+//! format of Centrifugo's `cent` library. Channel options apply to the API; client permissions don't.
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -28,11 +28,10 @@ use crate::protocol::peer::{OperationBody, Query, Response};
 
 /// Maximum number of channels in a broadcast.
 pub const BROADCAST_CHANNELS_MAX: usize = 10_000;
-/// Maximum number of publications in one answer: as many as a stream gives at once. Callers get the
-/// next ones with `since`.
+/// Maximum number of publications in one response, which is the limit of one stream read. Callers page with `since`.
 pub const HISTORY_MAX: u32 = READ_LEN_MAX as u32;
 
-/// Longer answers need memory of the share for what isn't read yet.
+/// Larger responses need free memory in the budget for unsent data.
 const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
 
 pub(super) const METHODS: &[ApiMethod] = &[
@@ -47,9 +46,9 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "broadcast",
         right: Publish,
-        summary: "Publishes the same to several channels.",
+        summary: "Publishes the same message to several channels.",
         params: &[
-            &[required("channels", List(&CHANNEL, BROADCAST_CHANNELS_MAX), "Their names.")],
+            &[required("channels", List(&CHANNEL, BROADCAST_CHANNELS_MAX), "The channel names.")],
             CONTENT,
         ],
         result: &[required(
@@ -62,15 +61,15 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "presence",
         right: Read,
-        summary: "Says who is subscribed to a channel.",
+        summary: "Lists the subscribers of a channel.",
         params: &[CHANNEL_PARAM],
-        result: &[required("presence", Map(&Object(CLIENT)), "By the id of the client.")],
+        result: &[required("presence", Map(&Object(CLIENT)), "The subscribers, by client id.")],
         run: run!(presence),
     },
     ApiMethod {
         name: "presence_stats",
         right: Read,
-        summary: "Counts who is subscribed to a channel.",
+        summary: "Counts the subscribers of a channel.",
         params: &[CHANNEL_PARAM],
         result: &[
             required("num_clients", Unsigned, "The number of clients."),
@@ -81,22 +80,26 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "history",
         right: Read,
-        summary: "Reads the publications that a channel keeps.",
+        summary: "Reads the history of a channel.",
         params: &[
             CHANNEL_PARAM,
             &[
                 optional(
                     "limit",
                     Integer,
-                    "How many; -1 = as many as one answer carries, 0 = none.",
+                    "Maximum number of publications; -1 = the limit of one response, 0 = none.",
                 ),
-                optional("since", Object(POSITION), "Only publications after this."),
-                optional("reverse", Bool, "Whether the latest comes first."),
+                optional("since", Object(POSITION), "Only publications after this position."),
+                optional("reverse", Bool, "Whether to return the newest first."),
             ],
         ],
         result: &[
-            required("publications", List(&Object(PUBLICATION), UNBOUNDED), "In their order."),
-            required("offset", Unsigned, "The offset of the latest."),
+            required(
+                "publications",
+                List(&Object(PUBLICATION), UNBOUNDED),
+                "The publications, in order.",
+            ),
+            required("offset", Unsigned, "The offset of the latest publication."),
             required("epoch", Text, "The epoch of the offset."),
         ],
         run: run!(history),
@@ -104,7 +107,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "history_remove",
         right: Manage,
-        summary: "Removes the publications that a channel keeps. Its last position stays.",
+        summary: "Clears the history of a channel. Its latest position is preserved.",
         params: &[CHANNEL_PARAM],
         result: CHANGE_RESULT,
         run: run!(owners.history_remove),
@@ -112,11 +115,11 @@ pub(super) const METHODS: &[ApiMethod] = &[
 ];
 
 pub(super) const POSITION: &[FieldSpec] = &[
-    optional("offset", Unsigned, "The offset of the last publication that is known."),
-    optional("epoch", Text, "The epoch of that offset; the present one if it is missing."),
+    optional("offset", Unsigned, "The offset of the last known publication."),
+    optional("epoch", Text, "The epoch of that offset; defaults to the current epoch."),
 ];
 
-/// A position as callers write it; without an epoch it is one of the current epoch.
+/// A position as given by a caller. An empty epoch means the current epoch.
 pub(super) struct PositionParam {
     pub(super) offset: u64,
     pub(super) epoch: String,
@@ -131,15 +134,15 @@ impl PositionParam {
     }
 }
 
-/// A message and its keys.
+/// A message and its deduplication keys.
 pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
 
-/// By these, the owner of a channel finds out that it needn't publish a message.
+/// The keys by which the channel's owner detects a duplicate or outdated message.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PublicationKeys {
-    /// The caller's.
+    /// The caller's idempotency key.
     pub(super) idempotency: Option<Arc<str>>,
-    /// That of the message's version. It counts where the history is kept.
+    /// The key derived from the message's version. It applies only if the message is stored in a history.
     pub(super) version: Option<Arc<str>>,
 }
 
@@ -207,15 +210,15 @@ impl Api {
         let (channel, options) = self.owners.channel(name)?;
         if channel.status_user().is_some() {
             return Err(ApiError::BadRequest(format!(
-                "`{name}` tells whether a user is connected: nothing can be published to it"
+                "`{name}` is a user's status channel: nothing can be published to it"
             )));
         }
         let options = options.options();
         let has_history = options.is_stream();
         let is_stored = has_history && !skip_history;
         let key = keys.version.filter(|_| is_stored).or(keys.idempotency);
-        // The owner answers, or a follower that has shown it. So what the caller publishes next, at any node, comes
-        // after this.
+        // The reply comes from the owner, or from a follower that has delivered the message. The caller's next
+        // publication, through any node, is therefore ordered after this one.
         let kind = match key {
             Some(key) if has_history && !is_stored => {
                 RequestKind::Operation(OperationBody::PublishTransient { message, key })
@@ -228,7 +231,7 @@ impl Api {
         let elapsed = (self.wall_clock)().saturating_sub(started_at);
         self.metrics.publish_latency.record(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
         match response {
-            // Without a history, the owner has only remembered the key there.
+            // The message isn't stored: the owner has recorded only its key.
             Ok(Reply::Published { .. }) if !is_stored => Ok(PublishResult::new(None, 0)),
             Ok(Reply::Published { position, copies }) => Ok(PublishResult::new(position, copies)),
             Ok(reply) => Err(unexpected_reply(&reply)),
@@ -253,7 +256,7 @@ impl Api {
         let since = fields.optional("since")?.map(PositionParam::parse).transpose()?;
         let reverse = fields.optional("reverse")?.unwrap_or_default();
         let (channel, options) = self.owners.channel_with_history(&name)?;
-        // A negative limit means "all"; an absent one only asks for the position.
+        // A negative limit means "all". Without a limit, the call returns only the position.
         let limit = match u32::try_from(limit) {
             Ok(limit) => limit.min(HISTORY_MAX),
             Err(_) => HISTORY_MAX,
@@ -273,8 +276,8 @@ impl Api {
         Ok(HistoryResult { publications, offset: latest.offset, epoch: latest.epoch.to_string() })
     }
 
-    /// An answer in JSON. Equal calls share it, and it counts as unsent until all have read it. `bytes` is about
-    /// its length: a long one is refused while too much is unsent.
+    /// Encodes a response as JSON. Identical calls share the result, which counts as unsent memory until all have read
+    /// it. `bytes` is the estimated size: a large response is refused while the unsent budget is exhausted.
     fn encode_response(
         &self,
         response: &Shared<Response>,
@@ -311,7 +314,7 @@ impl OwnerClient {
         }
     }
 
-    /// The position that a caller means. If it has no epoch, the current one is meant.
+    /// Resolves a caller's position. A missing epoch means the current one.
     async fn resolve_position(
         &self,
         channel: &Channel,
@@ -347,10 +350,10 @@ impl OwnerClient {
 }
 
 pub(super) fn feature_disabled(channel: &str, feature: &str) -> ApiError {
-    ApiError::NotAvailable(format!("`{channel}` has no {feature} by its configuration"))
+    ApiError::NotAvailable(format!("`{channel}` has no {feature} enabled in its configuration"))
 }
 
-/// The error for a reply or an answer that doesn't fit the request: a bug of this server.
+/// The error for a reply or response that doesn't match its request. This is a server bug.
 pub(super) fn unexpected_reply(reply: &impl Debug) -> ApiError {
     tracing::error!(?reply, "api.reply.mismatched");
     ApiError::Refused(ErrorCode::Internal)

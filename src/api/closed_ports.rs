@@ -1,5 +1,5 @@
-//! `closed_ports`: the nodes that others can't reach from a new UDP port, for `orbweb doctor`. Links between nodes go on
-//! where a firewall lets only answers through, and can be made again from one side only.
+//! The `closed_ports` method for `orbweb doctor`: finds nodes that others can't reach from a new UDP port. If a
+//! firewall lets only replies through, existing links keep working, but only one side can re-establish them.
 use serde::{Deserialize, Serialize};
 
 use super::cluster_query::{ClusterQuery, QueryTarget, UnreachablePort};
@@ -11,7 +11,7 @@ use super::params::Params;
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "closed_ports",
     right: Read,
-    summary: "Makes each node try to reach every other from a new UDP port.",
+    summary: "Makes each node probe every other node from a new UDP port.",
     params: &[],
     result: CLOSED_PORTS,
     run: run!(context.closed_ports),
@@ -21,17 +21,17 @@ object! {
     /// Result of `closed_ports`.
     pub ClosedPorts, CLOSED_PORTS:
     closed: Vec<BlockedPath> =
-        required(List(&Object(BLOCKED_PATH), UNBOUNDED), "The ways on which nothing gets through.");
+        required(List(&Object(BLOCKED_PATH), UNBOUNDED), "The paths that are blocked.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond.");
 }
 
 object! {
-    /// A way on which no new packets get through.
+    /// A network path that drops the packets of new connections.
     pub BlockedPath, BLOCKED_PATH:
-    from: String = required(Text, "The node that has tried.");
-    to: String = required(Text, "The node that didn't answer.");
-    address: String = required(Text, "Its address for other nodes.");
+    from: String = required(Text, "The node that sent the probe.");
+    to: String = required(Text, "The node that didn't respond.");
+    address: String = required(Text, "The link address of that node.");
 }
 
 impl dyn NodeContext {

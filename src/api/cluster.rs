@@ -1,5 +1,5 @@
-//! The methods of the server API that concern nodes: `info` in the format of `cent`, and our own
-//! `status` and `owner`, which the command line calls.
+//! Server API methods for nodes: `info` in the format of Centrifugo's `cent` library, and Orbweb's own `status` and
+//! `owner`, which the CLI calls.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
         params: &[&[optional(
             "pattern",
             CHANNEL,
-            "With `*`, `?`, `[ab]`, `[!ab]` and `{a,b}`, as in shells.",
+            "A shell-style glob with `*`, `?`, `[ab]`, `[!ab]` and `{a,b}`.",
         )]],
         result: CHANNELS,
         run: run!(owners.active_channels),
@@ -49,11 +49,11 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "owner",
         right: Read,
-        summary: "Says which node is responsible for a channel or a user.",
+        summary: "Returns the node that owns a channel or a user.",
         params: &[&[required("key", CHANNEL, "The name of a channel or the id of a user.")]],
         result: &[
             required("slot", Unsigned, "The slot of the key."),
-            required("owner", Json, "Its owner, or null."),
+            required("owner", Json, "The slot's owner, or null."),
             required(
                 "successors",
                 List(&Object(NODE_REF), UNBOUNDED),
@@ -67,7 +67,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
 object! {
     /// Result of `status`.
     pub ClusterStatus, STATUS:
-    nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "First the node that answers.");
+    nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "All nodes, starting with the responding one.");
 }
 
 object! {
@@ -75,16 +75,16 @@ object! {
     pub(super) InfoResult, INFO:
     nodes: Vec<NodeInfo> = required(List(&Object(NODE), UNBOUNDED), "All nodes.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: they aren't counted.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond and aren't counted.");
 }
 
 object! {
     /// Result of `channels`.
     pub(super) ChannelsResult, CHANNELS:
     channels: BTreeMap<String, ChannelInfo> =
-        required(Map(&Object(CHANNEL_INFO)), "By the name of the channel.");
+        required(Map(&Object(CHANNEL_INFO)), "The channels, by name.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: they aren't counted.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond and aren't counted.");
 }
 
 object! {
@@ -97,17 +97,17 @@ object! {
 object! {
     /// A node in the format of `cent`.
     pub(super) NodeInfo, NODE:
-    uid: String = required(Text, "The number of this start of the node.");
-    name: String = required(Text, "Its name.");
-    version: String = required(Text, "Its version.");
-    num_clients: u64 = required(Unsigned, "Its connections.");
+    uid: String = required(Text, "The node's incarnation id.");
+    name: String = required(Text, "The node name.");
+    version: String = required(Text, "The Orbweb version.");
+    num_clients: u64 = required(Unsigned, "The number of client connections.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    num_users: Option<u64> = optional(Unsigned, "Their users.");
+    num_users: Option<u64> = optional(Unsigned, "The number of connected users.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    num_subs: Option<u64> = optional(Unsigned, "Their subscriptions.");
+    num_subs: Option<u64> = optional(Unsigned, "The number of subscriptions.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     num_channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
-    uptime: u64 = required(Unsigned, "Seconds since its start.");
+    uptime: u64 = required(Unsigned, "Uptime in seconds.");
 }
 
 impl From<NodeReport> for NodeInfo {
@@ -127,7 +127,7 @@ impl From<NodeReport> for NodeInfo {
 
 fn too_many_channels() -> ApiError {
     ApiError::LimitExceeded(format!(
-        "more than {SEARCH_RESULTS_MAX} channels of a node fit: give a narrower `pattern`"
+        "more than {SEARCH_RESULTS_MAX} channels match on one node: use a narrower `pattern`"
     ))
 }
 
@@ -153,14 +153,14 @@ impl Api {
 }
 
 impl OwnerClient {
-    /// The channels that have subscribers anywhere.
+    /// Returns the channels that have subscribers on any node.
     async fn active_channels(&self, mut fields: Params<'_>) -> Result<ChannelsResult, ApiError> {
         let pattern: String = fields.optional("pattern")?.unwrap_or_default();
         if pattern.len() > CHANNEL_BYTES_MAX {
-            // Each node compares it with all of its channels.
+            // Each node matches the pattern against all of its channels.
             let length = pattern.len();
             return Err(ApiError::LimitExceeded(format!(
-                "`pattern` has {length} bytes; at most {CHANNEL_BYTES_MAX} are allowed, as in names of channels"
+                "`pattern` has {length} bytes; at most {CHANNEL_BYTES_MAX} are allowed, as for channel names"
             )));
         }
         let invalid_pattern = |error| ApiError::BadRequest(format!("`pattern`: {error}"));
@@ -184,7 +184,7 @@ impl dyn NodeContext {
         Ok(ClusterStatus { nodes: self.cluster().await })
     }
 
-    /// The owner of a user or channel, and the next nodes; `#user` means the user.
+    /// Returns the owner of a user or channel, and its successors on the ring. `#user` means the user.
     async fn owner(&self, mut fields: Params<'_>) -> Result<KeyPlacement, ApiError> {
         let key: String = fields.required("key")?;
         fields.reject_unknown()?;

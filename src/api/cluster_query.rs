@@ -1,5 +1,5 @@
-//! Questions about the cluster that a node asks all others for a person who looks at it, and their answers. Both are
-//! JSON.
+//! Scatter-gather queries that a node sends to the other nodes, mostly on behalf of an operator, and their responses.
+//! Both are encoded as JSON.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,52 +9,52 @@ use serde::{Deserialize, Serialize};
 use super::methods::*;
 use crate::protocol::ids::NodeName;
 
-/// A question.
+/// A query to the nodes of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterQuery {
-    /// Which channels and clients stand out? The answer is a [`NodeStats`].
+    /// Requests statistics on the top channels and clients. The response is a [`NodeStats`].
     Survey,
-    /// Asks for events of the cluster. The answer is a list of [`ClusterEvent`]s.
+    /// Requests the cluster events. The response is a list of [`ClusterEvent`]s.
     Events,
-    /// Asks for subscribers of the channel, and for incidents of the user. The answer is [`FindResponse`].
+    /// Requests the channel's subscribers and the user's incidents. The response is a [`FindResponse`].
     About {
         /// The id of a user.
         user: String,
-        /// The name of a channel, if it may be one.
+        /// The channel name, if the searched name can be one.
         channel: Option<String>,
     },
-    /// Which nodes can't you reach from a new port? The answer is a list of [`UnreachablePort`].
+    /// Requests the nodes that are unreachable from a new port. The response is a list of [`UnreachablePort`].
     Ports,
-    /// Which keys of tokens have you fetched? The answer is their JWKS with its address, or `null`.
+    /// Requests the fetched token keys. The response is the JWKS with its URL, or `null`.
     TokenKeys,
-    /// Will you leave the cluster? The answer is `true`, and the node begins to leave.
+    /// Makes the node start to drain. The response is `true`.
     Leave,
-    /// Will you give up the values that only missing nodes have? The answer is the [`MissingSlots`](super::MissingSlots)
-    /// that the node had, and these go on.
+    /// Makes the node give up the values that only missing nodes have, so that their slots resume. The response is the
+    /// node's previous [`MissingSlots`](super::MissingSlots).
     GiveUpValues,
 }
 
-/// The nodes that are asked.
+/// The nodes that a query is sent to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum QueryTarget {
-    /// All that gossip knows, this one included.
+    /// All nodes known through gossip, including this one.
     All,
-    /// The one of this name.
+    /// The node with this name.
     Only(String),
 }
 
-/// The answers of several nodes.
+/// The responses of several nodes to one query.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QueryResponses {
-    /// Each answer in JSON, with the node that gave it.
+    /// Each JSON response, with the node that sent it.
     pub responses: Vec<(NodeName, Bytes)>,
-    /// Nodes that didn't answer in time.
+    /// Nodes that didn't respond in time.
     pub missing: Vec<NodeName>,
 }
 
 impl QueryResponses {
-    /// Reads the answers. A node whose answer can't be read counts as missing.
+    /// Parses the responses. A node whose response fails to parse counts as missing.
     pub(super) fn parse<T: DeserializeOwned>(self) -> (Vec<(NodeName, T)>, Vec<String>) {
         let Self { responses, missing } = self;
         let mut missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
@@ -72,131 +72,130 @@ impl QueryResponses {
 /// The busiest channels and slowest clients of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeStats {
-    /// Publications a minute to the channels that the node owns.
+    /// Publications per minute, for the channels that the node owns.
     pub busiest: Vec<BusyChannel>,
-    /// Subscribers at the node.
+    /// The channels with the most subscribers on the node.
     pub rooms: Vec<LargeChannel>,
     /// Histories in slots that the node owns.
     pub histories: Vec<HistorySize>,
-    /// Clients that have the most to read.
+    /// The clients with the largest backlogs.
     pub slow_clients: Vec<SlowClient>,
     /// Refusals by cause.
     pub refusals: Vec<RefusalCount>,
-    /// Connections of processes that have sent the most commands.
+    /// The backend connections that have sent the most commands.
     #[serde(default)]
     pub processes: Vec<ProcessConnection>,
 }
 
 object! {
-    /// A connection of an application's own process.
+    /// A connection from a backend process.
     pub ProcessConnection, PROCESS_CONNECTION:
     protocol: String = required(Text, "`redis`, `channel` or `global_data`.");
-    node: NodeName = required(Text, "Its node.");
+    node: NodeName = required(Text, "The node name.");
     address: String = required(Text, "The address of the process, or `unix`.");
-    name: String = required(Text, "The name that it gave itself, or empty.");
-    library: String = required(Text, "Its library, as it says, or empty.");
+    name: String = required(Text, "The name that the process reports, or empty.");
+    library: String = required(Text, "The client library that it reports, or empty.");
     key: String = required(Text, "The name of the API key with which it logged in, or empty.");
     age_s: u64 = required(Unsigned, "Seconds since it connected.");
-    commands: u64 = required(Unsigned, "Commands that it has sent since then.");
-    unread_bytes: u64 = required(Unsigned, "Bytes that wait for it.");
+    commands: u64 = required(Unsigned, "The number of commands sent since then.");
+    unread_bytes: u64 = required(Unsigned, "The size of its backlog in bytes.");
 }
 
 object! {
-    /// A channel by its publications.
+    /// A channel and its publication rate.
     pub BusyChannel, BUSY_CHANNEL:
-    channel: String = required(Text, "Its name.");
-    per_minute: u64 = required(Unsigned, "Publications a minute, at the present pace.");
+    channel: String = required(Text, "The channel name.");
+    per_minute: u64 = required(Unsigned, "Publications per minute, at the current rate.");
 }
 
 object! {
-    /// A channel by its subscribers.
+    /// A channel and its subscriber count.
     pub LargeChannel, LARGE_CHANNEL:
-    channel: String = required(Text, "Its name.");
-    clients: u64 = required(Unsigned, "Its subscribers.");
+    channel: String = required(Text, "The channel name.");
+    clients: u64 = required(Unsigned, "The number of subscribers.");
 }
 
 object! {
-    /// A channel by its history.
+    /// A channel and the size of its history.
     pub HistorySize, HISTORY_SIZE:
-    channel: String = required(Text, "Its name.");
-    publications: u64 = required(Unsigned, "How many it keeps.");
-    bytes: u64 = required(Unsigned, "The memory that they take on each node that holds them.");
+    channel: String = required(Text, "The channel name.");
+    publications: u64 = required(Unsigned, "The number of stored publications.");
+    bytes: u64 = required(Unsigned, "Their memory usage on each replica.");
 }
 
 object! {
-    /// A client that hasn't read everything.
+    /// A client with a backlog.
     pub SlowClient, SLOW_CLIENT:
     client: String = required(Text, "The id of the connection.");
-    user: String = required(Text, "Its user.");
-    node: NodeName = required(Text, "Its node.");
-    unread_bytes: u64 = required(Unsigned, "Bytes that wait for it.");
-    stuck: bool = required(Bool, "Whether it has taken nothing since the last ping.");
+    user: String = required(Text, "The user id.");
+    node: NodeName = required(Text, "The node name.");
+    unread_bytes: u64 = required(Unsigned, "The size of its backlog in bytes.");
+    stuck: bool = required(Bool, "Whether it has read nothing since the last ping.");
 }
 
 object! {
-    /// A cause for which clients were refused.
+    /// The number of clients that were refused for one cause.
     pub RefusalCount, REFUSAL_COUNT:
-    cause: String = required(Text, "The cause, as the log names it.");
-    fault: String = required(Text, "The mistake, in words.");
+    cause: String = required(Text, "The cause, as named in the log.");
+    fault: String = required(Text, "A description of the problem.");
     count: u64 = required(Unsigned, "Refusals since the nodes started.");
-    lately: u64 = required(Unsigned, "Those of the last ten minutes.");
+    lately: u64 = required(Unsigned, "Refusals in the last ten minutes.");
     detail: String = required(Text, "An example. It may quote a client.");
 }
 
-/// One node's knowledge of a user and a channel, beside that of its cores.
+/// What one node knows about a user and a channel outside its state machines.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FindResponse {
-    /// The user's latest incidents, the last one first.
+    /// The user's latest incidents, newest first.
     pub incidents: Vec<UserIncident>,
-    /// Some subscribers of the channel that are connected to the node.
+    /// A sample of the channel's subscribers on the node.
     pub subscribers: Vec<SubscribedClient>,
 }
 
 /// Something that went wrong for a user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserIncident {
-    /// How long ago it happened last.
+    /// Milliseconds since it last happened.
     pub ms_ago: u64,
     /// How often it happened in a row.
     pub times: u64,
-    /// The rest of a sentence that begins with the node's name and says what it did.
+    /// What the node did, as the rest of a sentence that starts with the node's name.
     pub text: String,
 }
 
 /// A client that is subscribed to a channel.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SubscribedClient {
-    /// Its user; empty = anonymous.
+    /// The user id, or empty for an anonymous client.
     pub user: String,
-    /// The id of its connection.
+    /// The connection id.
     pub client: String,
-    /// Its node.
+    /// The node that it is connected to.
     pub node: NodeName,
 }
 
-/// A UDP port that doesn't answer a node.
+/// A UDP port that didn't respond to a probe.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnreachablePort {
-    /// The node that should be there.
+    /// The node that should listen on the port.
     pub to: NodeName,
-    /// Its address for other nodes.
+    /// That node's link address.
     pub address: String,
 }
 
 object! {
-    /// Something that a person should know about the cluster.
+    /// A cluster event that is of interest to operators.
     pub ClusterEvent, EVENT:
-    // By the clock of the node that tells it.
-    time_ms: u64 = required(Unsigned, "When, in milliseconds of the Unix epoch.");
-    node: NodeName = required(Text, "The node that tells it.");
-    alarming: bool = required(Bool, "Whether somebody should look after it.");
-    // Several nodes see the same death.
-    about: String = required(Text, "Events with the same text here are one.");
-    text: String = required(Text, "A sentence.");
+    // By the clock of the reporting node.
+    time_ms: u64 = required(Unsigned, "The time, in Unix milliseconds.");
+    node: NodeName = required(Text, "The reporting node.");
+    alarming: bool = required(Bool, "Whether it needs an operator's attention.");
+    // Several nodes observe the same node failure.
+    about: String = required(Text, "The deduplication key: events with the same key are one event.");
+    text: String = required(Text, "A description, as one sentence.");
 }
 
-/// Joins what several nodes tell: an event that several have seen is there once, as the first of them saw it. The
-/// latest comes first.
+/// Merges the events of several nodes, newest first. Of duplicate events, only the earliest is kept.
 pub(super) fn merge_events(
     events: impl Iterator<Item = ClusterEvent>,
     max: usize,

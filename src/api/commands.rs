@@ -1,5 +1,5 @@
-//! `POST /api`: the only path of the API before Centrifugo 5; some libraries still use no other.
-//! The body has one command or several; the answer has one line for each.
+//! `POST /api`: the only API endpoint before Centrifugo 5, and still the only one that some libraries use. The body
+//! holds one or more commands, and the response has one line per command.
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -20,7 +20,7 @@ struct Command<'a> {
     params: Option<&'a RawValue>,
 }
 
-/// The answer to one command; its status is 200 even if it is an error.
+/// The reply to one command. The HTTP status is 200 even for an error.
 #[derive(Serialize)]
 struct CommandReply {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,8 +36,8 @@ enum CommandOutcome {
     Error(ErrorBody),
 }
 
-/// Runs the commands in their order, because a later one may build on an earlier one. If one of
-/// them can't be read, none is run.
+/// Runs the commands in order, because a later one may depend on an earlier one. If any command fails to parse, none is
+/// run.
 pub(super) async fn post(
     State(api): State<Arc<Api>>,
     request: Request,
@@ -46,15 +46,15 @@ pub(super) async fn post(
     let (key, body) = api.authenticate(request).await?;
     let commands = parse_commands(&body)?;
     let replies = with_read_budget(api.run_commands(key, &commands));
-    // Callers split the answer at line feeds, so none follows the last line.
+    // Callers split the response at newlines, so it has no trailing newline.
     Ok(json(&trace::scope(parent_trace, replies).await.join("\n")))
 }
 
 impl Api {
     async fn run_commands(&self, key: &ApiKey, commands: &[Command<'_>]) -> Vec<String> {
         let mut lines = Vec::with_capacity(commands.len());
-        // Publications in a row don't wait for each other, because Go's library gives all of them
-        // together one second. They start in their order, and channels keep it.
+        // Consecutive publications run concurrently, because the Go library has a timeout of one second for all of
+        // them. They start in order, and channels preserve that order.
         for group in
             commands.chunk_by(|previous, next| previous.is_publication() && next.is_publication())
         {
@@ -83,7 +83,7 @@ fn parse_commands(body: &[u8]) -> Result<Vec<Command<'_>>, ApiError> {
         }
         let fields = command.map_err(|error| ApiError::Malformed(error.to_string()))?;
         commands.push(Command::parse(fields).map_err(|error| match error {
-            // The whole request fails, not one command of it.
+            // The whole request fails, not only this command.
             ApiError::BadRequest(reason) => ApiError::Malformed(reason),
             error => error,
         })?);

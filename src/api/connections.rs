@@ -1,5 +1,5 @@
-//! The methods of the server API that act on the connections of users, wherever these are. The owner of the user's
-//! inbox knows the nodes that hold them.
+//! Server API methods that act on a user's connections, on whichever nodes they are. The owner of the user's inbox
+//! knows these nodes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::protocol::codes::DisconnectCode;
 use crate::protocol::ids::ClientId;
 use crate::protocol::peer::{ConnectionAction, ConnectionSelector};
 
-/// Clients without a user that are described in one answer. A user has far fewer connections.
+/// Maximum number of anonymous clients in one response. A single user has far fewer connections.
 const ANONYMOUS_MAX: usize = 1_000;
-/// Close codes that a caller may choose: those that RFC 6455 leaves to libraries and applications.
+/// The close codes that a caller may choose: the range that RFC 6455 reserves for libraries and applications.
 const CLOSE_CODES: std::ops::RangeInclusive<u16> = 3000..=4999;
-/// Longest reason of a close frame in bytes.
+/// Maximum size of a close reason in bytes.
 const REASON_BYTES_MAX: usize = 123;
 
 pub(super) const METHODS: &[ApiMethod] = &[
@@ -32,7 +32,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
         result: &[required(
             "connections",
             Map(&Object(CONNECTION_INFO)),
-            "By the id of the client.",
+            "The connections, by client id.",
         )],
         run: run!(owners.connections),
     },
@@ -41,11 +41,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
         right: Read,
         summary: "Lists the channels that a user's connections are subscribed to.",
         params: &[USER_OR_ANONYMOUS_PARAM],
-        result: &[required(
-            "channels",
-            Map(&Object(CONNECTION_COUNT)),
-            "By the name of the channel.",
-        )],
+        result: &[required("channels", Map(&Object(CONNECTION_COUNT)), "The channels, by name.")],
         run: run!(owners.user_channels),
     },
     ApiMethod {
@@ -59,9 +55,13 @@ pub(super) const METHODS: &[ApiMethod] = &[
                 optional(
                     "whitelist",
                     List(&CLIENT_ID, UNBOUNDED),
-                    "The ids of connections that stay.",
+                    "The ids of connections to keep open.",
                 ),
-                optional("disconnect", Object(CLOSE_REASON), "What clients are told."),
+                optional(
+                    "disconnect",
+                    Object(CLOSE_REASON),
+                    "The close code and reason for the clients.",
+                ),
             ],
         ],
         result: CONNECTION_COUNT,
@@ -70,14 +70,14 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "refresh",
         right: Manage,
-        summary: "Says how long the connections of a user may stay.",
+        summary: "Sets when the connections of a user expire.",
         params: &[
             USER_OR_ANONYMOUS_PARAM,
             CONNECTION_FILTER,
             &[
-                optional("expired", Bool, "Whether their time is over."),
-                optional("expire_at", Unsigned, "When it is, in seconds of the Unix epoch."),
-                optional("info", Json, "What others see of the connections from now on."),
+                optional("expired", Bool, "Whether to close them as expired."),
+                optional("expire_at", Unsigned, "The new expiry time, in Unix seconds."),
+                optional("info", Json, "The new connection info that other clients see."),
             ],
         ],
         result: CONNECTION_COUNT,
@@ -96,28 +96,28 @@ const CLOSE_REASON: &[FieldSpec] = &[
     optional("reason", BoundedText(REASON_BYTES_MAX), "The reason for the client."),
 ];
 const CONNECTION_COUNT: &[FieldSpec] =
-    &[required("connections", Unsigned, "The number of connections concerned.")];
+    &[required("connections", Unsigned, "The number of matching connections.")];
 pub(super) const CONNECTION_INFO: &[FieldSpec] = &[
     required("client", Text, "The id of the client."),
     optional("user", Text, "The id of its user."),
-    optional("app_name", Text, "What the client calls itself."),
-    optional("app_version", Text, "The version that it names."),
-    optional("transport", Text, "How it is connected."),
-    optional("protocol", Text, "The format of its messages."),
+    optional("app_name", Text, "The application name that the client reports."),
+    optional("app_version", Text, "The application version that the client reports."),
+    optional("transport", Text, "The transport of the connection."),
+    optional("protocol", Text, "The message format."),
     required("node", Text, "The name of its node."),
-    optional("connected_ms_ago", Unsigned, "How long it has been there, in milliseconds."),
-    optional("expire_at", Unsigned, "When its token ends, in seconds of the Unix epoch."),
-    optional("unread_bytes", Unsigned, "Bytes that wait for it to read them."),
-    required("state", Object(STATE), "What it is subscribed to, and its token."),
+    optional("connected_ms_ago", Unsigned, "The age of the connection, in milliseconds."),
+    optional("expire_at", Unsigned, "When its token expires, in Unix seconds."),
+    optional("unread_bytes", Unsigned, "The size of its backlog in bytes."),
+    required("state", Object(STATE), "Its subscriptions and its token."),
 ];
 const STATE: &[FieldSpec] = &[
     required("channels", Map(&Json), "An empty object for each channel."),
-    required("connection_token", Object(TOKEN), "The token with which it came."),
+    required("connection_token", Object(TOKEN), "The token that it connected with."),
 ];
 const TOKEN: &[FieldSpec] =
     &[optional("uid", Text, "Its `jti`."), optional("issued_at", Unsigned, "Its `iat`.")];
 
-/// How many connections a call concerned.
+/// The number of connections that a call matched.
 #[derive(Serialize, Default)]
 pub(super) struct ConnectionCount {
     connections: usize,
@@ -135,7 +135,7 @@ pub(super) struct UserChannelsResult {
     channels: BTreeMap<String, ConnectionCount>,
 }
 
-/// The parts of a connection's description that the API itself needs.
+/// The fields of a connection's description that the API itself reads.
 #[derive(Deserialize)]
 pub(super) struct ConnectionInfo {
     client: String,
@@ -200,7 +200,7 @@ impl OwnerClient {
             let count = self.control_connections(user, all(), ConnectionAction::Count).await?.len();
             if count > ANONYMOUS_MAX {
                 return Err(ApiError::LimitExceeded(format!(
-                    "{count} clients have no user; at most {ANONYMOUS_MAX} can be listed"
+                    "{count} clients are anonymous; at most {ANONYMOUS_MAX} can be listed"
                 )));
             }
         }
@@ -268,7 +268,7 @@ fn parse_close_reason(mut fields: Params<'_>) -> Result<Option<(u16, Arc<str>)>,
     }
 }
 
-/// The connections of a user that `client` and `session` name; all, if neither is there.
+/// Parses the connection filter `client` and `session`. If both are missing, it selects all connections of the user.
 pub(super) fn parse_selection(fields: &mut Params<'_>) -> Result<ConnectionSelector, ApiError> {
     let mut id = |name| -> Result<Option<ClientId>, ApiError> {
         let text: Option<String> = fields.optional(name)?;
@@ -277,8 +277,8 @@ pub(super) fn parse_selection(fields: &mut Params<'_>) -> Result<ConnectionSelec
     Ok(ConnectionSelector { client: id("client")?, session: id("session")?, except: Vec::new() })
 }
 
-/// The connection with this id. A service may keep ids of other servers, or of connections that are long gone: that is no
-/// mistake, and the call concerns nobody.
+/// Parses a client id. A backend may hold ids from other servers or of connections that closed long ago. That isn't an
+/// error: such an id matches no connection.
 fn client_id(text: &str) -> ClientId {
     text.parse().unwrap_or(ClientId::INVALID)
 }

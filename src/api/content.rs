@@ -1,4 +1,4 @@
-//! The content of a publication: checked once, and shared by all channels that get it.
+//! The content of a publication. It is validated once and shared by all target channels.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,33 +16,29 @@ use crate::protocol::payload::{self, Payload, PayloadError};
 use crate::protocol::time::WallClock;
 use crate::protocol::version::version_key;
 
-/// Maximum number of tags: they travel with every copy of a publication.
+/// Maximum number of tags. They are sent with every copy of a publication.
 const TAGS_MAX: usize = 32;
-/// Longest idempotency key and epoch of versions in bytes: several times as long as a UUID with a prefix.
+/// Maximum size of an idempotency key or a version epoch in bytes: several times a UUID with a prefix.
 const KEY_BYTES_MAX: usize = 255;
 
-/// The parameters of `publish` and `broadcast` that don't name channels.
+/// The parameters of `publish` and `broadcast`, except for the channel names.
 pub(super) const CONTENT: &[FieldSpec] = &[
-    optional("data", Json, "What subscribers get. Needed unless `b64data` is there."),
-    optional("b64data", Base64, "The same as any bytes, in base64."),
-    optional("tags", Map(&Text), "Texts beside the data, by which clients can filter."),
-    optional("skip_history", Bool, "Whether the publication isn't kept."),
-    optional(
-        "delta",
-        Bool,
-        "Clients that ask for it get only what changed. So they do without it, too.",
-    ),
-    optional("idempotency_key", KEY, "A second publication with this key isn't published again."),
+    optional("data", Json, "The payload for subscribers. Required unless `b64data` is set."),
+    optional("b64data", Base64, "A binary payload, in base64."),
+    optional("tags", Map(&Text), "String tags that clients can filter on."),
+    optional("skip_history", Bool, "Whether to leave the publication out of the history."),
+    optional("delta", Bool, "Ignored: clients that request delta compression get it regardless."),
+    optional("idempotency_key", KEY, "A repeated publication with the same key is skipped."),
     optional(
         "version",
         Unsigned,
-        "It isn't published if the channel has had this version or a later one.",
+        "The publication is skipped if the channel has seen this version or a later one.",
     ),
     optional("version_epoch", KEY, "Versions of different epochs aren't compared."),
 ];
 const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
-/// The same, as a caller gave them.
+/// The content parameters as given by the caller.
 #[derive(Default)]
 pub(super) struct PublishFields<'a> {
     data: Option<&'a RawValue>,
@@ -50,20 +46,20 @@ pub(super) struct PublishFields<'a> {
     tags: BTreeMap<String, String>,
     pub(super) skip_history: bool,
     idempotency_key: Option<String>,
-    /// The number of the state that it shows; 0 = it has none.
+    /// The version of the state that the publication carries, or 0 for none.
     version: u64,
-    /// Versions are only compared with others of the same epoch.
+    /// Versions are compared only within one epoch.
     version_epoch: String,
 }
 
 impl<'a> PublishFields<'a> {
-    /// Only data.
+    /// Creates content that has only a payload.
     pub(super) fn from_data(data: &'a RawValue) -> Self {
         Self { data: Some(data), ..Self::default() }
     }
 
     pub(super) fn parse(mut fields: Params<'a>) -> Result<Self, ApiError> {
-        // It asks for what is done anyway, if the channel's options allow it.
+        // Ignored: delta compression is used whenever the channel's options allow it.
         let _delta: Option<bool> = fields.optional("delta")?;
         Ok(Self {
             data: fields.payload("data"),
@@ -76,7 +72,7 @@ impl<'a> PublishFields<'a> {
         })
     }
 
-    /// The message and its keys, if they are within the limits. `max_bytes`: bytes of its data.
+    /// Checks the limits and builds the message and its keys. `max_bytes` is the maximum payload size.
     pub(super) fn into_message(
         self,
         max_bytes: usize,
@@ -94,7 +90,7 @@ impl<'a> PublishFields<'a> {
         let tag_bytes: usize = self.tags.iter().map(|(key, value)| key.len() + value.len()).sum();
         if self.tags.len() > TAGS_MAX || tag_bytes > TAG_BYTES_MAX {
             return Err(ApiError::LimitExceeded(format!(
-                "at most {TAGS_MAX} tags of together {TAG_BYTES_MAX} bytes are allowed"
+                "at most {TAGS_MAX} tags with a total of {TAG_BYTES_MAX} bytes are allowed"
             )));
         }
         // Clients only display this time.
@@ -125,7 +121,7 @@ fn publication_keys(
     Ok(PublicationKeys { idempotency: idempotency_key.map(Arc::from), version })
 }
 
-/// Reads a payload in base64, which holds any bytes. Their number is what counts against the limit.
+/// Decodes a binary payload from base64. The limit applies to the decoded size.
 pub(super) fn from_base64(field: &str, text: &str, max_bytes: usize) -> Result<Bytes, ApiError> {
     let bytes = STANDARD
         .decode(text)
@@ -143,8 +139,8 @@ fn check_length(bytes: usize, max_bytes: usize) -> Result<(), ApiError> {
     )))
 }
 
-/// The JSON of a field in the form that clients get; an error if some client couldn't read it. Line
-/// breaks end a client's frame, so they become spaces; in JSON text they are only white space.
+/// Converts a JSON field into a payload for clients. Fails if some client couldn't parse it. Line breaks delimit
+/// messages in the client protocol, so they are replaced by spaces; in JSON they are only whitespace.
 pub(super) fn client_payload(field: &str, json: &RawValue) -> Result<Bytes, ApiError> {
     let text = json.get();
     payload::check(text).map_err(|error| invalid_payload(field, error))?;

@@ -1,4 +1,4 @@
-//! The facts that the API needs about the node that it runs in. The composition root implements the trait.
+//! The API's interface to the node that it runs in. The composition root implements the trait.
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,42 +9,42 @@ use super::drain::DrainState;
 use super::report::{KeyPlacement, NodeReport};
 use crate::traces::Tracer;
 
-/// Facts of a node and its cluster, fresh at each call.
+/// Gives access to the current state of a node and its cluster.
 #[async_trait]
 pub trait NodeContext: Send + Sync + 'static {
-    /// `Ok` if clients should be sent to this node; else the reasons why not, each a short phrase.
+    /// Returns `Ok` if the node is ready for clients, or else a short phrase for each reason why it isn't.
     async fn ready(&self) -> Result<(), Vec<String>>;
 
-    /// This node's report about itself.
+    /// Returns this node's own report.
     fn report(&self) -> NodeReport;
 
-    /// The reports of this node, and then of every other node that gossip knows. Peers have about a
-    /// second to answer; one that doesn't is reported as silent.
+    /// Returns the report of this node, followed by those of all other nodes known through gossip. A peer that doesn't
+    /// respond within about a second is reported as silent.
     async fn cluster(&self) -> Vec<NodeReport>;
 
-    /// The slot of a key, which is a user id or a channel's name, and the nodes that are responsible for it.
+    /// Returns the slot of a key (a user id or a channel name) and the nodes that are responsible for it.
     async fn locate(&self, key: &str) -> KeyPlacement;
 
     /// The metrics of this node.
     fn metrics(&self) -> Arc<Registry>;
 
-    /// Asks nodes something for a person who looks at the cluster. Peers have about a second to answer. By default,
-    /// nobody knows anything.
+    /// Sends an operator's query to the given nodes. Peers have about a second to respond. The default implementation
+    /// returns no responses.
     async fn query(&self, _query: ClusterQuery, _nodes: QueryTarget) -> QueryResponses {
         QueryResponses::default()
     }
 
-    /// Waits until this node has noted other events than the first `known` ones. By default it never does.
+    /// Waits until this node's event count differs from the given one. The default implementation never returns.
     async fn wait_for_events(&self, _seen: u64) {
         std::future::pending().await
     }
 
-    /// The departure of this node. By default it is one that nobody carries out.
+    /// Returns the node's drain state. The default is one that no task acts on.
     fn drain_state(&self) -> DrainState {
         DrainState::default()
     }
 
-    /// Follows publications. By default it follows none.
+    /// Returns the tracer for publications. The default traces nothing.
     fn tracer(&self) -> Tracer {
         Tracer::default()
     }

@@ -1,4 +1,4 @@
-//! The demo page: only in development mode, everything in one file, nothing fetched from elsewhere.
+//! The demo page. It is served only in development mode, as a single file without external resources.
 use std::sync::{Arc, LazyLock};
 
 use axum::Json;
@@ -10,14 +10,14 @@ use serde::Serialize;
 use super::Api;
 use super::report::NodeState;
 
-/// The page with its style and script put in.
+/// The page with its style and script inlined.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     include_str!("demo/page.html")
         .replace("/*STYLE*/", include_str!("demo/page.css"))
         .replace("/*SCRIPT*/", include_str!("demo/page.js"))
 });
-/// The page runs its own script and style, and connects to nodes. If its own node is gone, it
-/// connects to another.
+/// The Content Security Policy. The page may run its own script and style, and connect to any node, so that it can fail
+/// over when its own node is down.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; connect-src 'self' http: https: ws: wss:; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const HEADERS: [(HeaderName, &str); 3] = [
     (header::CONTENT_TYPE, "text/html; charset=utf-8"),
@@ -42,7 +42,7 @@ pub(super) async fn page(State(api): State<Arc<Api>>) -> Response {
     (HEADERS, PAGE.as_str()).into_response()
 }
 
-/// `/demo/nodes`: names and URLs, this node first. Pages of other nodes may read them.
+/// `/demo/nodes`: the node names and URLs, starting with this node. CORS lets the pages of other nodes read them.
 pub(super) async fn nodes(State(api): State<Arc<Api>>) -> Response {
     if !api.owners.channels.dev {
         return StatusCode::NOT_FOUND.into_response();

@@ -1,44 +1,44 @@
-//! A node's report for `orbweb doctor`, beside that for `orbweb status`. Everything here is cheap to tell,
-//! because nodes also ask each other for their reports.
+//! The diagnostics of a node for `orbweb doctor`, which extend its report for `orbweb status`. Everything here must be
+//! cheap to compute, because nodes also request each other's reports.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::ids::NodeName;
 
-/// See the module.
+/// The data about one node that `orbweb doctor` checks.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Diagnostics {
-    /// Its clock, in milliseconds of the Unix epoch.
+    /// The node's clock, in Unix milliseconds.
     pub clock_ms: u64,
-    /// The clock of the node that passes this report on, at the moment in which the report came.
+    /// The clock of the node that forwards this report, at the time it received the report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heard_ms: Option<u64>,
     /// `client.connections_max`.
     pub clients_max: u64,
-    /// The clients for which the node has open files.
+    /// How many clients the node's open file limit allows.
     pub clients_reachable: u64,
-    /// Seconds until the end of each certificate that comes from a file.
+    /// Seconds until expiry, for each certificate that was loaded from a file.
     pub certificates: BTreeMap<String, i64>,
     /// The links to other nodes.
     pub links: Vec<LinkDiagnostics>,
-    /// TCP connections to other nodes, which tell of a death at once.
+    /// The number of liveness connections: TCP connections to other nodes that reveal a crash immediately.
     pub lifelines: u64,
-    /// The addresses that it dials in vain: a sentence for each, with the remedy.
+    /// The addresses that the node fails to dial: one sentence each, with the remedy.
     pub unreached: Vec<String>,
-    /// A fingerprint for each table of settings that all nodes must agree on. Nodes with other settings have another
-    /// one, and nobody without the cluster's secret can test guesses by them.
+    /// A fingerprint of each table of settings that must match on all nodes. Different settings give different
+    /// fingerprints, and nobody can brute-force the settings from them without the cluster secret.
     pub settings: BTreeMap<String, String>,
 }
 
-/// One link, as the node at this end sees it.
+/// One link, as seen by the reporting node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LinkDiagnostics {
-    /// The node at the other end.
+    /// The peer.
     pub to: NodeName,
-    /// The time to there and back, in microseconds.
+    /// The round-trip time in microseconds.
     pub rtt_us: u64,
-    /// Bytes of the longest UDP packets that the path carries, as far as the link has found out.
+    /// The path MTU discovered so far: the largest UDP packet in bytes.
     pub packet_bytes: u16,
 }

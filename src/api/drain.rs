@@ -1,5 +1,5 @@
-//! The departure of a node. The node goes through its stages, and every call that has arrived by then is
-//! answered. A caller of the API may ask for the departure, and is told at its end how it went.
+//! Graceful shutdown (drain) of a node, as seen by the API. The node goes through the drain stages and responds to
+//! every call that it has accepted. An API caller can request the drain and gets the outcome when it completes.
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -19,27 +19,27 @@ use super::requester::REPLY_TIMEOUT;
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "drain",
     right: Manage,
-    summary: "Makes the node that is asked leave its cluster, and answers when it has left.",
+    summary: "Drains the node that receives the call, and returns when it has left the cluster.",
     params: &[],
     result: DRAIN_OUTCOME,
     run: run!(drain_state.drain),
 }];
 
-/// How far a node has come in leaving. It never goes back.
+/// The progress of a drain. The stage only advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum DrainStage {
-    /// It stays.
+    /// The node isn't draining.
     #[default]
     Running,
-    /// A caller of the API has asked it to leave.
+    /// An API caller has requested the drain.
     Requested,
-    /// `/readyz` says that it leaves. Otherwise it serves as before, so that balancers notice first.
+    /// `/readyz` reports that the node is leaving. It still serves normally, so that load balancers can react first.
     Announced,
-    /// It hands over. Each answer closes its HTTP connection, so that callers go to other nodes.
+    /// The node hands over. Each response closes its HTTP connection, so that callers move to other nodes.
     Closing,
-    /// It takes no more calls, so that its disk has everything that was answered.
+    /// The node refuses new calls, so that everything it has acknowledged is on its disk.
     Closed,
-    /// It serves nobody any more.
+    /// The node has stopped serving.
     Left(DrainOutcome),
 }
 
@@ -48,39 +48,39 @@ object! {
     #[derive(Copy, PartialOrd, Ord, Default)]
     pub DrainOutcome, DRAIN_OUTCOME:
     slots_left: u32 = required(Unsigned, "Slots that no other node took over.");
-    connections_left: u64 = required(Unsigned, "Clients that were cut off.");
+    connections_left: u64 = required(Unsigned, "Clients that were disconnected forcibly.");
 }
 
-/// The departure of one node; all clones are of the same one.
+/// The drain state of one node, shared by all clones.
 #[derive(Clone, Debug, Default)]
 pub struct DrainState {
     stage: Arc<watch::Sender<DrainStage>>,
     calls: Arc<watch::Sender<InFlightCalls>>,
 }
 
-/// Calls that have arrived and aren't answered yet.
+/// The number of calls in flight.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlightCalls {
     total: u32,
-    /// Those of them that wait until the node has left. The node can't wait for these.
+    /// The calls that wait for the drain to complete. The drain must not wait for these.
     awaiting_drain: u32,
 }
 
-/// Counts a call as long as it lives.
+/// Counts a call as in flight until it is dropped.
 pub(super) struct CallGuard<'a>(&'a DrainState, fn(&mut InFlightCalls) -> &mut u32);
 
 impl DrainState {
-    /// How far the node has come.
+    /// Returns the current stage.
     pub fn stage(&self) -> DrainStage {
         *self.stage.borrow()
     }
 
-    /// Whether the node says that it leaves.
+    /// Whether the node has announced that it is leaving.
     pub fn is_announced(&self) -> bool {
         self.stage() >= DrainStage::Announced
     }
 
-    /// Goes on to a stage. An earlier one than now is ignored.
+    /// Advances to `stage`. A stage before the current one is ignored.
     pub fn advance_to(&self, stage: DrainStage) {
         self.stage.send_if_modified(|current| {
             let is_later = stage > *current;
@@ -89,28 +89,28 @@ impl DrainState {
         });
     }
 
-    /// Waits until a caller asks the node to leave. Cancel-safe.
+    /// Waits until a caller requests the drain. Cancel-safe.
     pub async fn requested(&self) {
         let mut stages = self.stage.subscribe();
-        // This can't fail, nor can the others here: the sender is a part of `self`.
+        // This wait and the others below can't fail, because `self` owns the sender.
         let _requested = stages.wait_for(|stage| *stage >= DrainStage::Requested).await;
     }
 
-    /// Waits until the node closes its connections. Cancel-safe.
+    /// Waits until the node starts to close its connections. Cancel-safe.
     pub(super) async fn closing(&self) {
         let mut stages = self.stage.subscribe();
         let _closing = stages.wait_for(|stage| *stage >= DrainStage::Closing).await;
     }
 
-    /// Waits until each call is answered, apart from those that wait until the node has left. It waits no longer
-    /// than a call can take, because new ones may go on arriving.
+    /// Waits until all calls have completed, except those that wait for the drain. New calls may keep arriving, so it
+    /// waits at most for the timeout of one call.
     pub async fn calls_completed(&self) {
         let mut calls = self.calls.subscribe();
         let idle = calls.wait_for(|calls| calls.total == calls.awaiting_drain);
         let _timed_out = timeout(REPLY_TIMEOUT, idle).await;
     }
 
-    /// Waits until the callers that asked the node to leave are answered. Call this when it has left.
+    /// Waits until the callers that requested the drain have their response. Call this after the node has left.
     pub async fn requesters_notified(&self) {
         self.stage.closed().await;
     }
@@ -126,7 +126,7 @@ impl DrainState {
         }
     }
 
-    /// Begins a call that may change something. `None` if the node takes no more of them.
+    /// Registers a call that may change state. Returns `None` if the node refuses such calls.
     pub(super) fn begin_call(&self) -> Option<CallGuard<'_>> {
         let call = self.track_call(|calls| &mut calls.total);
         (self.stage() != DrainStage::Closed).then_some(call)
@@ -144,7 +144,7 @@ impl Drop for CallGuard<'_> {
     }
 }
 
-/// Wraps every route: counts its calls, and closes their connections when the node is about to close.
+/// Middleware for every route: counts calls in flight, and closes their connections once the node is closing.
 pub(super) async fn track_calls(
     State(api): State<Arc<Api>>,
     request: Request,
@@ -164,7 +164,7 @@ pub(super) async fn track_calls(
 }
 
 impl DrainState {
-    /// Asks this node to leave, and waits until it has left. It leaves even if the caller doesn't wait.
+    /// Requests the drain and waits until the node has left. The drain continues if the caller disconnects.
     async fn drain(&self, fields: Params<'_>) -> Result<DrainOutcome, ApiError> {
         fields.reject_unknown()?;
         let _call = self.track_call(|calls| &mut calls.awaiting_drain);

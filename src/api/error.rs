@@ -11,76 +11,76 @@ use crate::request_body::BodyError;
 /// Why a call failed. Unless the variant says otherwise, nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ApiError {
-    /// No key, or a wrong one.
+    /// The API key is missing or invalid.
     #[error("unauthorized: {0}")]
     Unauthorized(&'static str),
-    /// The key isn't good for the method; the text names the right that it lacks.
+    /// The key lacks a right that the method requires. The message names the right.
     #[error("permission denied: {0}")]
     PermissionDenied(String),
     /// The body isn't JSON.
     #[error("bad request: {0}")]
     Malformed(String),
-    /// The body wasn't read to its end.
+    /// The body couldn't be read completely.
     #[error("{words}: {why}", words = unread(*.0).message(), why = .0)]
     BodyRead(BodyError),
-    /// The body is JSON, but not what the method takes.
+    /// The body is JSON, but its parameters are invalid for the method.
     #[error("bad request: {0}")]
     BadRequest(String),
-    /// More commands in one request than allowed.
+    /// The request has too many commands.
     #[error("limit exceeded: the request has more than {0} commands")]
     TooManyCommands(usize),
-    /// The call exceeds a limit; the text says which.
+    /// The call exceeds a limit, which the message names.
     #[error("limit exceeded: {0}")]
     LimitExceeded(String),
     /// The channel's namespace isn't configured.
     #[error("unknown channel: the namespace of `{0}` is not configured")]
     UnknownChannel(String),
-    /// The channel or this version of the server can't do it.
+    /// The channel or this server version doesn't support the call.
     #[error("not available: {0}")]
     NotAvailable(String),
     /// No such method.
     #[error("method not found: {0}")]
     MethodNotFound(String),
-    /// A position that no node of this cluster gave.
+    /// The position doesn't come from this cluster.
     #[error("unrecoverable position: `since.epoch` is not an epoch of this cluster")]
     UnknownPosition,
-    /// The owner of the channel refused, with this code.
+    /// The channel's owner refused the request with this code.
     #[error("{}", .0.message())]
     Refused(ErrorCode),
-    /// The operator's backend refused, with an error of its own.
+    /// The operator's backend returned an error of its own.
     #[error("{message}")]
     Backend {
-        /// Its number.
+        /// The backend's error code.
         code: u32,
-        /// Its text.
+        /// The backend's error message.
         message: String,
     },
-    /// The node has no room for the request now.
+    /// The node has no capacity for the request at the moment.
     #[error("too many requests: the node is busy, try again")]
     Busy,
-    /// This node doesn't reach the replicas of the values; the text says why.
+    /// This node can't reach the replicas of the values. The message gives the reason.
     #[error("{words}: {0}", words = ErrorCode::NoReplica.message())]
     Unreachable(String),
-    /// No answer in time: whether it was done is unknown.
-    #[error("internal server error: no answer in time, so whether it was done is unknown")]
+    /// The reply timed out. The operation may or may not have been applied.
+    #[error("internal server error: timed out, so the outcome is unknown")]
     Timeout,
 }
 
-/// The error as `cent` reads it.
+/// An error in the format of Centrifugo's `cent` library.
 #[derive(Serialize)]
 pub(super) struct ErrorBody {
     code: u32,
     message: String,
 }
 
-/// A reply that consists of an error.
+/// An error reply.
 #[derive(Serialize)]
 pub(super) struct ErrorReply {
     pub(super) error: ErrorBody,
 }
 
 impl ApiError {
-    /// The code for this kind of error. Callers get another one if the operator's backend has chosen it.
+    /// The code for this kind of error. For a backend error, callers get the backend's own code instead.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Unauthorized(_) => ErrorCode::Unauthorized,
@@ -112,7 +112,7 @@ impl ApiError {
         ) || matches!(self, Self::Refused(code) if code.is_temporary())
     }
 
-    /// The HTTP status: 200 for errors of a call that was understood, as clients of this API expect.
+    /// The HTTP status. It is 200 for errors of a well-formed call, as Centrifugo's libraries expect.
     pub fn status(&self) -> StatusCode {
         match self {
             Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
@@ -127,8 +127,8 @@ impl ApiError {
         }
     }
 
-    /// The answer to a caller for whom [`wants_http_status`] holds: Centrifugo's HTTP status for
-    /// the code, with the error as the whole body.
+    /// The response for a caller that matches [`wants_http_status`]: Centrifugo's HTTP status for the error code, with
+    /// the error as the whole body.
     pub(super) fn to_status_response(&self) -> Response {
         let status = match (self.status(), self.code()) {
             (StatusCode::OK, code) => match code {
@@ -162,7 +162,7 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = (self.status(), Json(ErrorReply { error: self.body() })).into_response();
         if matches!(self, Self::Unauthorized(_) | Self::BodyRead(_)) {
-            // The body isn't read to its end, so the caller can't use the connection again.
+            // The connection can't be reused, because the body wasn't read completely.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -175,7 +175,7 @@ impl From<BodyError> for ApiError {
     }
 }
 
-/// The code for a body that wasn't read to its end.
+/// The error code for a body that couldn't be read completely.
 fn unread(error: BodyError) -> ErrorCode {
     match error {
         BodyError::Timeout | BodyError::Truncated => ErrorCode::BadRequest,
@@ -184,7 +184,7 @@ fn unread(error: BodyError) -> ErrorCode {
     }
 }
 
-/// Whether the caller sees only by the HTTP status that a call failed.
+/// Whether the caller has asked for errors to be reported through the HTTP status.
 pub(super) fn wants_http_status(headers: &HeaderMap) -> bool {
     headers.get("x-centrifugo-error-mode").is_some_and(|mode| mode == "transport")
 }

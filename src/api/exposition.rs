@@ -1,18 +1,18 @@
-//! The formats in which `/metrics` answers: OpenMetrics, and the older text format of Prometheus for those who ask for
-//! that alone.
+//! The exposition formats of `/metrics`: OpenMetrics by default, and the older Prometheus text format for scrapers that
+//! prefer it.
 use axum::http::{HeaderMap, header};
 
-/// A format, as its media type.
+/// An exposition format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MetricsFormat {
-    /// What this node has always spoken.
+    /// OpenMetrics 1.0.0, the default.
     OpenMetrics,
-    /// Version 0.0.4 of Prometheus' own format.
+    /// The Prometheus text format, version 0.0.4.
     Text,
 }
 
 impl MetricsFormat {
-    /// The format that a request likes best; without a preference, OpenMetrics.
+    /// Picks the format that the `Accept` header prefers. Defaults to OpenMetrics.
     pub(super) fn negotiate(headers: &HeaderMap) -> Self {
         let ranges: Vec<&str> = headers
             .get_all(header::ACCEPT)
@@ -34,7 +34,7 @@ impl MetricsFormat {
         }
     }
 
-    /// Brings what is in OpenMetrics into this format.
+    /// Converts OpenMetrics text into this format.
     pub(super) fn convert(self, open_metrics: String) -> String {
         match self {
             Self::OpenMetrics => open_metrics,
@@ -43,7 +43,7 @@ impl MetricsFormat {
     }
 }
 
-/// How much a request likes a media type, by the range that names it most exactly (RFC 9110, 12.5.1).
+/// Returns the quality value of a media type, from the most specific matching range (RFC 9110, 12.5.1).
 fn quality(ranges: &[&str], kind: &str, subtype: &str) -> f32 {
     let matching = ranges.iter().filter_map(|range| {
         let mut parts = range.split(';').map(str::trim);
@@ -60,7 +60,7 @@ fn quality(ranges: &[&str], kind: &str, subtype: &str) -> f32 {
     matching.max_by_key(|(specificity, _)| *specificity).map_or(0.0, |(_, quality)| quality)
 }
 
-/// In the older format, the head of a metric has the name of its samples, and some types don't exist.
+/// In the text format, `HELP` and `TYPE` lines use the name of the samples, and some metric types don't exist.
 fn to_text_format(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = "";

@@ -1,5 +1,5 @@
-//! `find`: everything that a person who looks for a user or a channel wants to see at once, and why messages may not
-//! arrive. It asks the same as other methods do, all at one time, and each node what it knows beside that.
+//! The `find` method: shows everything about a user or a channel, with hints on why messages may not arrive. It runs
+//! the queries of several other methods concurrently, and asks each node for additional details.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,9 @@ mod search_text;
 use history_tail::HistoryTail;
 use search_text::SearchText;
 
-/// Names in the list of similar ones.
+/// Maximum number of similar names.
 const SIMILAR_MAX: usize = 20;
-/// Subscribers that are named.
+/// Maximum number of listed subscribers.
 const SUBSCRIBERS_MAX: usize = 50;
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
@@ -38,38 +38,50 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     summary: "Shows a user or a channel, and why messages may not arrive.",
     params: &[&[required("name", CHANNEL, "The id of a user or the name of a channel.")]],
     result: &[
-        optional("owner", Text, "The node that decides for it."),
-        required("followers", List(&Text, UNBOUNDED), "The nodes that hold copies for the owner."),
-        optional("user", Object(USER_DETAILS), "The user of this id, if there is one."),
-        optional("channel", Object(CHANNEL_DETAILS), "The channel of this name, if it is used."),
+        optional("owner", Text, "The owner node."),
+        required(
+            "followers",
+            List(&Text, UNBOUNDED),
+            "The followers, which store replicas for the owner.",
+        ),
+        optional("user", Object(USER_DETAILS), "The user with this id, if any."),
+        optional(
+            "channel",
+            Object(CHANNEL_DETAILS),
+            "The channel with this name, if it is in use.",
+        ),
         required(
             "unused",
             Bool,
-            "Whether a channel may have this name, and nobody is known to use it.",
+            "Whether this is a valid channel name that is not known to be in use.",
         ),
         required(
             "similar",
             List(&Text, UNBOUNDED),
             "If nothing was found, names that contain this one.",
         ),
-        required("hints", List(&Text, UNBOUNDED), "Why messages may not arrive, in sentences."),
-        optional("missing", List(&Text, UNBOUNDED), "Nodes that didn't answer."),
+        required(
+            "hints",
+            List(&Text, UNBOUNDED),
+            "Possible reasons why messages don't arrive, as sentences.",
+        ),
+        optional("missing", List(&Text, UNBOUNDED), "Nodes that didn't respond."),
     ],
     run: run!(find),
 }];
 const USER_DETAILS: &[FieldSpec] = &[
     required("user", Text, "The id of the user."),
     required("online", Bool, "Whether the user is connected."),
-    optional("last_seen_ms_ago", Unsigned, "How long the user has been away, in milliseconds."),
+    optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
     required(
         "connections",
         List(&Object(CONNECTION_INFO), UNBOUNDED),
-        "As `connections` describes them.",
+        "The connections, as returned by `connections`.",
     ),
     optional(
         "inbox",
         Object(HISTORY_TAIL),
-        "What was sent to the user, if inboxes have a history.",
+        "The latest messages to the user, if inboxes have a history.",
     ),
 ];
 const HISTORY_TAIL: &[FieldSpec] = &[
@@ -77,60 +89,60 @@ const HISTORY_TAIL: &[FieldSpec] = &[
     required(
         "publications",
         Json,
-        "The last publications as `history` gives them, the latest first.",
+        "The latest publications as returned by `history`, newest first.",
     ),
 ];
 const CHANNEL_DETAILS: &[FieldSpec] = &[
-    required("channel", Text, "Its name."),
-    required("clients", Unsigned, "Its subscribers."),
-    required("nodes", Map(&Unsigned), "Its subscribers by node."),
-    required("subscribers", List(&Object(SUBSCRIBER), UNBOUNDED), "Some of them."),
+    required("channel", Text, "The channel name."),
+    required("clients", Unsigned, "The number of subscribers."),
+    required("nodes", Map(&Unsigned), "The number of subscribers per node."),
+    required("subscribers", List(&Object(SUBSCRIBER), UNBOUNDED), "A sample of the subscribers."),
     optional("offset", Unsigned, "The offset of the last publication."),
     optional(
         "publications",
         Json,
-        "The last publications as `history` gives them, the latest first.",
+        "The latest publications as returned by `history`, newest first.",
     ),
 ];
 const SUBSCRIBER: &[FieldSpec] = &[
-    required("user", Text, "Its user."),
+    required("user", Text, "The user id."),
     required("client", Text, "The id of the connection."),
-    required("node", Text, "Its node."),
+    required("node", Text, "The node name."),
 ];
 
 /// Result of `find`.
 #[derive(Serialize)]
 pub(super) struct FindResult {
-    /// The node that decides for the name; none while too few nodes serve.
+    /// The owner of the name's slot. `None` while too few nodes serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
-    /// The nodes that hold copies for the owner.
+    /// The followers, which store replicas for the owner.
     followers: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<UserDetails>,
     #[serde(skip_serializing_if = "Option::is_none")]
     channel: Option<ChannelDetails>,
-    /// Whether a channel may have this name, and nobody is known to use it.
+    /// Whether this is a valid channel name that is not known to be in use.
     unused: bool,
     /// Users and channels whose names contain this one.
     similar: Vec<String>,
-    /// Why messages may not arrive, each as a sentence.
+    /// Possible reasons why messages don't arrive, one sentence each.
     hints: Vec<String>,
-    /// Nodes that didn't answer: their clients aren't counted.
+    /// Nodes that didn't respond. Their clients aren't counted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String>,
 }
 
-/// A user who has connections or had some lately, or whom the cluster keeps something for.
+/// A user who is or recently was connected, or for whom the cluster stores data.
 #[derive(Serialize)]
 struct UserDetails {
     user: String,
     online: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_seen_ms_ago: Option<u64>,
-    /// As `connections` describes them.
+    /// The connections, as returned by `connections`.
     connections: Vec<Box<RawValue>>,
-    /// The messages that were sent to the user; none if inboxes keep nothing.
+    /// The latest messages to the user. `None` if inboxes have no history.
     #[serde(skip_serializing_if = "Option::is_none")]
     inbox: Option<HistoryTail>,
 }
@@ -140,16 +152,16 @@ struct UserDetails {
 struct ChannelDetails {
     channel: String,
     clients: u64,
-    /// Its subscribers by node.
+    /// The number of subscribers per node.
     nodes: BTreeMap<String, u64>,
-    /// Some of its subscribers.
+    /// A sample of the subscribers.
     subscribers: Vec<SubscribedClient>,
-    /// The end of the history, if the channel has one.
+    /// The tail of the history, if the channel has one.
     #[serde(flatten)]
     kept: Option<HistoryTail>,
 }
 
-/// The answer of `user_status`.
+/// The result of `user_status`.
 #[derive(Deserialize)]
 struct OnlineStatus {
     online: bool,
@@ -166,11 +178,11 @@ impl Api {
                 name.len()
             )));
         }
-        // An inbox is the user's, and so is the channel that tells whether the user is online.
+        // An inbox (`#`) and a status channel (`@`) both stand for their user.
         let user = name.strip_prefix(['#', '@']).unwrap_or(&name);
         let found = self.find_as(&name, user).await?;
         if user.len() < name.len() && found.user.is_none() {
-            // The id of a user may begin like that, too.
+            // A user id may itself start with one of these characters.
             let by_full_name = self.find_as(&name, &name).await?;
             if by_full_name.user.is_some() {
                 return Ok(by_full_name);
@@ -179,7 +191,7 @@ impl Api {
         Ok(found)
     }
 
-    /// Finds a user, and the channel of this name unless it belongs to a user.
+    /// Looks up a user, and the channel `name` unless it is an inbox or a status channel.
     async fn find_as(&self, name: &str, user: &str) -> Result<FindResult, ApiError> {
         let channel_name = Some(name).filter(|name| !name.starts_with(['#', '@']));
         let query =
@@ -200,7 +212,7 @@ impl Api {
             Err(error) => (None, Some(error)),
         };
         if let Some(error) = &describe_error {
-            hints.push(format!("The connections of the user can't be told: {error}."));
+            hints.push(format!("The user's connections can't be listed: {error}."));
         }
         let (mut found_channel, missing) = found_channel.unwrap_or_else(|error| {
             hints.push(format!("{name:?} can't be used as a channel: {error}."));
@@ -219,7 +231,7 @@ impl Api {
                 hints.extend(self.channel_hints(name, channel.clients));
                 channel.subscribers = subscribers;
             }
-            // A name without a namespace may be meant as a user's.
+            // A name without a namespace may be meant as a user id.
             None if name.contains(':') => hints.extend(self.channel_hints(name, 0)),
             None => {}
         }
@@ -244,7 +256,7 @@ impl Api {
         })
     }
 
-    /// The channel of this name, whether or not anybody uses it, and the nodes that didn't count its subscribers.
+    /// Returns the channel with this name, even if it is unused, and the nodes that didn't report their subscribers.
     async fn find_channel(
         &self,
         name: Option<&str>,
@@ -283,7 +295,7 @@ impl Api {
 }
 
 impl OwnerClient {
-    /// The user, and why the connections can't be told, if so.
+    /// Returns the user, and the error if the user's connections can't be listed.
     async fn find_user(&self, user: &str) -> Result<(UserDetails, Option<ApiError>), ApiError> {
         let (inbox, options) = self.inbox(user)?;
         let status = self.status_of(user);
@@ -303,12 +315,12 @@ impl OwnerClient {
         let connections: Vec<Box<RawValue>> = descriptions.collect();
         let (online, last_seen_ms_ago) =
             status.map_or((false, None), |status| (status.online, status.last_seen_ms_ago));
-        // The rest helps without it, too.
+        // The other details are useful even if the inbox can't be read.
         let (user, inbox) = (user.to_owned(), inbox.unwrap_or_default());
         Ok((UserDetails { user, online, last_seen_ms_ago, connections, inbox }, describe_error))
     }
 
-    /// Users and channels whose names contain a text; see [`SearchText`].
+    /// Returns the users and channels whose names contain `text`. See [`SearchText`].
     async fn similar_names(&self, text: &str) -> Result<Vec<String>, ApiError> {
         let Some(search) = SearchText::new(text) else { return Ok(Vec::new()) };
         let command = ControlCommand::Channels { pattern: search.pattern.clone().into() };
@@ -347,8 +359,7 @@ impl ChannelDetails {
     }
 }
 
-/// Puts together what the nodes know: incidents with the node where they happened, the latest first, and subscribers by
-/// their users.
+/// Merges the responses of the nodes: incidents with their node, newest first, and subscribers sorted by user.
 fn merge_responses(
     responses: Vec<(NodeName, FindResponse)>,
 ) -> (Vec<(NodeName, UserIncident)>, Vec<SubscribedClient>) {
@@ -364,7 +375,7 @@ fn merge_responses(
     (incidents, subscribers)
 }
 
-/// Nodes that serve nobody, for the hints.
+/// Whether a node is unresponsive or doesn't serve.
 fn is_unavailable(node: &NodeReport) -> bool {
     use super::report::{NodeState, ServingState};
     node.state == NodeState::Silent || node.serving == ServingState::No

@@ -1,5 +1,5 @@
-//! The HTTP paths that load balancers, orchestrators and Prometheus ask. They need no key, because
-//! the answers name no users or channels.
+//! The health and metrics endpoints for load balancers, orchestrators and Prometheus. They need no API key, because the
+//! responses name no users or channels.
 use std::sync::Arc;
 
 use axum::Json;
@@ -18,17 +18,18 @@ use super::exposition::MetricsFormat;
 pub struct Readiness {
     /// Whether clients should be sent to this node.
     pub ready: bool,
-    /// The reasons why not.
+    /// The reasons why the node isn't ready.
     #[serde(default)]
     pub reasons: Vec<String>,
 }
 
-/// `/healthz`: the process answers.
+/// `/healthz`: the liveness check.
 pub(super) async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// `/readyz`: whether clients should be sent to this node. If not, the status is 503, with the reasons.
+/// `/readyz`: the readiness check. If the node isn't ready for clients, the status is 503 and the body lists the
+/// reasons.
 pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Readiness>) {
     match api.context.ready().await {
         Ok(()) => (StatusCode::OK, Json(Readiness { ready: true, reasons: Vec::new() })),
@@ -42,7 +43,7 @@ pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Rea
 pub(super) async fn metrics(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     let format = MetricsFormat::negotiate(&headers);
     let registry = api.context.metrics();
-    // This thread serves clients, and some systems take milliseconds to count the open files.
+    // This thread serves clients, and counting the open files takes milliseconds on some systems.
     let text = spawn_blocking(move || {
         let mut text = String::new();
         encode(&mut text, &registry).map(|()| format.convert(text))

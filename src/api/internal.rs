@@ -1,4 +1,5 @@
-//! Calls by other parts of this node, for services that speak another protocol. The callers check who asks.
+//! In-process calls from other parts of this node, on behalf of backends that use another protocol. These parts
+//! authenticate the backend themselves.
 use axum::body::Body;
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -10,7 +11,7 @@ use super::{Api, BODY_BYTES_MAX, methods};
 use crate::request_body;
 
 impl Api {
-    /// Calls a method with these parameters in JSON. `caller`: the name in metrics.
+    /// Calls a method with JSON parameters. `caller` is the label in the metrics.
     pub async fn call_internal(
         &self,
         caller: &'static str,
@@ -24,7 +25,7 @@ impl Api {
         result
     }
 
-    /// Counts a call that no key has opened.
+    /// Records a call that was made without an API key.
     pub(super) fn record_internal_call(
         &self,
         caller: &str,
@@ -35,12 +36,12 @@ impl Api {
         self.metrics.record_call(method, error.map_or(0, |error| error.code().code()), caller);
     }
 
-    /// Counts and logs a service that has proved nothing. `why` is the same for all that make this mistake.
+    /// Counts and logs a backend that failed to authenticate. `why` is the same for all failures of one kind.
     pub fn record_auth_failure(&self, reason: &'static str) {
         self.record_unauthorized(&ApiError::Unauthorized(reason));
     }
 
-    /// Reads the body of a request that may come from anybody.
+    /// Reads the body of an unauthenticated request.
     pub async fn read_body(&self, body: Body) -> Result<Bytes, ApiError> {
         Ok(request_body::read(body, BODY_BYTES_MAX, self.memory.incoming_tracker()).await?)
     }

@@ -1,6 +1,6 @@
-//! The methods of the server API. To add one, write an [`ApiMethod`] beside its work, in `METHODS` of that file. Calls,
-//! the rights of keys, metrics and the OpenAPI document follow from it, and tests compare it with what the server reads
-//! and answers. The manual needs a row for it, in the first table of `docs/server-api.md`.
+//! The method table of the server API. To add a method, put an [`ApiMethod`] into `METHODS` of the file that has its
+//! handler. Dispatch, authorization, metrics and the OpenAPI document are derived from it, and tests compare it with
+//! what the server reads and returns. Also add a row to the first table of `docs/server-api.md`.
 use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
 
@@ -31,24 +31,25 @@ const METHODS: [&[ApiMethod]; 14] = [
     missing_values::METHODS,
 ];
 
-/// A method.
+/// The definition of a method.
 pub(super) struct ApiMethod {
     pub(super) name: &'static str,
-    /// The right that a caller's key must give.
+    /// The right that the caller's key must have.
     pub(super) right: ApiRight,
-    /// Its purpose, in a sentence.
+    /// One sentence for the OpenAPI document.
     pub(super) summary: &'static str,
-    /// Its parameters, in groups that methods share.
+    /// The parameters, in groups that methods share.
     pub(super) params: &'static [&'static [FieldSpec]],
-    /// The fields of its result.
+    /// The fields of the result.
     pub(super) result: &'static [FieldSpec],
-    /// Its work: a function of [`Api`] or of a part of it. It reads the parameters and returns the result; see [`run`].
+    /// The handler: a method of [`Api`] or of one of its fields, which parses the parameters and returns the result.
+    /// See [`run`].
     pub(super) run: Handler,
 }
 
 type Handler = for<'a> fn(&'a Api, Params<'a>) -> BoxFuture<'a, Result<Box<RawValue>, ApiError>>;
 
-/// Makes a [`Handler`] of a function of [`Api`], or of a part of it.
+/// Wraps a method of [`Api`], or of one of its fields, as a [`Handler`].
 macro_rules! run {
     ($($work:ident).+) => {
         |api, fields| Box::pin(async { Ok($crate::api::call::to_raw(&api.$($work).+(fields).await?)) })
@@ -66,32 +67,32 @@ pub(super) fn method(name: &str) -> Option<&'static ApiMethod> {
     all().find(|method| method.name == name)
 }
 
-/// A field of an object.
+/// The schema of one field of an object.
 pub(super) struct FieldSpec {
     pub(super) name: &'static str,
     pub(super) kind: FieldKind,
-    /// Whether it is always there.
+    /// Whether the field is always present.
     pub(super) required: bool,
-    /// Its meaning.
+    /// The description in the OpenAPI document.
     pub(super) description: &'static str,
 }
 
-/// The values that a field has.
+/// The type of a field.
 #[derive(Clone, Copy)]
 pub(super) enum FieldKind {
-    /// A text of at most so many bytes.
+    /// A string of at most this many bytes.
     BoundedText(usize),
     Text,
     Base64,
-    /// A whole number, not below zero.
+    /// A non-negative integer.
     Unsigned,
     Integer,
     Bool,
     /// Any JSON.
     Json,
-    /// At most so many values.
+    /// An array of at most this many items.
     List(&'static FieldKind, usize),
-    /// Values by names that callers or users choose.
+    /// An object whose keys are chosen by callers or users.
     Map(&'static FieldKind),
     Object(&'static [FieldSpec]),
     /// An object with a result or with an error.
@@ -120,7 +121,7 @@ pub(super) const fn optional(
     FieldSpec { name, kind, required: false, description }
 }
 
-/// Defines an object in results: its type, and the list of its fields.
+/// Defines a result object: its struct, and the schema of its fields.
 macro_rules! object {
     (
         $(#[$about:meta])* $vis:vis $name:ident, $fields:ident:
@@ -137,15 +138,15 @@ macro_rules! object {
 }
 pub(super) use object;
 
-/// No limit of its own: a body or an answer ends somewhere.
+/// The list has no limit of its own, only that of the request or response size.
 pub(super) const UNBOUNDED: usize = usize::MAX;
-/// Longest id of a user in bytes: their inbox has one more.
+/// A user id. It is one byte shorter than a channel name, because the inbox name adds a prefix.
 pub(super) const USER: FieldKind = BoundedText(CHANNEL_BYTES_MAX - 1);
 pub(super) const CHANNEL: FieldKind = BoundedText(CHANNEL_BYTES_MAX);
 
 pub(super) const CHANNEL_PARAM: &[FieldSpec] =
     &[required("channel", CHANNEL, "The name of the channel.")];
 pub(super) const USER_PARAM: &[FieldSpec] = &[required("user", USER, "The id of the user.")];
-/// Anonymous clients have an empty id.
+/// An empty user id selects anonymous clients.
 pub(super) const USER_OR_ANONYMOUS_PARAM: &[FieldSpec] =
     &[required("user", USER, "The id of the user; empty = anonymous clients.")];

@@ -1,4 +1,4 @@
-//! Counts the API's own calls, and measures how long publications take.
+//! Metrics of the server API: call counts and publish latency.
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -6,34 +6,33 @@ use prometheus_client::registry::Registry;
 
 use crate::latency::LatencyHistogram;
 
-/// Label values of a call. Methods come from the list of known ones, so that callers can't make up
-/// time series.
+/// The labels of a call. Only known method names are used, so that callers can't create arbitrary time series.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct Labels {
     method: &'static str,
     code: u32,
-    /// The name of the key, if it has one. Only the operator gives names.
+    /// The name of the API key, if it has one. Only the operator assigns names.
     #[prometheus(flatten)]
     key: Vec<(&'static str, String)>,
 }
 
-/// Calls of the server API by method, error code and key; code 0 = done.
+/// Counts server API calls by method, error code and key. Code 0 means success.
 #[derive(Clone, Default, Debug)]
 pub struct ApiMetrics {
     calls: Family<Labels, Counter>,
-    /// How long publications took until they were acknowledged.
+    /// The time from a publication to its acknowledgement.
     pub(super) publish_latency: LatencyHistogram,
 }
 
 impl ApiMetrics {
-    /// Makes the metrics and enters them into the registry.
+    /// Creates the metrics and registers them.
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        let help = "Calls of the server API by method and error code, 0 = done. Many 100 or 507: the cluster can't \
-                    take what your backend sends";
+        let help = "Server API calls by method and error code, 0 = success. Many 100 or 507: the cluster can't \
+                    keep up with your backend";
         registry.register("orbweb_api_calls", help, metrics.calls.clone());
-        let help = "Seconds from a publication by the server API to its acknowledgement by all copies. Usually below \
-                    0.005; seconds while a dead node's channels get a new owner";
+        let help = "Seconds from a publication by the server API to its acknowledgement by all replicas. Usually below \
+                    0.005; seconds while a failed node's channels get a new owner";
         registry.register("orbweb_api_publish_seconds", help, metrics.publish_latency.clone());
         metrics
     }

@@ -1,5 +1,5 @@
-//! Slots whose latest values are with missing nodes: how nodes report them, and `give_up_values`, by which an operator
-//! lets them go on.
+//! Slots whose latest values are stored only on missing nodes: how nodes report them, and `give_up_values`, with which
+//! an operator lets these slots resume.
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -14,19 +14,19 @@ use crate::ownership::MissingValues;
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "give_up_values",
     right: Manage,
-    summary: "Lets all slots that wait for missing replicas go on without their latest values.",
+    summary: "Lets all slots that wait for missing replicas resume without their latest values.",
     params: &[],
     result: GIVE_UP_RESULT,
     run: run!(context.give_up_values),
 }];
 
 object! {
-    /// Slots whose latest values are with missing nodes.
+    /// Slots whose latest values are stored only on missing nodes.
     #[derive(Default)]
     pub MissingSlots, MISSING_SLOTS:
-    waiting: u32 = required(Unsigned, "Slots whose values are refused until a replica is back.");
-    abandoned: u32 = required(Unsigned, "Slots that have gone on without their latest values.");
-    nodes: Vec<String> = required(List(&Text, UNBOUNDED), "The nodes that they wait for: names, or addresses of seeds.");
+    waiting: u32 = required(Unsigned, "Slots that refuse requests for values until a replica is back.");
+    abandoned: u32 = required(Unsigned, "Slots that have resumed without their latest values.");
+    nodes: Vec<String> = required(List(&Text, UNBOUNDED), "The awaited nodes: names, or seed addresses.");
 }
 
 object! {
@@ -34,18 +34,18 @@ object! {
     pub GiveUpValuesResult, GIVE_UP_RESULT:
     slots: MissingSlots = required(Object(MISSING_SLOTS), "What the nodes reported before the call.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: their slots may still wait.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond: their slots may still wait.");
 }
 
 impl MissingSlots {
-    /// The report of one node; `None` if it misses nothing.
+    /// Returns the report of one node, or `None` if no values are missing.
     pub fn from_missing(
         MissingValues { waiting, abandoned, nodes }: MissingValues,
     ) -> Option<Self> {
         (waiting > 0 || abandoned > 0).then_some(Self { waiting, abandoned, nodes })
     }
 
-    /// Adds up the reports of several nodes.
+    /// Sums the reports of several nodes.
     pub fn sum<'a>(reports: impl Iterator<Item = &'a Self>) -> Self {
         let (mut sum, mut nodes) = (Self::default(), BTreeSet::new());
         for report in reports {
@@ -56,7 +56,7 @@ impl MissingSlots {
         Self { nodes: nodes.into_iter().cloned().collect(), ..sum }
     }
 
-    /// The missing replicas, for a sentence. A slot may also wait for nodes that know who its replicas are.
+    /// Lists the missing replicas for use in a message. A slot may also wait for nodes that know its replica set.
     pub fn node_names(&self) -> String {
         match self.nodes.is_empty() {
             true => "other nodes".to_owned(),

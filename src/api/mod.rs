@@ -1,5 +1,6 @@
-//! Server API, health, metrics and demo page over HTTP. The composition root makes an [`Api`] and serves its
-//! routes. The gateway serves the connections of clients. `methods.rs` says how to add a method.
+//! The HTTP endpoints of a node: server API, health checks, metrics and demo page. The composition root creates an
+//! [`Api`] and serves its routes. Client connections are served by the gateway. `methods.rs` explains how to add a
+//! method.
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -87,27 +88,27 @@ pub use users::USERS_MAX;
 use values::ApiValues;
 pub use values::VALUES_READ_BYTES_MAX;
 
-/// Longest body of a call in bytes: enough for the largest batch or broadcast.
+/// Maximum size of a request body in bytes. It fits the largest batch or broadcast.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The ways by which the API asks the cores.
+/// The handles through which the API sends requests to the state machines.
 pub struct EngineAccess {
-    /// For channels and users.
+    /// Takes requests about channels and users.
     pub engine: EngineSender,
-    /// The shard in whose name it asks them.
+    /// The shard that the API uses as the sender of its requests.
     pub shard: ShardId,
-    /// For values.
+    /// Takes requests about values.
     pub store: Store,
 }
 
-/// The HTTP side of a node, without the connections of clients.
+/// The HTTP frontend of a node, except for client connections.
 pub struct Api {
     keys: Vec<ApiKey>,
     owners: OwnerClient,
     values: ApiValues,
-    /// Bytes that a publication may have.
+    /// Maximum size of a publication in bytes.
     message_bytes_max: usize,
-    /// The backends that answer methods.
+    /// The backends that handle `rpc` calls.
     hooks: Hooks,
     context: Arc<dyn NodeContext>,
     drain_state: DrainState,
@@ -119,12 +120,12 @@ pub struct Api {
     welcome_text: String,
     sessions: AdminSessions,
     login_limiter: Arc<LoginLimiter>,
-    /// Whether browsers reach the admin page by TLS.
+    /// Whether browsers reach the admin page over TLS.
     uses_tls: bool,
 }
 
 impl Api {
-    /// The API of a node that starts.
+    /// Creates the API at node startup.
     pub fn new(
         config: &Config,
         EngineAccess { engine, shard, store }: EngineAccess,
@@ -157,7 +158,8 @@ impl Api {
         })
     }
 
-    /// This API with the keys, channels and hooks of another configuration. Both answer calls that they have taken.
+    /// Returns a copy with the keys, channels and hooks of a new configuration. Each of the two instances completes the
+    /// calls that it has accepted.
     pub fn reconfigured(&self, config: &Config, hooks: Hooks) -> Arc<Self> {
         Arc::new(Self {
             keys: config.api.keys.all(),
@@ -182,13 +184,13 @@ impl Api {
         })
     }
 
-    /// The options of a channel by the present configuration, and the bytes that a publication may have.
+    /// Returns the channel's options under the current configuration, and the maximum publication size in bytes.
     pub fn channel_rules(&self, channel: &Channel) -> Option<(ChannelOptions, usize)> {
         Some((self.owners.channels.of(channel)?.options(), self.message_bytes_max))
     }
 
-    /// Completes calls as replies arrive in the mailbox of the API's shard. Ends when the mailbox
-    /// has no sender left. Spawn this once.
+    /// Completes calls as replies arrive in the mailbox of the API's shard. Returns when all senders of the mailbox are
+    /// dropped. Spawn this once.
     pub fn read_replies(
         &self,
         mailbox: ShardReceiver,
@@ -214,7 +216,7 @@ pub fn admin_router(api: Arc<Api>) -> Router {
         .with_state(api)
 }
 
-/// The routes that anybody may ask, beside the connections of clients.
+/// The public routes, which are served on the client listener.
 pub fn client_router(api: Arc<Api>) -> Router {
     Router::new()
         .route("/", get(welcome::page))
@@ -248,32 +250,32 @@ async fn call_method(
 }
 
 impl Api {
-    /// The key that a request carries. Requests without one are counted and logged.
+    /// Returns the API key of a request. Requests without a valid key are counted and logged.
     fn find_key(&self, uri: &Uri, headers: &HeaderMap) -> Result<&ApiKey, ApiError> {
         auth::find(&self.keys, uri, headers).inspect_err(|error| self.record_unauthorized(error))
     }
 
-    /// Counts and logs somebody without a valid key.
+    /// Counts and logs an unauthorized request.
     fn record_unauthorized(&self, error: &ApiError) {
         self.metrics.record_call("unknown", error.code().code(), "");
         self.refused_callers.log(error);
     }
 
-    /// The key and the body of a request. The key is checked before the body is read.
+    /// Returns the API key and the body of a request. The key is checked before the body is read.
     async fn authenticate(&self, request: Request) -> Result<(&ApiKey, Bytes), ApiError> {
         let key = self.find_key(request.uri(), request.headers())?;
         Ok((key, self.read_authenticated_body(request).await?))
     }
 
-    /// The body of a request with a valid key. It mostly becomes messages for clients, so it counts with those that
-    /// they haven't read, and strangers can't take its memory.
+    /// Reads the body of an authenticated request. Most bodies become messages for clients, so they count against the
+    /// memory budget for unsent messages, which unauthenticated callers can't exhaust.
     async fn read_authenticated_body(&self, request: Request) -> Result<Bytes, ApiError> {
         Ok(request_body::read(request.into_body(), BODY_BYTES_MAX, self.memory.unsent_tracker())
             .await?)
     }
 }
 
-/// The route of a method that people can also ask by `GET`.
+/// The route of a method that also accepts `GET`.
 fn get_or_post(name: &'static str) -> MethodRouter<Arc<Api>> {
     let call = |api: State<_>, request: Request| call_method(api, Path(name.to_owned()), request);
     get(|api: State<_>, query: Query<_>, uri: Uri, headers: HeaderMap| {
@@ -299,7 +301,7 @@ async fn lookup(
     Ok(json(api.reply(key, method, body.to_string().as_bytes()).await?.get()))
 }
 
-/// The query of a lookup.
+/// The query string of a `GET` call.
 #[derive(serde::Deserialize)]
 struct LookupQuery {
     key: Option<String>,
@@ -310,7 +312,7 @@ fn json(text: &str) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// Answers with JSON that consists of these parts. None of them is copied.
+/// Builds a JSON response from these parts without copying them.
 fn chunked_json(parts: [Bytes; 3]) -> Response {
     let len = parts.iter().map(Bytes::len).sum::<usize>();
     let body = Body::from_stream(iter(parts.map(Ok::<_, Infallible>)));

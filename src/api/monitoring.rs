@@ -1,5 +1,5 @@
-//! The methods of the server API for people who look at the cluster: `top`, `cluster_events` and `drain_node`. The
-//! admin page and `orbweb top` show their results.
+//! Server API methods for operators: `top`, `cluster_events` and `drain_node`. The admin page and `orbweb top` display
+//! their results.
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use super::error::ApiError;
 use super::methods::*;
 use super::params::Params;
 
-/// Entries in each list of `top`.
+/// Maximum number of entries in each list of `top`.
 const TOP_MAX: usize = 20;
-/// Events in an answer.
+/// Maximum number of events in a response.
 const EVENTS_MAX: usize = 100;
 
 pub(super) const METHODS: &[ApiMethod] = &[
@@ -32,7 +32,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "cluster_events",
         right: Read,
-        summary: "Tells what happened lately: joins, deaths, slots taken over, refusals.",
+        summary: "Lists recent events: node joins and failures, slot takeovers, refusals.",
         params: &[],
         result: EVENTS,
         run: run!(context.cluster_events),
@@ -40,15 +40,15 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "drain_node",
         right: Manage,
-        summary: "Makes any node leave the cluster, and answers when it has begun to.",
+        summary: "Drains any node of the cluster, and returns once the drain has started.",
         params: &[&[required("node", Text, "The name of the node.")]],
-        result: &[required("node", Text, "Its name.")],
+        result: &[required("node", Text, "The node name.")],
         run: run!(context.drain_node),
     },
 ];
 
 object! {
-    /// Result of `top`. Each list begins with the greatest.
+    /// Result of `top`. Each list is in descending order.
     #[derive(Default)]
     pub Top, TOP:
     busiest: Vec<BusyChannel> =
@@ -58,21 +58,21 @@ object! {
     histories: Vec<HistorySize> =
         required(List(&Object(HISTORY_SIZE), UNBOUNDED), "Channels with the largest histories.");
     slow_clients: Vec<SlowClient> =
-        required(List(&Object(SLOW_CLIENT), UNBOUNDED), "Clients with the most to read.");
+        required(List(&Object(SLOW_CLIENT), UNBOUNDED), "Clients with the largest backlogs.");
     refusals: Vec<RefusalCount> = required(List(&Object(REFUSAL_COUNT), UNBOUNDED), "Why clients were refused.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     processes: Vec<ProcessConnection> =
-        optional(List(&Object(PROCESS_CONNECTION), UNBOUNDED), "Connections of your processes with the most commands.");
+        optional(List(&Object(PROCESS_CONNECTION), UNBOUNDED), "Backend connections with the most commands.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: they aren't counted.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond and aren't counted.");
 }
 
 object! {
     /// Result of `cluster_events`.
     pub ClusterEvents, EVENTS:
-    events: Vec<ClusterEvent> = required(List(&Object(EVENT), UNBOUNDED), "The latest first.");
+    events: Vec<ClusterEvent> = required(List(&Object(EVENT), UNBOUNDED), "The events, newest first.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond.");
 }
 
 /// Result of `drain_node`.
@@ -82,7 +82,7 @@ pub(super) struct DrainNodeResult {
 }
 
 impl Top {
-    /// Adds up what the nodes have told.
+    /// Aggregates the statistics of all nodes.
     fn aggregate(all_stats: Vec<NodeStats>, missing: Vec<String>) -> Self {
         let mut top = Self { missing, ..Self::default() };
         let mut busiest = BTreeMap::<String, u64>::new();
@@ -121,7 +121,7 @@ impl Top {
     }
 }
 
-/// Adds the refusals of another node. The detail is that of the node with more of late.
+/// Adds the refusals of another node. Keeps the detail from the node with more recent refusals.
 fn merge_refusals(total: &mut RefusalCount, other: RefusalCount) {
     if other.lately > total.lately || total.detail.is_empty() {
         total.detail = other.detail;
@@ -148,7 +148,7 @@ impl dyn NodeContext {
         Ok(ClusterEvents { events: merge_events(events, EVENTS_MAX), missing })
     }
 
-    /// Asks a node to leave, which may be this one. Answers when it has begun to.
+    /// Requests the drain of a node, which may be this one. Returns once the drain has started.
     async fn drain_node(&self, mut fields: Params<'_>) -> Result<DrainNodeResult, ApiError> {
         let node: String = fields.required("node")?;
         fields.reject_unknown()?;
@@ -158,7 +158,7 @@ impl dyn NodeContext {
             ([(node, true)], _) => Ok(DrainNodeResult { node: node.to_string() }),
             ([], []) => Err(ApiError::BadRequest(format!("`node`: no node is named {node:?}"))),
             _ => Err(ApiError::NotAvailable(
-                "the node doesn't answer: run `orbweb drain --node URL` with its own URL"
+                "the node doesn't respond: run `orbweb drain --node URL` with its own URL"
                     .to_owned(),
             )),
         }
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(rooms, [("a", 4), ("n1", 3), ("n2", 3)]);
         let first = &top.refusals[0];
         assert_eq!((first.cause.as_str(), first.count, first.lately), ("origin", 20, 8));
-        assert_eq!(first.detail, "n2", "that of the node with more of them");
+        assert_eq!(first.detail, "n2", "the detail comes from the node with more recent refusals");
         assert_eq!(top.missing, ["n3"]);
     }
 

@@ -1,4 +1,4 @@
-//! The OpenAPI document: `GET /api/openapi.json`. It is made from the table of methods, and needs no key.
+//! The OpenAPI document at `GET /api/openapi.json`. It is generated from the method table and needs no API key.
 use std::sync::LazyLock;
 
 use axum::http::header;
@@ -9,7 +9,7 @@ use super::call::BATCH;
 use super::methods::{self, ApiMethod, FieldKind, FieldSpec};
 use crate::protocol::codes::ErrorCode;
 
-/// The codes that callers can get.
+/// The error codes that callers can get.
 const CODES: [ErrorCode; 13] = [
     ErrorCode::Internal,
     ErrorCode::Unauthorized,
@@ -37,7 +37,7 @@ fn document() -> Value {
     let mut paths: Map<String, Value> = methods::all().map(path).collect();
     let batch_reply = json!({"replies": {
         "type": "array",
-        "description": "One for each command: an object with one field, named like the method or `error`.",
+        "description": "One per command: an object with one field, which is the method name or `error`.",
         "items": {"type": "object"},
     }});
     paths.insert(
@@ -56,7 +56,7 @@ fn document() -> Value {
         "info": {
             "title": "Orbweb server API",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Services publish, read and manage through any node of the cluster. An answer has either a `result` or an `error`.",
+            "description": "Backends can publish, read and manage through any node of the cluster. A response has either a `result` or an `error`.",
         },
         "paths": paths,
         "security": [{"key": []}],
@@ -94,7 +94,7 @@ fn path(method: &ApiMethod) -> (String, Value) {
     (format!("/api/{name}"), path)
 }
 
-/// The query of a method that can also be asked by `GET`.
+/// The query parameters of a method that also accepts `GET`.
 fn query_parameters(method: &str) -> Option<Value> {
     let key = json!({"name": "key", "in": "query", "required": true, "schema": {"type": "string"}});
     match method {
@@ -112,10 +112,10 @@ fn responses(reply: Value) -> Value {
     let response = |description: &str, schema: Value| json!({"description": description, "content": {"application/json": {"schema": schema}}});
     let failure = || reference("Failure");
     json!({
-        "200": response("The call was understood: look for `error` in the body.", reply),
+        "200": response("The call was well-formed: check the body for `error`.", reply),
         "400": response("The body isn't JSON.", failure()),
         "401": response("The key is missing or wrong, or none is configured.", failure()),
-        "413": response("The body is too long.", failure()),
+        "413": response("The body is too large.", failure()),
     })
 }
 
@@ -123,7 +123,7 @@ fn reference(schema: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{schema}")})
 }
 
-/// The error of a call.
+/// The schema of an error.
 fn error() -> Value {
     let meanings = CODES.map(|code| format!("{}: {}", code.code(), code.message()));
     json!({
@@ -132,9 +132,9 @@ fn error() -> Value {
         "properties": {
             "code": {
                 "type": "integer",
-                "description": format!("{}; others are those of the backend that answers `rpc`", meanings.join("; ")),
+                "description": format!("{}; other codes come from the backend that handles `rpc`", meanings.join("; ")),
             },
-            "message": {"type": "string", "description": "Names the cause."},
+            "message": {"type": "string", "description": "Describes the cause."},
         },
     })
 }
@@ -156,7 +156,7 @@ fn object<'a>(fields: impl Iterator<Item = &'a FieldSpec> + Clone) -> Value {
     let properties: Map<String, Value> = properties.collect();
     let mut object = json!({"type": "object", "properties": properties});
     if !required.is_empty() {
-        // An empty list isn't allowed.
+        // OpenAPI doesn't allow an empty `required` list.
         object["required"] = json!(required);
     }
     object

@@ -1,5 +1,5 @@
-//! Calls that this node makes itself, for a row of a backend's table. They may send messages and change what users
-//! have, and do nothing else: whoever writes rows is no operator of the nodes.
+//! API calls that this node makes for the rows of a backend's outbox table. A row may only send messages and change the
+//! state of users, because write access to the table must not grant operator rights.
 use std::sync::Arc;
 
 use super::call::run_buffered;
@@ -10,9 +10,9 @@ use super::params::Params;
 use super::users::parse_send_params;
 use super::{Api, call, methods};
 
-/// The name of the caller in metrics.
+/// The caller's label in the metrics.
 const CALLER: &str = "outbox";
-/// The methods that a row may call, except those that send messages. Nobody would see the results of others.
+/// The methods that a row may call, besides those that send messages. Nobody would see the results of other methods.
 const MUTATING_METHODS: [&str; 9] = [
     "history_remove",
     "subscribe",
@@ -26,14 +26,14 @@ const MUTATING_METHODS: [&str; 9] = [
 ];
 
 impl Api {
-    /// Calls a method for the row that `key` names. The key is that of its publications, unless they have one.
+    /// Calls a method for the row identified by `key`, which is also the default idempotency key of its publications.
     pub async fn call_for_row(
         &self,
         method: &str,
         params: &[u8],
         key: &str,
     ) -> Result<(), ApiError> {
-        // Otherwise the row could be deleted though its message isn't on the disk of a node that stops alone.
+        // Otherwise the row could be deleted although the last node stops without its message on disk.
         let Some(_call) = self.drain_state.begin_call() else { return Err(ApiError::Busy) };
         let result = match method {
             "publish" | "broadcast" | "send" => self.publish_row(method, params, key).await,
@@ -56,7 +56,7 @@ impl Api {
         self.publish_row_to_channels(channels, PublishFields::parse(fields)?, key).await
     }
 
-    /// Publishes to the inboxes of all users.
+    /// Publishes to the inboxes of all users that the row lists.
     async fn publish_row_to_users(&self, fields: Params<'_>, key: &str) -> Result<(), ApiError> {
         let (users, content) = parse_send_params(fields)?;
         let inbox = |user: &String| self.owners.inbox(user).map(|(inbox, _)| inbox.to_string());
@@ -67,7 +67,7 @@ impl Api {
         errors.max_by_key(ApiError::is_temporary).map_or(Ok(()), Err)
     }
 
-    /// Publishes to all channels. If it fails for some, one of the errors is returned, and best one that passes.
+    /// Publishes to all channels. If some fail, returns one of the errors, preferably a temporary one.
     async fn publish_row_to_channels(
         &self,
         channels: Vec<String>,

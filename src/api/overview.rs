@@ -1,5 +1,6 @@
-//! `overview`: the nodes and the events at once, for somebody who keeps looking. While nothing happens, the answer waits a
-//! moment, and leaves out events that the caller has. So looking costs little, and news still come at once.
+//! The `overview` method: nodes and events in one call, for long polling. While nothing happens, the response is
+//! delayed briefly and omits the events that the caller already has. Polling is therefore cheap, and new events still
+//! arrive immediately.
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,17 +14,17 @@ use super::methods::*;
 use super::params::Params;
 use super::report::{NodeReport, REPORT};
 
-/// How long the answer waits for news.
+/// How long a call waits for new events.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "overview",
     right: Read,
-    summary: "Tells the same as `status` and `cluster_events`, for callers that keep looking.",
+    summary: "Combines `status` and `cluster_events`, for long polling.",
     params: &[&[optional(
         "mark",
         Text,
-        "That of the last answer: then the next one waits for news.",
+        "The `mark` of the last response. If set, the call waits for new events.",
     )]],
     result: OVERVIEW,
     run: run!(overview),
@@ -32,24 +33,24 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
 object! {
     /// Result of `overview`.
     pub(super) OverviewResult, OVERVIEW:
-    nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "As `status` gives them.");
+    nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "The nodes, as returned by `status`.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     events: Option<Vec<ClusterEvent>> =
-        optional(List(&Object(EVENT), UNBOUNDED), "Missing if they are the same as before.");
-    mark: String = required(Text, "For the next call.");
+        optional(List(&Object(EVENT), UNBOUNDED), "Omitted if the events haven't changed.");
+    mark: String = required(Text, "The cursor for the next call.");
 }
 
-/// Tells how much a caller has seen.
+/// Identifies the events that a caller has seen. It is the field `mark` in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Cursor {
-    /// How many events this node had noted.
+    /// The event count of this node.
     local_count: u64,
-    /// A hash of how many each node had noted.
+    /// A hash of the event counts of all nodes.
     cluster_hash: u64,
 }
 
 impl Cursor {
-    /// The mark of these nodes, of which this one is the first.
+    /// Builds the cursor from the node reports. This node's report must come first.
     fn from_reports(nodes: &[NodeReport]) -> Self {
         let counts = nodes.iter().map(|node| (node.incarnation, node.events_noted));
         let all = format!("{:?}", counts.collect::<Vec<_>>());
@@ -57,7 +58,7 @@ impl Cursor {
         Self { local_count, cluster_hash: xxh3_64(all.as_bytes()) }
     }
 
-    /// Reads the text of an earlier answer, which may be that of another node.
+    /// Parses the cursor of an earlier response, which may have come from another node.
     fn parse(text: &str) -> Option<Self> {
         let (local_count, cluster_hash) = text.split_once('-')?;
         Some(Self {
@@ -79,7 +80,7 @@ impl Api {
         if let Some(seen) = seen {
             tokio::select! {
                 _ = timeout(POLL_TIMEOUT, self.context.wait_for_events(seen.local_count)) => {}
-                // A node that leaves waits for its callers.
+                // A draining node waits for calls in flight, so don't delay it.
                 () = self.drain_state.closing() => {}
             }
         }
@@ -93,7 +94,7 @@ impl Api {
                     && result.missing.iter().any(|it| node.name.as_str() == it)
             };
             if nodes.iter().any(missed_events) {
-                // The next question asks for them again.
+                // Makes the next call fetch the events again.
                 cursor.cluster_hash = 0;
             }
             events = Some(result.events);

@@ -1,5 +1,5 @@
-//! The owners of channels and users, as the server API asks them: each request goes to the node that decides for the
-//! channel or the user, with the options that the configuration gives it.
+//! Sends the server API's requests to the owners of channels and users, together with the channel options from the
+//! configuration.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::protocol::peer::{
 };
 use crate::protocol::user::UserChange;
 
-/// See the module. The files of the methods add what they ask.
+/// The client for requests to slot owners. The modules of the API methods add their own requests to it.
 pub(super) struct OwnerClient {
     pub(super) channels: Channels,
     pub(super) requester: Arc<Requester>,
@@ -53,7 +53,7 @@ impl OwnerClient {
         Ok((inbox, options))
     }
 
-    /// Asks the owner of a channel.
+    /// Sends a query to the owner of a channel.
     pub(super) async fn read(
         &self,
         channel: Channel,
@@ -83,7 +83,7 @@ impl OwnerClient {
         }
     }
 
-    /// Waits until the user's connections follow a change of its subscription to a channel.
+    /// Waits until the user's connections have applied a change of the user's subscription to a channel.
     pub(super) async fn wait_until_applied(
         &self,
         user: &str,
@@ -100,8 +100,8 @@ impl OwnerClient {
         }
     }
 
-    /// Has an order carried out at connections of a user, or at those of anonymous clients if the id is empty. Returns
-    /// what each of them answered.
+    /// Runs a control command on a user's connections, or on anonymous clients if the id is empty. Returns the response
+    /// of each connection.
     pub(super) async fn control_connections(
         &self,
         user: &str,
@@ -126,12 +126,12 @@ impl OwnerClient {
         Ok(connections.flatten().collect())
     }
 
-    /// Asks all nodes, and returns what each of them has found, and the names of those that were silent.
+    /// Runs a control command on all nodes. Returns each node's result, and the names of the nodes that didn't respond.
     pub(super) async fn control_all_nodes(
         &self,
         command: ControlCommand,
     ) -> Result<(Vec<(Incarnation, ControlResult)>, Vec<String>), ApiError> {
-        // Any name will do: no owner is asked.
+        // The channel name is irrelevant, because the request doesn't go to an owner.
         let placeholder =
             Channel::parse("nodes").map_err(|_| ApiError::Refused(ErrorCode::Internal))?;
         match self

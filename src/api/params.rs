@@ -1,6 +1,5 @@
-//! Reads the fields of one call as forgivingly as Centrifugo does, because its libraries rely on that:
-//! PHP sends an empty array for an empty object, .NET writes `Channel` for `channel`, and most send
-//! fields that they have no value for.
+//! Parses the parameters of a call as leniently as Centrifugo does, because its libraries rely on that: PHP sends an
+//! empty array for an empty object, .NET writes `Channel` for `channel`, and most send empty values for unset fields.
 use std::fmt;
 
 use serde::Deserialize;
@@ -9,21 +8,21 @@ use serde_json::value::RawValue;
 
 use super::error::ApiError;
 
-/// Maximum number of fields in one object: several times as many as the longest call has.
+/// Maximum number of fields in one object: several times as many as the largest call has.
 const FIELDS_MAX: usize = 64;
 
 #[cfg(test)]
 thread_local! {
-    /// The names of all fields that were asked for, so that a test can compare them with the table of methods.
+    /// The names of all fields that handlers have read, so that a test can compare them with the method table.
     pub(super) static REQUESTED_FIELDS: std::cell::RefCell<std::collections::BTreeSet<String>> = Default::default();
 }
 
-/// The fields of an object that haven't been taken yet.
+/// The fields of a JSON object that haven't been taken yet.
 #[derive(Debug, Default)]
 pub(super) struct Params<'a>(Vec<(String, &'a RawValue)>);
 
 impl<'a> Params<'a> {
-    /// Reads an object. An empty body, `null` and an empty array are objects without fields.
+    /// Parses an object. An empty body, `null` and an empty array count as an empty object.
     pub(super) fn parse(json: &'a [u8]) -> Result<Self, ApiError> {
         if json.is_empty() {
             return Ok(Self::default());
@@ -37,13 +36,13 @@ impl<'a> Params<'a> {
         })
     }
 
-    /// Takes a field that must be there.
+    /// Takes a required field.
     pub(super) fn required<T: Deserialize<'a>>(&mut self, name: &str) -> Result<T, ApiError> {
         let value = self.take(name).filter(|value| value.get() != "null");
         parse_field(name, value.ok_or_else(|| missing_field(name))?)
     }
 
-    /// Takes a field that may be left out. An empty value counts as left out, whatever its type.
+    /// Takes an optional field. An empty value of any type counts as absent.
     pub(super) fn optional<T: Deserialize<'a>>(
         &mut self,
         name: &str,
@@ -52,7 +51,7 @@ impl<'a> Params<'a> {
         value.map(|value| parse_field(name, value)).transpose()
     }
 
-    /// Takes a field that may be left out or `null`. Other empty values are valid contents.
+    /// Takes a field that may be absent or `null`. Other empty values are valid.
     pub(super) fn nullable<T: Deserialize<'a>>(
         &mut self,
         name: &str,
@@ -60,13 +59,13 @@ impl<'a> Params<'a> {
         self.take(name).map_or(Ok(None), |value| parse_field(name, value))
     }
 
-    /// Takes a field in which `null` and other empty values are valid contents.
+    /// Takes a raw field, for which `null` and other empty values are valid.
     pub(super) fn payload(&mut self, name: &str) -> Option<&'a RawValue> {
         self.take(name)
     }
 
-    /// Takes fields that Centrifugo supports and this server doesn't. They must be empty, because
-    /// without their effect the call wouldn't do what the caller wants.
+    /// Takes fields that Centrifugo supports and this server doesn't. They must be empty, because ignoring them would
+    /// change the meaning of the call.
     pub(super) fn reject_unsupported(&mut self, names: &[&str]) -> Result<(), ApiError> {
         for name in names {
             let value = self.remove(name);
@@ -77,8 +76,8 @@ impl<'a> Params<'a> {
         Ok(())
     }
 
-    /// Refuses fields that are left, so that a misspelt name is noticed. Only for methods that Centrifugo
-    /// doesn't have: in its own methods, libraries send unknown fields, so those are ignored.
+    /// Rejects any remaining field, to catch typos. Use it only for methods that Centrifugo doesn't have: for
+    /// Centrifugo's methods, libraries send unknown fields, which must be ignored.
     pub(super) fn reject_unknown(self) -> Result<(), ApiError> {
         let Some((name, _)) = self.0.into_iter().next() else { return Ok(()) };
         let name: String = name.chars().take(64).collect();
@@ -96,19 +95,19 @@ impl<'a> Params<'a> {
         self.remove(name)
     }
 
-    /// Removes a field, whatever the letter case of its name. If it is there twice, the last value counts.
+    /// Removes a field by its case-insensitive name. For duplicates, the last value wins.
     fn remove(&mut self, name: &str) -> Option<&'a RawValue> {
         let removed = self.0.extract_if(.., |(key, _)| key.eq_ignore_ascii_case(name));
         removed.last().map(|(_, value)| value)
     }
 }
 
-/// The error for a field that must be there.
+/// The error for a missing required field.
 pub(super) fn missing_field(name: &str) -> ApiError {
     ApiError::BadRequest(format!("missing field `{name}`"))
 }
 
-/// The error for a field that has a value but isn't supported here.
+/// The error for an unsupported field that has a value.
 pub(super) fn unsupported_field(name: &str) -> ApiError {
     ApiError::BadRequest(format!("`{name}` is not supported by this server: leave it out"))
 }
@@ -116,19 +115,18 @@ pub(super) fn unsupported_field(name: &str) -> ApiError {
 fn parse_field<'a, T: Deserialize<'a>>(name: &str, value: &'a RawValue) -> Result<T, ApiError> {
     serde_json::from_str(value.get()).map_err(|error| {
         let text = error.to_string();
-        // The place in the message is counted within this value, not within the body, so it is cut off.
+        // The position in the message is relative to this value, not to the body, so it is stripped.
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
         ApiError::BadRequest(format!("`{name}`: {reason}"))
     })
 }
 
-/// Whether a value counts as left out. An empty object doesn't: as a position, it is the beginning
-/// of a stream.
+/// Whether a value counts as absent. An empty object doesn't: as a position, it means the start of a stream.
 fn is_empty(value: &RawValue) -> bool {
     matches!(value.get(), "null" | "false" | "0" | r#""""#) || is_empty_between(value, '[', ']')
 }
 
-/// Whether there is nothing between these brackets.
+/// Whether the value is only this pair of brackets, with at most whitespace inside.
 fn is_empty_between(value: &RawValue, open: char, close: char) -> bool {
     let inside = value.get().strip_prefix(open).and_then(|rest| rest.strip_suffix(close));
     inside.is_some_and(|inside| inside.trim().is_empty())

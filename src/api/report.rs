@@ -1,4 +1,4 @@
-//! The report of a node about itself: a row of `orbweb status`. Nodes and callers get it as JSON.
+//! A node's report about itself, which is one row of `orbweb status`. Other nodes and API callers get it as JSON.
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -11,87 +11,87 @@ use crate::ownership::serving::Serving;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 
 object! {
-    /// One node of the cluster. Nodes of earlier versions leave out some fields.
+    /// The status of one node. Older versions omit some fields.
     pub NodeReport, REPORT:
-    name: NodeName = required(Text, "Its name.");
+    name: NodeName = required(Text, "The node name.");
     #[serde(with = "hex")]
-    incarnation: Incarnation = required(Text, "The number of this start of the node.");
+    incarnation: Incarnation = required(Text, "The id of this run of the node.");
     state: NodeState = required(Text, "`joining`, `up`, `leaving` or `silent`.");
     serving: ServingState = required(Text, "`full`, `standalone`, `degraded` or `no`.");
     client_url: String = required(Text, "The URL for clients.");
-    // `None` for a node alone.
+    // `None` for a standalone node.
     link_address: Option<String> = required(Json, "The address for other nodes, or null.");
     slots_owned: u32 = required(Unsigned, "Slots that it owns.");
-    slots_claiming: u32 = required(Unsigned, "Slots that it is about to own.");
-    // The least number that a node of the cluster is set to.
+    slots_claiming: u32 = required(Unsigned, "Slots that it is claiming.");
+    // The lowest value that is configured on any node of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    copies: Option<u32> = optional(Unsigned, "How many nodes are to hold each slot.");
+    copies: Option<u32> = optional(Unsigned, "The effective replication factor.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    copies_set: Option<u32> = optional(Unsigned, "The number that this node is set to.");
+    copies_set: Option<u32> = optional(Unsigned, "The replication factor configured on this node.");
     #[serde(default)]
-    slots_under_replicated: u32 = required(Unsigned, "Slots with fewer copies.");
-    // The others wait for more nodes.
+    slots_under_replicated: u32 = required(Unsigned, "Slots with too few replicas.");
+    // The remaining under-replicated slots wait for more nodes.
     #[serde(default)]
-    slots_unrepaired: u32 = required(Unsigned, "Those for which there are enough nodes.");
-    // It holds data that the owner hasn't said to have.
+    slots_unrepaired: u32 = required(Unsigned, "Under-replicated slots for which enough nodes are up.");
+    // The node has data that the owner hasn't confirmed to have.
     #[serde(default)]
-    slots_astray: u32 = required(Unsigned, "Slots of others of which it may hold the only copy.");
+    slots_astray: u32 = required(Unsigned, "Slots of other owners for which it may have the only replica.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missing_values: Option<MissingSlots> =
-        optional(Object(MISSING_SLOTS), "Its slots whose latest values are with missing nodes, if there are any.");
+        optional(Object(MISSING_SLOTS), "Its slots whose latest values are only on missing nodes, if any.");
     #[serde(default)]
-    changes_uncommitted: u64 = required(Unsigned, "Changes that too few nodes hold yet.");
+    changes_uncommitted: u64 = required(Unsigned, "Changes that are not yet on enough replicas.");
     links: u32 = required(Unsigned, "Links to other nodes.");
-    // There is more than one version while the cluster is updated.
+    // During a rolling upgrade, links use different versions.
     #[serde(default)]
     link_versions: BTreeMap<u16, u32> =
-        required(Map(&Unsigned), "The number of links for each version that they speak.");
-    connections: u64 = required(Unsigned, "Its connections.");
+        required(Map(&Unsigned), "The number of links per protocol version.");
+    connections: u64 = required(Unsigned, "The number of client connections.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ports: BTreeMap<String, u64> =
-        optional(Map(&Unsigned), "Connections of your processes, for each protocol that has a port.");
+        optional(Map(&Unsigned), "Backend connections, for each protocol that has a port.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    users: Option<u64> = optional(Unsigned, "Their users.");
+    users: Option<u64> = optional(Unsigned, "The number of connected users.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    subscriptions: Option<u64> = optional(Unsigned, "Their subscriptions.");
+    subscriptions: Option<u64> = optional(Unsigned, "The number of subscriptions.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
-    uptime_s: u64 = required(Unsigned, "Seconds since its start.");
-    // Without the times when all nodes were down.
+    uptime_s: u64 = required(Unsigned, "Uptime in seconds.");
+    // Excludes the periods in which all nodes were down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    lived_ms: Option<u64> = optional(Unsigned, "How long the cluster has lived, in milliseconds.");
-    // Only nodes with `data_dir` say it.
+    lived_ms: Option<u64> = optional(Unsigned, "The age of the cluster, in milliseconds.");
+    // Only nodes with `data_dir` report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     data_behind_s: Option<u64> =
-        optional(Unsigned, "For how many seconds more than `data_sync` something isn't in `data_dir` yet.");
-    // Its disk tells it.
+        optional(Unsigned, "How far writes to `data_dir` lag behind `data_sync`, in seconds.");
+    // Read from the node's data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former_name: Option<NodeName> =
-        optional(Text, "The name that it had when it last ran, if it has another one since.");
+        optional(Text, "The node's name in its previous run, if it has changed.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory_bytes: Option<u64> = optional(Unsigned, "Bytes of memory that it takes.");
+    memory_bytes: Option<u64> = optional(Unsigned, "Memory usage in bytes.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory_max_bytes: Option<u64> = optional(Unsigned, "Bytes of memory that it may take.");
+    memory_max_bytes: Option<u64> = optional(Unsigned, "The memory limit in bytes.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    commands_per_s: Option<u64> = optional(Unsigned, "Commands that clients send it in a second.");
+    commands_per_s: Option<u64> = optional(Unsigned, "Client commands received per second.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    messages_per_s: Option<u64> = optional(Unsigned, "Messages that it sends clients in a second.");
+    messages_per_s: Option<u64> = optional(Unsigned, "Messages sent to clients per second.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    events_noted: Option<u64> = optional(Unsigned, "How many events it has noted since its start.");
+    events_noted: Option<u64> = optional(Unsigned, "The number of events recorded since startup.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<NodeName> =
-        optional(List(&Text, UNBOUNDED), "Nodes that are gone and haven't said that they leave.");
+        optional(List(&Text, UNBOUNDED), "Nodes that disappeared without announcing a drain.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     round_trips_us: BTreeMap<NodeName, u64> =
-        optional(Map(&Unsigned), "Round trips to linked nodes, in microseconds.");
-    version: String = required(Text, "Its version.");
-    view_hash: String = required(Text, "Nodes that see the same nodes have the same hash.");
+        optional(Map(&Unsigned), "Round-trip times to linked nodes, in microseconds.");
+    version: String = required(Text, "The Orbweb version.");
+    view_hash: String = required(Text, "The hash of the node's view: equal views have equal hashes.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    checkup: Option<Box<Diagnostics>> = optional(Json, "What `orbweb doctor` judges.");
+    checkup: Option<Box<Diagnostics>> = optional(Json, "The diagnostics for `orbweb doctor`.");
 }
 
 impl NodeReport {
-    /// A row for a node that doesn't answer: its numbers are 0.
+    /// The placeholder report for a node that doesn't respond. All its numbers are 0.
     pub fn unresponsive(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
         Self {
             name: id.name,
@@ -134,31 +134,31 @@ impl NodeReport {
     }
 }
 
-/// The stage of a node's life.
+/// The lifecycle state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It catches up, and owns nothing yet.
+    /// The node is catching up and owns no slots yet.
     Joining,
-    /// It is in the ring.
+    /// The node is in the ring.
     Up,
-    /// It hands its slots over.
+    /// The node is handing over its slots.
     Leaving,
-    /// Gossip knows it, but it didn't answer when asked for its report: its numbers are 0.
+    /// The node is known through gossip, but didn't respond to the request for its report. All its numbers are 0.
     Silent,
 }
 
-/// [`Serving`] as a word.
+/// [`Serving`] as it appears in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ServingState {
-    /// It serves with all copies.
+    /// The node serves with all replicas.
     Full,
-    /// It serves alone, with fewer copies.
+    /// The node serves alone, with fewer replicas.
     Standalone,
-    /// It serves with fewer copies.
+    /// The node serves with fewer replicas.
     Degraded,
-    /// It doesn't serve.
+    /// The node doesn't serve.
     No,
 }
 
@@ -200,7 +200,7 @@ impl fmt::Display for ServingState {
 pub struct KeyPlacement {
     /// The slot of the key.
     pub slot: Slot,
-    /// The owner by this node's view; `None` if the view is empty.
+    /// The owner according to this node's view, or `None` if the view is empty.
     pub owner: Option<NodeRef>,
     /// The next nodes on the ring.
     pub successors: Vec<NodeRef>,
@@ -209,9 +209,9 @@ pub struct KeyPlacement {
 object! {
     /// A [`NodeId`] as JSON.
     pub NodeRef, NODE_REF:
-    name: NodeName = required(Text, "Its name.");
+    name: NodeName = required(Text, "The node name.");
     #[serde(with = "hex")]
-    incarnation: Incarnation = required(Text, "The number of this start of the node.");
+    incarnation: Incarnation = required(Text, "The id of this run of the node.");
 }
 
 impl From<NodeId> for NodeRef {
@@ -226,7 +226,7 @@ impl fmt::Display for NodeRef {
     }
 }
 
-/// Incarnations as text: JSON has no 128-bit numbers.
+/// Serializes incarnations as strings, because JSON has no 128-bit numbers.
 mod hex {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 

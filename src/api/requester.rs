@@ -1,5 +1,5 @@
-//! Sends the API's requests to the cores, and completes them as replies arrive in the API's own
-//! mailbox. It never waits for room: a busy node refuses requests.
+//! Sends the API's requests to the state machines, and completes them as replies arrive in the API's mailbox. A request
+//! never waits for queue capacity: a busy node refuses it.
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,38 +16,37 @@ use crate::mailbox::{EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceive
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::tasks::lock;
 
-/// Maximum number of requests that wait for replies.
+/// Maximum number of pending requests.
 pub const PENDING_MAX: usize = 16_384;
-const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "their replies have room");
-/// How long a reply may take: longer than a slot needs to get a new owner, shorter than callers usually wait.
+const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "the mailbox must fit all replies");
+/// The reply timeout: longer than a slot failover, shorter than the usual timeout of callers.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 task_local! {
-    /// When all replies to one call of the API must be there, however many users or channels it names.
+    /// The deadline for all replies to one API call, regardless of how many users or channels it names.
     pub(super) static DEADLINE: Instant;
 }
-/// How many replies are taken out of the mailbox at once.
+/// Maximum number of replies that are received from the mailbox at once.
 const RECV_BATCH_LEN: usize = 256;
 
-/// Requests of the API to the cores.
+/// The API's request-reply client for the state machines.
 #[derive(Debug)]
 pub struct Requester {
     engine: EngineSender,
     shard: ShardId,
     next_number: AtomicU64,
     pending: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
-    /// People who look at channels.
+    /// The readers of `/api/tail`.
     pub(super) tails: Tails,
 }
 
 impl Requester {
-    /// Asks in the name of `shard`, whose mailbox goes to [`Requester::read_replies`].
+    /// Creates a requester that sends as `shard`. Pass that shard's mailbox to [`Requester::read_replies`].
     pub fn new(engine: EngineSender, shard: ShardId) -> Self {
         let (number, pending) = (AtomicU64::new(1), Mutex::default());
         Self { engine, shard, next_number: number, pending, tails: Tails::default() }
     }
 
-    /// Asks and waits for the reply, at most [`REPLY_TIMEOUT`]. If the reply says that the request
-    /// failed, returns an error.
+    /// Sends a request and waits for the reply, for at most [`REPLY_TIMEOUT`]. A failure reply is returned as an error.
     pub async fn request(
         &self,
         channel: Channel,
@@ -71,7 +70,7 @@ impl Requester {
         }
     }
 
-    /// Tells the cores something that they don't answer, and waits until there is room for it.
+    /// Sends a request that has no reply. Waits until the queue has capacity.
     pub(super) async fn notify(
         &self,
         channel: Channel,
@@ -79,12 +78,12 @@ impl Requester {
         kind: RequestKind,
     ) {
         let id = RequestId { shard: self.shard, number: 0 };
-        // Cores that are gone need to hear nothing.
+        // If the engine has stopped, the request doesn't matter.
         let _closed =
             self.engine.push(Event::Request(Request { id, channel, options, kind })).await;
     }
 
-    /// Completes requests until the mailbox has no sender left. Only one task runs this.
+    /// Completes requests until all senders of the mailbox are dropped. Only one task runs this.
     pub async fn read_replies(self: Arc<Self>, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(RECV_BATCH_LEN);
         while mailbox.recv_many(&mut messages, RECV_BATCH_LEN).await > 0 {
@@ -95,16 +94,16 @@ impl Requester {
                         self.tails.deliver(&delivery);
                         continue;
                     }
-                    // Only connections of users are asked for it.
+                    // Only client connections get echo requests.
                     ShardMessage::Echo { .. } => continue,
                 };
                 if let Some(sender) = lock(&self.pending).remove(&number) {
-                    // The caller may have given up in the meantime.
+                    // The caller may have timed out in the meantime.
                     let _ = sender.send(reply);
                 }
             }
             if mailbox.take_overflowed() {
-                // Some replies are lost, and it isn't known which. So all waiting requests end now.
+                // Some replies were dropped, and it is unknown which, so all pending requests fail.
                 let lost = std::mem::take(&mut *lock(&self.pending)).len();
                 self.tails.close_all();
                 tracing::warn!(requests = lost, "api.replies.lost");
@@ -124,7 +123,7 @@ impl Requester {
     }
 }
 
-/// Removes a request that was answered, was given up, or ended with its HTTP connection.
+/// Removes a pending request when it completes, times out, or is cancelled because its HTTP connection closed.
 struct PendingGuard<'a> {
     requester: &'a Requester,
     number: u64,
@@ -185,7 +184,7 @@ mod tests {
         let ((), first, second) = tokio::join!(engine, send_request(), send_request());
         assert_eq!(first, Ok(Reply::Published { position: None, copies: 0 }));
         assert_eq!(second, Err(ApiError::Refused(ErrorCode::Internal)));
-        reader.await.expect("ends with its senders");
+        reader.await.expect("the task exits when its senders are dropped");
         assert_eq!(lock(&requester.pending).len(), 0);
     }
 

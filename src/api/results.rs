@@ -1,4 +1,4 @@
-//! Results of the server API in JSON, in the shapes that PyPI `cent` expects.
+//! The JSON results of the server API, in the format that Centrifugo's Python library `cent` expects.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,32 +12,32 @@ use crate::protocol::ids::Position;
 use crate::protocol::message;
 use crate::protocol::peer::Attribute;
 
-/// A reply that consists of a result.
+/// A successful reply.
 #[derive(Serialize)]
 pub(super) struct ResultReply<T> {
     pub(super) result: T,
 }
 
-/// The place of a publication in its stream, and how many nodes hold it. Empty if the channel has no history.
+/// The stream position of a publication, and its number of replicas. Empty if the channel has no history.
 #[derive(Serialize, Default)]
 pub(super) struct PublishResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     epoch: Option<String>,
-    /// Nodes that hold it.
+    /// The number of nodes that store the publication.
     #[serde(skip_serializing_if = "Option::is_none")]
     copies: Option<u8>,
 }
 
 pub(super) const PUBLISH_RESULT: &[FieldSpec] = &[
-    optional("offset", Unsigned, "Its place in the stream, if the channel has a history."),
+    optional("offset", Unsigned, "The offset in the stream, if the channel has a history."),
     optional("epoch", Text, "The epoch of the offset."),
-    optional("copies", Unsigned, "The number of nodes that hold it."),
+    optional("copies", Unsigned, "The number of nodes that store the publication."),
 ];
 
 impl PublishResult {
-    /// The place of a publication that `copies` nodes hold; 0 = it isn't kept.
+    /// Builds the result for a publication that is stored on `copies` nodes. 0 means that it isn't stored.
     pub(super) fn new(position: Option<Position>, copies: u8) -> Self {
         Self {
             offset: position.map(|at| at.offset),
@@ -47,7 +47,7 @@ impl PublishResult {
     }
 }
 
-/// A part of a result that is JSON already; other calls may hold it, too.
+/// A part of a result that is already encoded as JSON. Other calls may share it.
 pub(super) struct Encoded(pub(super) Bytes);
 
 impl Serialize for Encoded {
@@ -66,7 +66,7 @@ pub(super) struct HistoryResult {
 }
 
 impl HistoryResult {
-    /// The whole reply, of which the long part isn't copied.
+    /// Returns the whole reply in parts, without copying the large one.
     pub(super) fn into_parts(self) -> [Bytes; 3] {
         let Self { publications, offset, epoch } = self;
         let suffix = format!(r#","offset":{offset},"epoch":"{epoch}"}}}}"#);
@@ -74,30 +74,30 @@ impl HistoryResult {
     }
 }
 
-/// The publications of a history as the API shows them.
+/// Encodes the publications of a history as JSON.
 pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
     let mut out = Vec::with_capacity(message::Publication::reply_capacity(all));
-    // Items are made one by one, because all of them would take as much memory again.
+    // Converts the items lazily, because collecting them would double the memory usage.
     let items = all.iter().cloned().map(PublicationJson::from);
     let written = serde_json::Serializer::new(&mut out).collect_seq(items);
-    debug_assert!(written.is_ok(), "a Vec refused bytes");
+    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
     out
 }
 
-/// One publication as the API shows it, as a line.
+/// Encodes one publication as a line of JSON.
 pub(super) fn publication_line(publication: message::Publication) -> Vec<u8> {
     let mut line = serde_json::to_vec(&PublicationJson::from(publication)).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
-/// The clients of a presence as the API shows them, by their ids.
+/// Encodes presence as a JSON object that is keyed by client id.
 pub(super) fn presence(clients: &[message::ClientInfo]) -> Vec<u8> {
     let by_id = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
     let by_id: BTreeMap<String, ClientJson> = by_id.collect();
     let mut out = Vec::with_capacity(message::ClientInfo::reply_capacity(clients));
     let written = serde_json::to_writer(&mut out, &by_id);
-    debug_assert!(written.is_ok(), "a Vec refused bytes");
+    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
     out
 }
 
@@ -113,10 +113,10 @@ struct PublicationJson {
 }
 
 pub(super) const PUBLICATION: &[FieldSpec] = &[
-    required("data", Json, "What subscribers got."),
-    required("offset", Unsigned, "Its place in the stream."),
+    required("data", Json, "The payload."),
+    required("offset", Unsigned, "The offset in the stream."),
     optional("info", Object(CLIENT), "The client that published it."),
-    optional("tags", Map(&Text), "Texts beside the data."),
+    optional("tags", Map(&Text), "The tags of the publication."),
 ];
 
 impl From<message::Publication> for PublicationJson {
@@ -131,7 +131,7 @@ impl From<message::Publication> for PublicationJson {
     }
 }
 
-/// The client that published, or that is subscribed.
+/// A publisher or a subscriber.
 #[derive(Serialize)]
 struct ClientJson {
     client: String,
@@ -145,8 +145,8 @@ struct ClientJson {
 pub(super) const CLIENT: &[FieldSpec] = &[
     required("client", Text, "The id of the client."),
     required("user", Text, "The id of its user."),
-    optional("conn_info", Json, "What others see of the connection."),
-    optional("chan_info", Json, "What others see of it in the channel."),
+    optional("conn_info", Json, "The connection info that other clients see."),
+    optional("chan_info", Json, "The channel info that other clients see."),
 ];
 
 impl From<message::ClientInfo> for ClientJson {
@@ -167,7 +167,7 @@ pub(super) struct PresenceResult {
 }
 
 impl PresenceResult {
-    /// The whole reply, of which the long part isn't copied.
+    /// Returns the whole reply in parts, without copying the large one.
     pub(super) fn into_parts(self) -> [Bytes; 3] {
         [r#"{"result":{"presence":"#.into(), self.presence.0, "}}".into()]
     }
@@ -180,7 +180,7 @@ pub(super) struct StatsResult {
     pub(super) num_users: u64,
 }
 
-/// How many nodes hold a change of a user's record; nothing if the call changed only connections.
+/// The number of nodes that store a change to a user's record. Empty if the call affected only connections.
 #[derive(Serialize)]
 pub(super) struct ChangeResult {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,7 +188,7 @@ pub(super) struct ChangeResult {
 }
 
 pub(super) const CHANGE_RESULT: &[FieldSpec] =
-    &[optional("copies", Unsigned, "The number of nodes that hold the change.")];
+    &[optional("copies", Unsigned, "The number of nodes that store the change.")];
 
 /// Result of `session_get`.
 #[derive(Serialize)]
@@ -204,7 +204,7 @@ impl From<&[Attribute]> for AttributesResult {
     }
 }
 
-/// The bytes as JSON; `None` if they are empty or no JSON.
+/// Parses the bytes as JSON. Returns `None` if they are empty or invalid.
 fn json(bytes: &[u8]) -> Option<Box<RawValue>> {
     serde_json::from_slice(bytes).ok()
 }

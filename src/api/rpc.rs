@@ -1,5 +1,5 @@
-//! `rpc`: a service calls a method of the operator's backend, as clients do. The node's own methods are about the
-//! client that calls them, so services have no use for these.
+//! The `rpc` method: an API caller invokes a method of the operator's backend, as clients do. The node's built-in
+//! methods aren't available here, because they refer to the calling client.
 use std::borrow::Cow;
 
 use base64::Engine as _;
@@ -20,10 +20,10 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     summary: "Calls a method of the operator's backend.",
     params: &[&[
         required("method", Text, "The name of the method."),
-        optional("params", Json, "Its argument."),
-        optional("data", Json, "The same."),
+        optional("params", Json, "The argument of the method."),
+        optional("data", Json, "An alias of `params`."),
     ]],
-    result: &[optional("data", Json, "What the backend returns.")],
+    result: &[optional("data", Json, "The backend's result.")],
     run: run!(rpc),
 }];
 
@@ -33,7 +33,7 @@ pub(super) struct RpcResult {
     data: Option<Box<RawValue>>,
 }
 
-/// The result of a backend, as for clients.
+/// The backend's result, in the same format as for clients.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct BackendResult<'a> {
@@ -55,7 +55,7 @@ impl Api {
         let request = HookRequest {
             transport: "server_api",
             protocol: "json",
-            // A service is no user, so the backend gives it what it gives anybody.
+            // An API caller isn't a user, so the backend treats it as anonymous.
             user: Some(""),
             method: &method,
             data: params.or(data).map_or("", RawValue::get).as_bytes(),
@@ -75,7 +75,7 @@ impl Api {
             Ok(Ok(Decision::Disconnect { code, reason })) => {
                 Err(ApiError::Backend { code: code.into(), message: reason })
             }
-            // The hook's own log line says why.
+            // The hook has already logged the cause.
             Ok(Err(_)) | Err(_) => Err(ApiError::Timeout),
         }
     }
@@ -89,7 +89,7 @@ fn parse_backend_result(result: Option<&RawValue>) -> Result<RpcResult, String> 
         return Ok(RpcResult { data });
     };
     let bytes = STANDARD.decode(&*text).map_err(|_| "`b64data` isn't base64".to_owned())?;
-    // Other bytes than JSON stay in base64, as in a history.
+    // Bytes that aren't JSON stay in base64, as in a history.
     let data = serde_json::from_slice(&bytes).or_else(|_| to_raw_value(&text));
     Ok(RpcResult { data: data.ok() })
 }

@@ -1,5 +1,4 @@
-//! The methods of the server API that subscribe users and end their subscriptions. Each asks the owner of the user's
-//! inbox.
+//! Server API methods that subscribe and unsubscribe users. Each sends its request to the owner of the user's inbox.
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
@@ -29,34 +28,38 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "unsubscribe",
         right: Manage,
-        summary: "Ends the subscriptions of a user's connections to a channel.",
+        summary: "Unsubscribes the connections of a user from a channel.",
         params: &[USER_OR_ANONYMOUS_PARAM, CHANNEL_PARAM, CONNECTION_FILTER],
         result: CHANGE_RESULT,
         run: run!(owners.unsubscribe),
     },
 ];
 const SUBSCRIPTION: &[FieldSpec] = &[
-    optional("recover_since", Object(POSITION), "Present connections get what came after this."),
-    optional("info", Json, "What others see of the client in the channel."),
-    optional("b64info", Base64, "The same in base64."),
-    optional("data", Json, "What the client gets with the subscription."),
-    optional("b64data", Base64, "The same in base64."),
-    optional("expire_at", Unsigned, "When the subscription ends, in seconds of the Unix epoch."),
-    optional("override", Object(OVERRIDES), "Options that differ from those of the channel."),
+    optional("recover_since", Object(POSITION), "Current connections recover from this position."),
+    optional("info", Json, "The channel info that other clients see."),
+    optional("b64info", Base64, "`info` in base64."),
+    optional("data", Json, "A payload that the client gets with the subscription."),
+    optional("b64data", Base64, "`data` in base64."),
+    optional("expire_at", Unsigned, "When the subscription expires, in Unix seconds."),
+    optional("override", Object(OVERRIDES), "Overrides of the channel's options."),
 ];
 const OVERRIDES: &[FieldSpec] = &[
     optional("presence", Object(BOOL_VALUE), "Whether others see the client in the channel."),
-    optional("join_leave", Object(BOOL_VALUE), "The same."),
-    optional("force_recovery", Object(BOOL_VALUE), "Whether the client gets what it missed."),
+    optional("join_leave", Object(BOOL_VALUE), "Has the same effect as `presence`."),
+    optional(
+        "force_recovery",
+        Object(BOOL_VALUE),
+        "Whether the client recovers missed publications.",
+    ),
 ];
 const BOOL_VALUE: &[FieldSpec] = &[optional("value", Bool, "On or off.")];
 
-/// Options that the server API gives single connections in a channel.
+/// The options of a server-side subscription, which apply to individual connections.
 #[derive(Clone, PartialEq, Default)]
 struct SubscriptionOptions {
     info: Bytes,
     data: Bytes,
-    /// When the subscription ends, in seconds of the Unix epoch.
+    /// When the subscription expires, in Unix seconds.
     expire_at: Option<u64>,
     hidden: bool,
     recovery: Option<bool>,
@@ -85,17 +88,17 @@ impl SubscriptionOptions {
     }
 }
 
-/// The connections and the channel that a call concerns.
+/// The connections and the channel that a call applies to.
 struct Target {
     user: String,
     channel: String,
-    /// With the default, all connections of now and all to come.
+    /// The default selects all current and future connections.
     selection: ConnectionSelector,
 }
 
 impl Target {
     fn parse(mut fields: Params<'_>) -> Result<Self, ApiError> {
-        // Each of these fields selects other connections than `user`, `client` and `session` do.
+        // These fields would select other connections than `user`, `client` and `session` do.
         fields.reject_unsupported(&["label_filter", "all_users"])?;
         Ok(Self {
             selection: parse_selection(&mut fields)?,
@@ -105,7 +108,7 @@ impl Target {
     }
 }
 
-/// A payload for clients: JSON, or any bytes in base64; empty if neither field is there.
+/// Parses a payload for clients, given as JSON or as base64. It is empty if both fields are absent.
 fn payload(fields: &mut Params<'_>, name: &str, base64_name: &str) -> Result<Bytes, ApiError> {
     let raw: Option<&RawValue> = fields.optional(name)?;
     let encoded = fields.optional::<String>(base64_name)?;
@@ -122,15 +125,16 @@ impl OwnerClient {
         let Target { user, channel, selection } = Target::parse(fields)?;
         let (channel, _) = self.channel(&channel)?;
         if channel.inbox_user().is_some() {
-            let text = "`channel` is an inbox: its user is subscribed to it anyway, nobody else is";
+            let text =
+                "`channel` is an inbox: its user is always subscribed, and nobody else can be";
             return Err(ApiError::BadRequest(text.to_owned()));
         }
         let recover = match &since {
             Some(since) => self.recovery_start(&channel, since).await?,
             None => Recover::No,
         };
-        // Anonymous clients have no record in which their subscriptions could outlive connections, and what a record
-        // names has no end.
+        // Anonymous clients have no record in which a subscription could outlive its connection, and subscriptions in a
+        // record never expire.
         let current_only = selection != ConnectionSelector::default()
             || user.is_empty()
             || options.expire_at.is_some();
@@ -162,8 +166,8 @@ impl OwnerClient {
 
     async fn unsubscribe(&self, fields: Params<'_>) -> Result<ChangeResult, ApiError> {
         let Target { user, channel, selection } = Target::parse(fields)?;
-        // The namespace isn't checked: a user can still leave a channel whose namespace is no
-        // longer configured.
+        // The namespace isn't checked, so that a user can leave a channel whose namespace was removed from the
+        // configuration.
         let channel = Channel::parse(&channel);
         let channel = channel.map_err(|error| ApiError::BadRequest(error.to_string()))?;
         if channel.inbox_user().is_some() {
@@ -176,13 +180,13 @@ impl OwnerClient {
             result = self.change_user(&user, change).await?;
             self.wait_until_applied(&user, channel.clone()).await?;
         }
-        // This also ends subscriptions that clients or their tokens began.
+        // This also removes subscriptions that were made by clients or by their tokens.
         self.control_connections(&user, selection, ConnectionAction::Unsubscribe(channel)).await?;
         Ok(result)
     }
 
-    /// Where connections continue that get a new subscription. They know no epochs yet, so only a position of
-    /// the present one counts.
+    /// Returns where the connections start to recover on a new subscription. They know no epochs yet, so only a
+    /// position in the current epoch is usable.
     async fn recovery_start(
         &self,
         channel: &Channel,

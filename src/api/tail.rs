@@ -1,5 +1,5 @@
-//! `GET /api/tail?channel=NAME`: what is published to a channel from now on, a line of JSON for each publication. It is
-//! for people who look, so nothing is sent again: a reader that falls behind is cut off and told by the end.
+//! `GET /api/tail?channel=NAME`: streams new publications of a channel as newline-delimited JSON. It is a debugging
+//! aid, so nothing is resent: the response of a reader that falls behind is closed.
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,14 +23,14 @@ use crate::protocol::ids::{ClientId, Epoch, StreamEpoch};
 use crate::protocol::message::Publication;
 use crate::tasks::{self, lock};
 
-/// Maximum number of readers on a node: a person has a few.
+/// Maximum number of readers per node. One operator needs only a few.
 const TAILS_MAX: usize = 64;
-/// Lines that may wait for one reader, each up to some 64 KiB.
+/// Maximum number of queued lines per reader. A line has up to about 64 KiB.
 const LINES_MAX: usize = 256;
-/// Pause after which an empty line is sent, by which a reader that is gone is noticed.
+/// After this idle time, an empty line is sent to detect readers that have disconnected.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The readers of a node.
+/// The tail readers of a node, by channel.
 #[derive(Debug, Default)]
 pub(super) struct Tails(Mutex<HashMap<Channel, Vec<TailReader>>>);
 
@@ -40,7 +40,7 @@ struct TailReader {
     lines: mpsc::Sender<Bytes>,
 }
 
-/// The lines for one reader. The subscription ends with it.
+/// The stream of lines for one reader. Dropping it unsubscribes.
 struct Tail {
     requester: Arc<Requester>,
     channel: Channel,
@@ -55,7 +55,7 @@ pub(super) struct TailQuery {
 }
 
 impl Tails {
-    /// Hands a delivery to the readers of its channel. One without room for it gets nothing more.
+    /// Passes a delivery to the readers of its channel. A reader whose queue is full is dropped.
     pub(super) fn deliver(&self, delivery: &Delivery) {
         let mut tails = lock(&self.0);
         match &delivery.body {
@@ -72,7 +72,7 @@ impl Tails {
         }
     }
 
-    /// Ends all, because something was lost and nobody knows what.
+    /// Closes all tails. Called when messages were lost and it is unknown which.
     pub(super) fn close_all(&self) {
         lock(&self.0).clear();
     }
@@ -81,7 +81,7 @@ impl Tails {
         let mut tails = lock(&self.0);
         if tails.values().map(Vec::len).sum::<usize>() >= TAILS_MAX {
             return Err(ApiError::LimitExceeded(format!(
-                "{TAILS_MAX} readers use `tail` on this node already"
+                "this node already has the maximum of {TAILS_MAX} `tail` readers"
             )));
         }
         tails.entry(channel.clone()).or_default().push(reader);
@@ -120,12 +120,12 @@ impl Drop for Tail {
         self.requester.tails.unregister(&self.channel, self.client);
         let (requester, channel) = (self.requester.clone(), self.channel.clone());
         let (options, kind) = (self.options, RequestKind::Unsubscribe { client: self.client });
-        // The cores must hear it, or they would go on delivering to nobody.
+        // The state machines must get this request, or they would keep delivering to a closed tail.
         tasks::spawn_isolated(async move { requester.notify(channel, options, kind).await });
     }
 }
 
-/// The route.
+/// `GET /api/tail`.
 pub(super) async fn get(
     State(api): State<Arc<Api>>,
     Query(TailQuery { channel }): Query<TailQuery>,
@@ -138,7 +138,7 @@ pub(super) async fn get(
     let (channel, namespace) = api.owners.channel(&channel)?;
     if channel.user().is_some() || channel.status_user().is_some() {
         return Err(ApiError::NotAvailable(format!(
-            "`{channel}` belongs to a user, who would count as online while you look: read its `history`"
+            "`{channel}` belongs to a user, who would count as online while you tail it: use `history` instead"
         )));
     }
     let tail = Tail::open(api.owners.requester.clone(), channel, namespace.options()).await?;

@@ -1,4 +1,4 @@
-//! The API's shapes, limits and errors, with a core that answers from a script.
+//! Tests of the API's formats, limits and errors, against a scripted state machine.
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -88,7 +88,7 @@ fn report() -> NodeReport {
     }
 }
 
-/// Facts of a node; not ready if it has reasons.
+/// A fake node context. The node is ready if `reasons` is empty.
 struct FakeContext {
     reasons: Vec<String>,
     registry: Arc<Registry>,
@@ -159,7 +159,7 @@ impl NodeContext for FakeContext {
     }
 }
 
-/// A node: its routes, and what its core was asked.
+/// A test node: its routes, and the requests that its state machine has received.
 struct Node {
     api: Arc<Api>,
     router: Router,
@@ -220,7 +220,7 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     Node { api, router, requests, drain_state }
 }
 
-/// The answers of the scripted core, by channel and request.
+/// The scripted state machine's reply, by channel and request.
 fn scripted_reply(channel: &str, kind: &RequestKind) -> Reply {
     let latest = Position { epoch: EPOCH, offset: 8 };
     let alice = ClientInfo {
@@ -269,14 +269,14 @@ fn scripted_reply(channel: &str, kind: &RequestKind) -> Reply {
             let attribute = Attribute { key: "k".into(), value: r#"{"n":1}"#.into() };
             read(Response::Attributes(vec![attribute]))
         }
-        (_, kind) => panic!("the API never asks for {kind:?}"),
+        (_, kind) => panic!("the API never requests {kind:?}"),
     }
 }
 
 impl Node {
     async fn send(&self, request: Request) -> (StatusCode, HeaderMap, String) {
         let response = TowerToHyperService::new(self.router.clone()).call(request).await;
-        let response = response.expect("routes answer");
+        let response = response.expect("routes are infallible");
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, usize::MAX).await.expect("a whole body");
         (parts.status, parts.headers, String::from_utf8(body.to_vec()).expect("text"))
@@ -284,7 +284,7 @@ impl Node {
 
     async fn get(&self, path: &str) -> (StatusCode, String) {
         let request = Request::get(path).header("x-api-key", KEY).body(Body::empty());
-        let (status, _, body) = self.send(request.expect("a sound request")).await;
+        let (status, _, body) = self.send(request.expect("a valid request")).await;
         (status, body)
     }
 
@@ -294,7 +294,7 @@ impl Node {
         (status, serde_json::from_str(&body).expect("JSON"))
     }
 
-    /// Calls a method that answers with status 200, and returns the reply.
+    /// Calls a method that must respond with status 200, and returns the reply.
     async fn call(&self, method: &str, body: Value) -> Value {
         let (status, reply) = self.post(method, body.to_string()).await;
         assert_eq!(status, StatusCode::OK, "{reply}");
@@ -320,7 +320,7 @@ impl Node {
                 RequestKind::Operation(peer::OperationBody::Publish { message, .. })
                 | RequestKind::Fanout(message),
             )) => message,
-            other => panic!("nothing was published, but {other:?}"),
+            other => panic!("expected a publication, got {other:?}"),
         }
     }
 }

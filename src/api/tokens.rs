@@ -1,4 +1,4 @@
-//! The methods of the server API that revoke the tokens of users. The owner of a user's inbox keeps the revocations.
+//! Server API methods that revoke user tokens. The owner of the user's inbox stores the revocations.
 use super::Api;
 use super::channels::unexpected_reply;
 use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection};
@@ -11,19 +11,19 @@ use crate::delivery::event::{Reply, RequestKind};
 use crate::protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
 use crate::protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
 
-/// How long a revocation lasts if the caller doesn't say when the tokens end, in seconds: 30 days.
+/// The TTL of a revocation in seconds if the caller gives no expiry time: 30 days.
 const REVOCATION_TTL_SECONDS: u64 = 30 * DAY_SECONDS;
-/// The longest time, in seconds: ten years.
+/// The maximum TTL of a revocation in seconds: ten years.
 const REVOCATION_TTL_SECONDS_MAX: u64 = 10 * 365 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 24 * 3600;
-/// Tokens are accepted for so long after their end, because clocks differ.
+/// Tokens are accepted for this long after they expire, to allow for clock skew.
 const LEEWAY_SECONDS: u64 = 30;
 
 pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "revoke_token",
         right: Manage,
-        summary: "Blocks one token of a user. `uid`, `client` or `session` names it.",
+        summary: "Revokes one token of a user, identified by `uid`, `client` or `session`.",
         params: &[
             USER_PARAM,
             CONNECTION_FILTER,
@@ -36,13 +36,13 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "invalidate_user_tokens",
         right: Manage,
-        summary: "Blocks all earlier tokens of a user.",
+        summary: "Revokes all tokens of a user that were issued earlier.",
         params: &[
             USER_PARAM,
             &[optional(
                 "issued_before",
                 Unsigned,
-                "Only older ones, in seconds of the Unix epoch.",
+                "Only tokens issued before this time, in Unix seconds.",
             )],
             EXPIRE_AT,
         ],
@@ -50,11 +50,8 @@ pub(super) const METHODS: &[ApiMethod] = &[
         run: run!(invalidate_user_tokens),
     },
 ];
-const EXPIRE_AT: &[FieldSpec] = &[optional(
-    "expire_at",
-    Unsigned,
-    "When the last of the tokens ends, in seconds of the Unix epoch.",
-)];
+const EXPIRE_AT: &[FieldSpec] =
+    &[optional("expire_at", Unsigned, "When the last of the tokens expires, in Unix seconds.")];
 
 impl Api {
     async fn revoke_token(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
@@ -65,7 +62,7 @@ impl Api {
         }
         let user: String = fields.required("user").map_err(|error| match error {
             ApiError::BadRequest(reason) => ApiError::BadRequest(format!(
-                "{reason}: the `sub` of the token, which says where it is kept"
+                "{reason}: the `sub` of the token, which determines where the revocation is stored"
             )),
             error => error,
         })?;
@@ -92,18 +89,18 @@ impl Api {
         let user: String = fields.required("user")?;
         let issued_before: Option<u64> = fields.optional("issued_before")?;
         let expire_at = fields.optional("expire_at")?;
-        // Tokens tell the second in which they were made, so those of the present one are among them.
+        // The issue time of a token has a resolution of seconds, so include the current second.
         let now = self.unix_seconds();
         let before = issued_before.unwrap_or(now + 1);
         if before > now + DAY_SECONDS {
-            let text = "`issued_before` is far ahead, so the user couldn't come back with a new token: give it in \
+            let text = "`issued_before` is far in the future and would also block new tokens: give it in \
                         seconds of the Unix epoch";
             return Err(ApiError::BadRequest(text.to_owned()));
         }
         self.revoke(&user, TokenRevocation::IssuedBefore(before), expire_at).await
     }
 
-    /// Revokes tokens until `expire_at`, and waits until the user's connections have followed.
+    /// Revokes tokens until `expire_at`, and waits until the user's connections have applied the revocation.
     async fn revoke(
         &self,
         user: &str,
@@ -113,7 +110,7 @@ impl Api {
         let now = self.unix_seconds();
         let expire_at = expire_at.unwrap_or(now + REVOCATION_TTL_SECONDS);
         let Some(remaining) = expire_at.checked_sub(now) else {
-            let text = "`expire_at` is over, so the tokens have ended by themselves";
+            let text = "`expire_at` is in the past, so the tokens have already expired";
             return Err(ApiError::BadRequest(text.to_owned()));
         };
         let ttl_ms = (remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
@@ -135,7 +132,7 @@ impl Api {
 }
 
 impl OwnerClient {
-    /// The id and the end of the token that a connection uses.
+    /// Returns the id and the expiry time of the token that a connection uses.
     async fn connection_token(
         &self,
         user: &str,

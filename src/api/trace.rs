@@ -1,4 +1,4 @@
-//! Follows publications of the server API. A caller that records a trace names it by the header `traceparent`.
+//! Distributed tracing of server API publications. A caller passes its trace context in the `traceparent` header.
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
@@ -10,23 +10,23 @@ use crate::protocol::message::Message;
 use crate::traces::{OpenSpan, TRACEPARENT, TraceContext};
 
 task_local! {
-    /// The trace to which the present request belongs.
+    /// The trace context of the current request.
     static PARENT_TRACE: Option<TraceContext>;
 }
 
-/// The trace that the headers of a request name.
+/// Parses the trace context from the request headers.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<TraceContext> {
     TraceContext::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
 }
 
-/// Handles a request as a part of this trace.
+/// Runs a request with this trace context.
 pub(super) async fn scope<T>(parent: Option<TraceContext>, request: impl Future<Output = T>) -> T {
     PARENT_TRACE.scope(parent, request).await
 }
 
 impl Api {
-    /// Begins to follow a message, if its caller has asked for that or if it is the turn of one. A caller without that
-    /// header may have put the context into the message's tags.
+    /// Starts a span for a message if the caller has requested tracing or the message is sampled. Without the header,
+    /// the trace context may come from the message's tags.
     pub(super) fn start_span(
         &self,
         channel: &str,

@@ -1,5 +1,5 @@
-//! The methods of the server API that concern users and the data that outlives their connections.
-//! Each asks the owner of the user's inbox.
+//! Server API methods for users and the data that outlives their connections. Each sends its request to the owner of
+//! the user's inbox.
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -18,7 +18,7 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response};
 use crate::protocol::user::{UserChange, UserState};
 
-/// Users in one call.
+/// Maximum number of users in one call.
 pub const USERS_MAX: usize = 1000;
 
 pub(super) const METHODS: &[ApiMethod] = &[
@@ -26,22 +26,22 @@ pub(super) const METHODS: &[ApiMethod] = &[
         name: "send",
         right: Publish,
         summary: "Publishes to the inboxes of users.",
-        params: &[USERS_PARAM, &[required("data", Json, "What they get.")]],
-        result: &[required("users", Map(&OrError(SEND_OUTCOME)), "By the id of the user.")],
+        params: &[USERS_PARAM, &[required("data", Json, "The payload.")]],
+        result: &[required("users", Map(&OrError(SEND_OUTCOME)), "The results, by user id.")],
         run: run!(send),
     },
     ApiMethod {
         name: "online",
         right: Read,
-        summary: "Says which users are connected.",
+        summary: "Reports which users are connected.",
         params: &[USERS_PARAM],
-        result: &[required("users", Map(&Object(STATUS_OR_ERROR)), "By the id of the user.")],
+        result: &[required("users", Map(&Object(STATUS_OR_ERROR)), "The results, by user id.")],
         run: run!(owners.online),
     },
     ApiMethod {
         name: "user_status",
         right: Read,
-        summary: "Says whether a user is connected.",
+        summary: "Reports whether a user is connected.",
         params: &[USER_PARAM],
         result: STATUS,
         run: run!(owners.user_status),
@@ -50,15 +50,15 @@ pub(super) const METHODS: &[ApiMethod] = &[
         name: "session_get",
         right: Read,
         summary: "Reads the attributes of a user.",
-        params: &[USER_PARAM, &[optional("key", Text, "Only this one.")]],
-        result: &[required("attributes", Map(&Json), "By their names.")],
+        params: &[USER_PARAM, &[optional("key", Text, "Only the attribute with this name.")]],
+        result: &[required("attributes", Map(&Json), "The attributes, by name.")],
         run: run!(owners.session_get),
     },
     ApiMethod {
         name: "session_set",
         right: Manage,
         summary: "Sets an attribute of a user.",
-        params: &[USER_PARAM, ATTRIBUTE, &[required("value", Json, "Its value.")]],
+        params: &[USER_PARAM, ATTRIBUTE, &[required("value", Json, "The value of the attribute.")]],
         result: CHANGE_RESULT,
         run: run!(owners.session_set),
     },
@@ -76,18 +76,18 @@ const USERS_PARAM: &[FieldSpec] =
 const ATTRIBUTE: &[FieldSpec] = &[required("key", Text, "The name of the attribute.")];
 const STATUS: &[FieldSpec] = &[
     required("online", Bool, "Whether the user is connected."),
-    optional("last_seen_ms_ago", Unsigned, "How long ago the user left, in milliseconds."),
+    optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
 ];
 const STATUS_OR_ERROR: &[FieldSpec] = &[
     optional("online", Bool, "Whether the user is connected."),
-    optional("last_seen_ms_ago", Unsigned, "How long ago the user left, in milliseconds."),
-    optional("error", Json, "Why nobody knows now."),
+    optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
+    optional("error", Json, "Why the status is unavailable."),
 ];
 const SEND_OUTCOME: &[FieldSpec] = &[
-    optional("offset", Unsigned, "The place in the inbox."),
+    optional("offset", Unsigned, "The offset in the inbox."),
     optional("epoch", Text, "The epoch of the offset."),
-    optional("copies", Unsigned, "The number of nodes that hold it."),
-    optional("devices", Unsigned, "The number of connections that get it at once."),
+    optional("copies", Unsigned, "The number of nodes that store the message."),
+    optional("devices", Unsigned, "The number of connections that receive it immediately."),
 ];
 
 /// Result of `online`.
@@ -96,7 +96,7 @@ pub(super) struct OnlineResult {
     users: BTreeMap<String, Box<RawValue>>,
 }
 
-/// Takes the place of a user's result if there is none.
+/// Replaces a user's result if the call failed for that user.
 #[derive(Serialize)]
 struct UserError {
     error: ErrorBody,
@@ -140,8 +140,8 @@ impl Api {
         Ok(SendResult { users })
     }
 
-    /// Publishes to the user's inbox, and counts the connections that get it; `None` if a node can't tell. That is
-    /// no error: the message is in the inbox, and a caller that sent it again would double it.
+    /// Publishes to the user's inbox, and counts the connections that receive the message. The count is `None` if a
+    /// node doesn't respond. That isn't an error: the message is in the inbox, and a retry would duplicate it.
     async fn send_to(
         &self,
         user: &str,
@@ -213,7 +213,7 @@ impl OwnerClient {
     }
 }
 
-/// The users of `send`, and what they get.
+/// Parses the recipients and the payload of `send`.
 pub(super) fn parse_send_params(
     mut fields: Params<'_>,
 ) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {

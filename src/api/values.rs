@@ -1,4 +1,4 @@
-//! The methods of the server API that read and change values. They use database 0, as clients of Redis do by default.
+//! Server API methods that read and write values. They use database 0, the default of Redis clients.
 use std::cell::Cell;
 
 use base64::Engine as _;
@@ -17,10 +17,10 @@ use crate::protocol::value::{
 };
 use crate::store::{Store, StoreError};
 
-/// Bytes of all values that one request with several commands reads.
+/// Maximum total size of the values that one multi-command request may read.
 pub const VALUES_READ_BYTES_MAX: usize = 3 * VALUE_BYTES_MAX;
 task_local! {
-    /// Bytes of the values that the commands of a request have read so far.
+    /// The bytes of values that the current request has read so far.
     static READ_BYTES: Cell<usize>;
 }
 
@@ -52,7 +52,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "value_add",
         right: Manage,
-        summary: "Adds to a value that is a whole number. No value counts as 0.",
+        summary: "Adds to an integer value. A missing value counts as 0.",
         params: &[KEY_PARAM, INCREMENT],
         result: ADD_RESULT,
         run: run!(values.add),
@@ -61,22 +61,26 @@ pub(super) const METHODS: &[ApiMethod] = &[
 const KEY_PARAM: &[FieldSpec] =
     &[required("key", BoundedText(VALUE_KEY_BYTES_MAX), "The key of the value.")];
 const NEW_VALUE: &[FieldSpec] = &[
-    optional("value", Text, "The value. Needed unless `b64value` is there."),
-    optional("b64value", Base64, "The same as any bytes, in base64."),
+    optional("value", Text, "The value. Required unless `b64value` is set."),
+    optional("b64value", Base64, "A binary value, in base64."),
     optional(
         "ttl_ms",
         Unsigned,
-        "Milliseconds until the value ends, from 1. Without it, it has no end.",
+        "The TTL in milliseconds, at least 1. By default the value never expires.",
     ),
     optional("if_absent", Bool, "Only if the key has no value."),
 ];
 const IF_VALUE: &[FieldSpec] = &[
     optional("if_value", Text, "Only if the key has this value."),
-    optional("if_b64value", Base64, "The same as any bytes, in base64."),
+    optional("if_b64value", Base64, "`if_value` for a binary value, in base64."),
 ];
 const INCREMENT: &[FieldSpec] = &[
     required("by", Integer, "The number to add. It may be negative."),
-    optional("ttl_ms", Unsigned, "Milliseconds until the value ends, if this call makes it."),
+    optional(
+        "ttl_ms",
+        Unsigned,
+        "The TTL in milliseconds. It applies only if this call creates the value.",
+    ),
 ];
 
 object! {
@@ -88,7 +92,7 @@ object! {
     #[serde(skip_serializing_if = "Option::is_none")]
     b64value: Option<String> = optional(Base64, "The value in base64, if it isn't UTF-8.");
     #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u64> = optional(Unsigned, "Milliseconds until the value ends, if it has an end.");
+    ttl_ms: Option<u64> = optional(Unsigned, "The remaining TTL in milliseconds, if the value has one.");
 }
 
 object! {
@@ -108,7 +112,7 @@ pub(super) async fn with_read_budget<F: Future>(commands: F) -> F::Output {
     READ_BYTES.scope(Cell::new(0), commands).await
 }
 
-/// The values of the cluster, as the server API asks for them.
+/// The server API's access to the cluster's values.
 #[derive(Clone)]
 pub(super) struct ApiValues(pub(super) Store);
 
@@ -159,9 +163,9 @@ impl ApiValues {
         match added.ok_or(ApiError::Timeout)?.status {
             StepStatus::Done(number) => Ok(AddResult { number }),
             StepStatus::Overflow => {
-                Err(ApiError::LimitExceeded("the sum doesn't fit into 64 bits".to_owned()))
+                Err(ApiError::LimitExceeded("the sum overflows a 64-bit integer".to_owned()))
             }
-            _ => Err(ApiError::BadRequest("the value is not a whole number of 64 bits".to_owned())),
+            _ => Err(ApiError::BadRequest("the value is not a 64-bit integer".to_owned())),
         }
     }
 }
@@ -172,7 +176,7 @@ fn charge_read_budget(bytes: usize) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::LimitExceeded(format!(
-        "one request may read {VALUES_READ_BYTES_MAX} bytes of values: ask for this one in another"
+        "one request may read {VALUES_READ_BYTES_MAX} bytes of values: read this value in a separate request"
     )))
 }
 
@@ -181,12 +185,12 @@ fn parse_key(fields: &mut Params<'_>) -> Result<ValueKey, ApiError> {
     Ok(ValueKey::new(KeySpace::Database(0), name.as_bytes()).map_err(StoreError::from)?)
 }
 
-/// 0 is refused: a lock whose time was rounded to 0 must not be held for ever.
+/// A TTL of 0 is refused, so that a lock whose TTL was rounded down to 0 isn't held forever.
 fn parse_ttl(fields: &mut Params<'_>) -> Result<Ttl, ApiError> {
     match fields.nullable("ttl_ms")? {
         None => Ok(Ttl::Infinite),
         Some(0) => Err(ApiError::BadRequest(
-            "`ttl_ms` must be at least 1; leave it out for a value without an end".to_owned(),
+            "`ttl_ms` must be at least 1; omit it for a value that never expires".to_owned(),
         )),
         Some(ms) => Ok(Ttl::Ms(ms)),
     }
@@ -196,7 +200,7 @@ fn parse_condition(fields: &mut Params<'_>) -> Result<Condition, ApiError> {
     Ok(parse_bytes(fields, "if_value", "if_b64value")?.map_or(Condition::Always, Condition::Equals))
 }
 
-/// Reads bytes that are given in one of two fields: as a text, or in base64. They may be empty.
+/// Parses bytes that are given in one of two fields: as a string or in base64. They may be empty.
 fn parse_bytes(
     fields: &mut Params<'_>,
     text: &str,

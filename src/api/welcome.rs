@@ -1,5 +1,5 @@
-//! `GET /`: tells somebody who opens a node in a browser what it is and where to go. Anybody may read it, so it
-//! says nothing about this one node.
+//! `GET /`: a plain-text page that tells a visitor what this server is and lists its endpoints. It is public, so it
+//! reveals nothing specific to this node.
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -15,9 +15,9 @@ pub(super) async fn page(State(api): State<Arc<Api>>) -> String {
 /// The text of the page.
 pub(super) fn text(config: &Config) -> String {
     let mut text = "This is a node of Orbweb, which delivers realtime messages.\n\n\
-        clients      /connection/websocket, by WebSocket with an SDK of Centrifuge\n"
+        clients      /connection/websocket, over WebSocket with a Centrifuge SDK\n"
         .to_owned();
-    // Else it is at an address that isn't for everybody.
+    // Otherwise the server API is on a separate, private address.
     if config.admin_listen.is_none() {
         text += "server API   POST /api/METHOD, with a key\n";
     }

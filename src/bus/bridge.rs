@@ -1,10 +1,10 @@
-//! A namespace whose channels processes and the clients of SDKs share.
+//! Bridges the bus to the shared namespace, whose channels both application processes and SDK clients use.
 //!
-//! - The node of a publishing process also publishes the message to the channel of its name, with a tag.
-//! - A node subscribes to each channel whose name a process of its own has subscribed to. It hands the publications to
-//!   these processes alone, and leaves out those that the tag shows to have come by the bus.
+//! - When a process publishes a message, its node also publishes it, with a tag, to the channel of the same name.
+//! - A node subscribes to each channel whose name a local process has subscribed to. It delivers the publications only
+//!   to local processes, and skips those whose tag shows that the bus has delivered them.
 //!
-//! So each message comes once, and none goes round. This file has what waits for the task in [`worker`].
+//! So each message arrives once, and none loops. This file has the queue of work for the task in [`worker`].
 mod worker;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,28 +21,28 @@ use crate::mailbox::{EngineSender, ShardReceiver};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::time::WallClock;
 
-/// With more bytes waiting to be published to channels, publishers wait.
+/// Publishers wait while more bytes than this are queued for channels.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
-/// What a message that waits takes beside its bytes.
+/// Memory overhead per queued message.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
-/// How long a subscription waits for the owner of its channel. The cores give up a little earlier.
+/// How long a subscription waits for the owner of its channel. The state machines time out slightly earlier.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the messages of a space become publications, and the other way round.
+/// The conversion between the messages of a topic space and publications.
 #[derive(Clone, Copy, Debug)]
 pub struct SharedSpace {
-    /// The space.
+    /// The topic space.
     pub space: BusSpace,
-    /// The value of the tag `via` in its publications.
+    /// The value of the `via` tag on its publications.
     pub via: &'static str,
-    /// The data for clients in a payload, if it has any.
+    /// Extracts the data for clients from a bus payload, if it has any.
     pub extract_data: fn(payload: &[u8]) -> Option<&[u8]>,
-    /// The payload for a publication.
+    /// Builds the bus payload for a publication.
     pub build_payload: fn(name: &[u8], data: &[u8]) -> Option<Vec<u8>>,
 }
 
 impl SharedSpace {
-    /// A space whose payloads are the data itself.
+    /// A topic space whose payloads are the data itself.
     pub const fn passthrough(space: BusSpace, via: &'static str) -> Self {
         Self {
             space,
@@ -53,29 +53,29 @@ impl SharedSpace {
     }
 }
 
-/// The present options of a channel, and the bytes that a publication may have; `None` if there is no such channel.
+/// Returns a channel's current options and maximum publication size in bytes, or `None` if there is no such channel.
 pub type ChannelOptionsLookup =
     Box<dyn Fn(&Channel) -> Option<(ChannelOptions, usize)> + Send + Sync>;
 
-/// What the bus needs to share a namespace.
+/// The dependencies that the bus needs to share a namespace.
 pub struct SharedNamespace {
-    /// Its name.
+    /// The name of the namespace.
     pub name: String,
-    /// The spaces that share it.
+    /// The topic spaces that share it.
     pub spaces: &'static [SharedSpace],
-    /// The rules of its channels.
+    /// Looks up the options of its channels.
     pub channel_options: ChannelOptionsLookup,
-    /// Takes requests.
+    /// Sends requests to the state machines.
     pub engine: EngineSender,
-    /// The shard in whose name they are made.
+    /// The shard id that these requests carry.
     pub shard: ShardId,
     /// The mailbox of that shard.
     pub mailbox: ShardReceiver,
-    /// For the times of publications.
+    /// The clock for publication timestamps.
     pub wall_clock: WallClock,
 }
 
-/// What waits for the clerk.
+/// The work queued for the bridge's worker task.
 pub(super) struct BridgeQueue {
     /// `NAMESPACE:`
     prefix: String,
@@ -84,12 +84,12 @@ pub(super) struct BridgeQueue {
     bytes: usize,
     /// The names whose subscribers have changed.
     changed_names: BTreeSet<Bytes>,
-    /// Counts these changes.
+    /// The total number of subscriber changes.
     change_count: u64,
-    /// How many of them the subscriptions to channels have followed.
+    /// How many of these changes are reflected in the channel subscriptions.
     applied_changes: watch::Sender<u64>,
     wake: Arc<Notify>,
-    /// How many messages didn't become publications.
+    /// The number of messages that could not be published to a channel.
     pub(super) unshared: u64,
 }
 
@@ -114,7 +114,8 @@ impl BridgeQueue {
         self.bytes <= QUEUED_BYTES_MAX
     }
 
-    /// Waits until the node gets the publications for all subscribers so far; `None` if it does already.
+    /// Returns a future that waits until the node receives the publications for all current subscribers, or `None` if
+    /// it already does.
     pub(super) fn wait_until_applied(&self) -> Option<impl Future<Output = ()> + use<>> {
         let change_count = self.change_count;
         let mut applied_changes = (*self.applied_changes.borrow() < change_count)
@@ -142,7 +143,7 @@ impl BridgeQueue {
 }
 
 impl Bus {
-    /// Shares a namespace from now on, and returns the task that does the work. Call it once, before the ports open.
+    /// Starts sharing a namespace, and returns the worker task. Call it once, before the ports open.
     pub fn share_namespace(&self, namespace: SharedNamespace) -> impl Future<Output = ()> + use<> {
         let wake = Arc::new(Notify::new());
         self.state().bridge = Some(BridgeQueue {

@@ -1,44 +1,44 @@
-//! The nouns of the bus: spaces, topics, messages, and why it refuses one.
+//! The basic types of the bus: topic spaces, topics, messages and errors.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::memory::MemoryBudget;
 
-/// Longest name or pattern in bytes. Every node keeps the names of all subscriptions.
+/// Maximum length of a name or pattern in bytes. Every node stores the names of all subscriptions.
 pub const NAME_BYTES_MAX: usize = 64 << 10;
-/// Longest payload in bytes: more than the longest frame of Workerman, and half of the longest between nodes.
+/// Maximum payload size in bytes. It exceeds Workerman's largest frame, and is half of the largest frame between nodes.
 pub const PAYLOAD_BYTES_MAX: usize = 11 << 20;
-/// Most different patterns of one space in the cluster. Each message is compared with all of them.
+/// Maximum number of distinct patterns per topic space in the cluster. Each message is matched against all of them.
 pub(super) const PATTERNS_MAX: usize = 100_000;
-/// A message begins with its space, and the length of its name in four bytes.
+/// A message starts with its topic space (1 byte) and the length of its name (4 bytes).
 const HEADER_BYTES: usize = 5;
 
-/// Whether a pattern fits a name. It runs under the lock of the bus, so its time must be bounded.
+/// Returns whether a pattern matches a name. It runs under the bus lock, so its running time must be bounded.
 pub type PatternMatcher = fn(pattern: &[u8], name: &[u8]) -> bool;
 
-/// Names of different spaces have nothing to do with each other. Nodes tell each other the number.
+/// A topic space: an isolated set of names, used by one protocol. The discriminant is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum BusSpace {
-    /// `PUBLISH` of Redis.
+    /// Redis `PUBLISH`.
     Redis = 0,
-    /// `SPUBLISH` of Redis.
+    /// Redis `SPUBLISH`.
     RedisSharded = 1,
-    /// `Channel` of Workerman.
+    /// Workerman's Channel.
     Workerman = 2,
 }
 
 impl BusSpace {
-    /// All spaces, by number.
+    /// All topic spaces, indexed by discriminant.
     pub const ALL: [Self; 3] = [Self::Redis, Self::RedisSharded, Self::Workerman];
 }
 
-/// Whether a topic stands for one name or for many.
+/// Whether a topic is an exact name or a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum TopicKind {
-    /// One name.
+    /// An exact name.
     Name,
-    /// All names that a pattern fits.
+    /// All names that match a pattern.
     Pattern,
 }
 
@@ -47,52 +47,52 @@ impl TopicKind {
     pub const ALL: [Self; 2] = [Self::Name, Self::Pattern];
 }
 
-/// What a subscriber listens to.
+/// The target of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BusTopic<'a> {
-    /// Its space.
+    /// The topic space.
     pub space: BusSpace,
     /// Whether `name` is a pattern.
     pub kind: TopicKind,
-    /// Any bytes.
+    /// The name or pattern, as arbitrary bytes.
     pub name: &'a [u8],
 }
 
 impl<'a> BusTopic<'a> {
-    /// The messages with this name.
+    /// The topic for messages with exactly this name.
     pub fn name(space: BusSpace, name: &'a [u8]) -> Self {
         Self { space, kind: TopicKind::Name, name }
     }
 
-    /// The messages whose name this pattern fits.
+    /// The topic for messages whose name matches this pattern.
     pub fn pattern(space: BusSpace, pattern: &'a [u8]) -> Self {
         Self { space, kind: TopicKind::Pattern, name: pattern }
     }
 }
 
-/// Why the bus refuses. Nothing has changed.
+/// Why the bus rejected a request. No state has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum BusError {
-    /// The name has so many bytes.
-    #[error("the name has {0} bytes, and may have {NAME_BYTES_MAX}")]
+    /// The name is too long. Contains its length in bytes.
+    #[error("the name has {0} bytes; at most {NAME_BYTES_MAX} are allowed")]
     NameTooLong(usize),
-    /// The payload has so many bytes.
-    #[error("the message has {0} bytes, and may have {PAYLOAD_BYTES_MAX}")]
+    /// The payload is too large. Contains its size in bytes.
+    #[error("the message has {0} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")]
     PayloadTooLarge(usize),
-    /// There is no room for a subscription.
+    /// There is no capacity for another subscription.
     #[error(
-        "the node has no memory for another subscription (memory_max), or the cluster has {PATTERNS_MAX} patterns"
+        "the node has no memory for another subscription (memory_max), or the cluster has reached its limit of {PATTERNS_MAX} patterns"
     )]
     Full,
 }
 
-/// A message in one buffer, which all subscribers and all letters share.
+/// A message in a single buffer that all subscribers and packets share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Bytes")]
 pub struct BusMessage(Bytes);
 
 impl BusMessage {
-    /// Copies name and payload. They count in `memory` as long as anybody holds the message.
+    /// Copies the name and payload. The buffer is charged to `memory` until its last clone is dropped.
     pub fn new(
         space: BusSpace,
         name: &[u8],
@@ -109,32 +109,31 @@ impl BusMessage {
         Ok(Self(memory.track_unsent([&[space as u8][..], &length, name, payload].concat())))
     }
 
-    /// Lets a message of another node count in `memory`.
+    /// Charges a message received from another node to `memory`.
     pub(super) fn tracked(self, memory: &MemoryBudget) -> Self {
         Self(memory.track_unsent(self.0.into()))
     }
 
-    /// Its space.
+    /// The topic space.
     pub fn space(&self) -> BusSpace {
         BusSpace::ALL[usize::from(self.0[0])]
     }
 
-    /// Its name.
+    /// The name that the message was published to.
     pub fn name(&self) -> &[u8] {
         &self.0[HEADER_BYTES..self.name_end()]
     }
 
-    /// Its payload.
+    /// The payload.
     pub fn payload(&self) -> &[u8] {
         &self.0[self.name_end()..]
     }
 
-    /// Its payload, without a copy.
+    /// The payload as shared `Bytes`, without copying.
     pub fn shared_payload(&self) -> Bytes {
         self.0.slice(self.name_end()..)
     }
 
-    /// The bytes that it takes.
     pub(super) fn size_bytes(&self) -> usize {
         self.0.len()
     }
@@ -150,7 +149,7 @@ impl TryFrom<Bytes> for BusMessage {
 
     fn try_from(bytes: Bytes) -> Result<Self, Self::Error> {
         if bytes.len() < HEADER_BYTES || usize::from(bytes[0]) >= BusSpace::ALL.len() {
-            return Err("a message must begin with a known space and the length of its name");
+            return Err("a message must begin with a known topic space and the length of its name");
         }
         let message = Self(bytes);
         match message.name_end() <= message.size_bytes() {

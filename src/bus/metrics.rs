@@ -1,4 +1,4 @@
-//! Tells Prometheus of the bus.
+//! Prometheus metrics of the bus.
 use std::fmt;
 
 use prometheus_client::collector::Collector;
@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::Bus;
 
-/// See the module.
+/// The Prometheus collector for the bus.
 #[derive(Debug)]
 pub struct BusMetrics(pub Bus);
 
@@ -22,27 +22,23 @@ impl Collector for BusMetrics {
         let counters = [
             (
                 "orbweb_bus_published",
-                "messages that processes have published at this node",
+                "messages published by processes on this node",
                 stats.published,
             ),
-            (
-                "orbweb_bus_delivered",
-                "messages that were queued for processes at this node",
-                delivered,
-            ),
+            ("orbweb_bus_delivered", "messages queued for subscribers on this node", delivered),
             (
                 "orbweb_bus_cut_off",
-                "subscribed processes that were cut off, because they would have missed messages",
+                "subscribers that were disconnected because they would have missed messages",
                 disconnected,
             ),
             (
                 "orbweb_bus_given_up",
-                "how often this node dropped the messages for a node that was stuck or missing",
+                "how often this node dropped its backlog for a stalled or missing peer",
                 stats.backlog_drops,
             ),
             (
                 "orbweb_bus_unshared",
-                "messages of processes in the shared namespace that didn't become publications",
+                "messages in the shared namespace that could not be published to a channel",
                 unshared,
             ),
         ];
@@ -58,12 +54,12 @@ impl Collector for BusMetrics {
         let gauges = [
             (
                 "orbweb_bus_subscriptions",
-                "subscriptions of processes at this node",
+                "subscriptions of processes on this node",
                 stats.subscriptions,
             ),
             (
                 "orbweb_bus_waiting_bytes",
-                "messages of processes that other nodes haven't confirmed",
+                "bytes of bus messages that peers haven't acknowledged",
                 stats.unacked_bytes,
             ),
         ];

@@ -1,4 +1,5 @@
-//! The queue of each subscriber. It is bounded: a subscriber that falls too far behind is cut off, and never skipped.
+//! The bounded queue of each subscriber. A subscriber that falls too far behind is disconnected; its messages are never
+//! skipped silently.
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -13,41 +14,41 @@ use super::router::{LocalSubscribers, SubscriberKey};
 use crate::memory::{MemoryBudget, MemoryTracker};
 use crate::tasks::lock;
 
-/// Bytes that may wait for one subscriber: twice what Redis allows, and several of the longest messages.
+/// Maximum bytes queued for one subscriber: twice Redis' limit, and enough for several of the largest messages.
 pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The same while the node has no memory for what clients haven't read.
+/// The limit that applies while the node's memory budget for unsent data is exhausted.
 const LOW_MEMORY_BYTES_MAX: usize = 256 << 10;
-/// About how many bytes a subscriber takes at once.
+/// Approximate size of a batch that a subscriber receives at once.
 const BATCH_BYTES: usize = 256 << 10;
-/// The bytes of a place in a queue. The message itself counts once for all subscribers.
+/// Size of a queue entry. The message itself is charged once for all subscribers.
 const ENTRY_OVERHEAD_BYTES: usize = size_of::<BusDelivery>();
-/// An empty queue keeps so many places.
+/// The number of entries for which an empty queue keeps its allocation.
 const RETAINED_CAPACITY: usize = 256;
 
-/// A message for one subscriber.
+/// A message queued for one subscriber.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BusDelivery {
     /// The message.
     pub message: BusMessage,
-    /// The pattern that fits its name; `None` if the subscriber has subscribed to the name.
+    /// The pattern that matched; `None` for a subscription to the exact name.
     pub pattern: Option<Bytes>,
 }
 
-/// Why a subscriber has lost messages, and gets no more. Its door closes the connection.
+/// Why a subscriber has lost messages and receives no more. Its frontend closes the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum DisconnectReason {
-    /// Too much waited for it.
-    #[error("the subscriber reads too slowly: too many messages waited for it")]
+    /// The subscriber's queue overflowed.
+    #[error("the subscriber reads too slowly: its message queue overflowed")]
     SlowConsumer,
-    /// Another node has given up messages for this one, or the owner of a shared channel is out of reach.
-    #[error("messages for the subscriber were lost, because nodes couldn't reach each other")]
+    /// A peer dropped messages for this node, or the owner of a shared channel is unreachable.
+    #[error("messages for the subscriber were lost because nodes couldn't reach each other")]
     MessagesLost,
 }
 
 /// The queue of one subscriber.
 pub(super) struct SubscriberQueue {
     state: Mutex<QueueState>,
-    /// Wakes when the queue is no longer empty, or is cut off.
+    /// Notified when the queue becomes non-empty or the subscriber is disconnected.
     changed: Notify,
 }
 
@@ -59,7 +60,7 @@ struct QueueState {
 }
 
 impl SubscriberQueue {
-    /// Moves some messages to `out`.
+    /// Moves a batch of messages to the given vector.
     pub(super) fn recv_batch(&self, out: &mut Vec<BusDelivery>) -> Result<(), DisconnectReason> {
         let mut state = lock(&self.state);
         if let Some(reason) = state.disconnected {
@@ -80,20 +81,20 @@ impl SubscriberQueue {
         Ok(())
     }
 
-    /// Waits until a message waits, or the subscriber is cut off.
+    /// Waits until a message is queued or the subscriber is disconnected.
     pub(super) async fn ready(&self) {
         self.wait_until(|state| (state.disconnected.is_some() || state.bytes > 0).then_some(()))
             .await;
     }
 
-    /// Waits until the subscriber is cut off.
+    /// Waits until the subscriber is disconnected.
     pub(super) async fn disconnected(&self) -> DisconnectReason {
         self.wait_until(|state| state.disconnected).await
     }
 
     async fn wait_until<T>(&self, check: impl Fn(&QueueState) -> Option<T>) -> T {
         loop {
-            // It hears of all changes from here on, also before it is polled.
+            // The future receives all notifications from here on, even before it is polled.
             let changed = pin!(self.changed.notified());
             if let Some(check) = check(&lock(&self.state)) {
                 return check;
@@ -102,7 +103,7 @@ impl SubscriberQueue {
         }
     }
 
-    /// Returns whether the message was queued, or why the subscriber must be cut off.
+    /// Returns whether the message was queued, or why the subscriber must be disconnected.
     fn push(&self, delivery: BusDelivery, memory: &MemoryBudget) -> Result<bool, DisconnectReason> {
         let mut state = lock(&self.state);
         if state.disconnected.is_some() {
@@ -124,7 +125,7 @@ impl SubscriberQueue {
         Ok(true)
     }
 
-    /// Frees all that waits. Returns whether the subscriber wasn't cut off before.
+    /// Drops all queued messages. Returns `false` if the subscriber was already disconnected.
     fn disconnect(&self, reason: DisconnectReason) -> bool {
         let mut state = lock(&self.state);
         if state.disconnected.is_some() {
@@ -143,9 +144,9 @@ impl SubscriberQueue {
 pub(super) struct SubscriberQueues {
     queues: Slab<Arc<SubscriberQueue>>,
     memory: MemoryBudget,
-    /// How many messages were queued.
+    /// The number of messages queued so far.
     pub(super) delivered: u64,
-    /// How many subscribers were cut off.
+    /// The number of subscribers disconnected so far.
     pub(super) disconnected: u64,
 }
 

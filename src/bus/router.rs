@@ -1,8 +1,9 @@
-//! The deciding part of the bus: who gets a message, who is counted, and who must wait. It has neither a clock nor a
-//! socket, so the simulation `bus` runs it as it is shipped.
+//! The state machine of the bus. It decides who receives a message, who is counted, and when publishers must wait. It
+//! has no clock and does no I/O, so the `bus` simulation runs the production code.
 //!
-//! Each node tells all others how many subscribers each topic has there. So a publisher counts without asking. A *round*
-//! is a question to all nodes, behind everything that was said before. Its answers show that both sides know the same.
+//! Each node sends its subscriber count for each topic to all peers, so a publisher can count receivers without a
+//! query. A *sync round* is a request to all peers that is ordered after everything sent before it. An acknowledgement
+//! shows that both nodes have the same subscription state.
 mod members;
 mod peer;
 mod receive;
@@ -30,59 +31,59 @@ use subscriptions::SubscriptionTable;
 pub use wire::BusPacket;
 use wire::PeerMessage;
 
-/// How often a message for one subscriber is handed on by nodes whose last subscriber has just gone.
+/// How often a message for one subscriber may be forwarded by nodes whose last subscriber has just left.
 const HOPS_MAX: u8 = 3;
 
-/// Stands for a subscriber of this node.
+/// Identifies a local subscriber.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SubscriberKey(pub usize);
 
-/// The subscribers of this node.
+/// The sink for deliveries to the subscribers on this node.
 pub trait LocalSubscribers {
-    /// Hands a message to a subscriber of its name, or of a pattern that fits the name.
+    /// Delivers a message to a subscriber of its name or of a matching pattern.
     fn deliver(&mut self, to: SubscriberKey, message: &BusMessage, pattern: Option<&Bytes>);
-    /// Tells a subscriber that it may have missed messages.
+    /// Notifies a subscriber that it may have missed messages.
     fn report_gap(&mut self, key: SubscriberKey);
 }
 
-/// The figures for metrics.
+/// Statistics for the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BusStats {
-    /// Messages that were published here.
+    /// Messages published on this node.
     pub published: u64,
-    /// Subscriptions here.
+    /// Subscriptions on this node.
     pub subscriptions: u64,
-    /// Bytes that other nodes haven't confirmed.
+    /// Bytes that peers haven't acknowledged.
     pub unacked_bytes: u64,
-    /// How often messages for another node were dropped.
+    /// How often the backlog for a peer was dropped.
     pub backlog_drops: u64,
 }
 
-/// See the module.
+/// Routes bus messages to local subscribers and to peers.
 #[derive(Debug)]
 pub struct Router {
     memory: MemoryBudget,
     table: SubscriptionTable,
-    /// Since when each space has had subscribers here.
+    /// Since when each topic space has had local subscribers.
     subscribed_since: [Instant; BusSpace::ALL.len()],
-    /// The other members, and those that have been missing for a short time.
+    /// The other members, including those that went missing recently.
     peers: BTreeMap<Incarnation, BusPeer>,
     former_peers: BTreeMap<Incarnation, FormerPeer>,
-    /// Until when this node waits to learn who all members are; `None` once it doesn't.
+    /// Until when this node waits to discover all members; `None` once discovery is over.
     discovery_deadline: Option<Instant>,
     startup_buffer: StartupBuffer,
-    /// The last round that somebody waits for; 0 while nobody has used the bus.
+    /// The last sync round that was started; 0 until the bus is first used.
     round: u64,
-    /// The last round that all have answered.
+    /// The last sync round that all peers have acknowledged.
     synced_round: u64,
-    /// Counts all lines.
+    /// The generation of the newest reliable channel, across all peers.
     last_generation: u64,
     published: u64,
     backlog_drops: u64,
 }
 
 impl Router {
-    /// Of a node that starts now, and knows no others yet.
+    /// Creates the router of a starting node that knows no peers yet.
     pub fn new(memory: MemoryBudget, now: Instant) -> Self {
         Self {
             table: SubscriptionTable::new(&memory),
@@ -100,7 +101,7 @@ impl Router {
         }
     }
 
-    /// Of a node that will never have others.
+    /// Creates the router of a node that will never have peers.
     pub fn standalone(memory: MemoryBudget, now: Instant) -> Self {
         let startup_buffer = StartupBuffer::default();
         Self {
@@ -112,24 +113,24 @@ impl Router {
         }
     }
 
-    /// Sets how the patterns of a space fit names.
+    /// Sets the pattern matcher of a topic space.
     pub fn set_matcher(&mut self, space: BusSpace, matcher: PatternMatcher) {
         self.table.matchers[space as usize] = matcher;
     }
 
-    /// How the patterns of a space fit names.
+    /// Returns the pattern matcher of a topic space.
     pub fn matcher(&self, space: BusSpace) -> PatternMatcher {
         self.table.matchers[space as usize]
     }
 
-    /// Begins to talk with the other nodes, unless it does so already.
+    /// Starts communicating with peers, unless it has already started.
     pub fn activate(&mut self) {
         if self.round == 0 {
             self.start_sync();
         }
     }
 
-    /// Begins a round, and returns its number.
+    /// Starts a sync round and returns its number.
     pub fn start_sync(&mut self) -> u64 {
         self.round += 1;
         self.peers.values_mut().for_each(|peer| peer.open(&self.table));
@@ -137,19 +138,20 @@ impl Router {
         self.round
     }
 
-    /// The last round that all living nodes have answered, or have had their time for.
+    /// The last sync round that every live peer has acknowledged or timed out on.
     pub fn synced_round(&self) -> u64 {
         self.synced_round
     }
 
-    /// Whether publishers may go on: this node has heard who listens, and no node that keeps up is far behind.
+    /// Whether publishers may proceed: this node knows the peers' subscriptions, and no healthy peer has a large
+    /// backlog.
     pub fn has_capacity(&self) -> bool {
         let is_low_on_memory = || !self.memory.has_unsent_capacity(0);
         self.synced_round > 0
             && !self.peers.values().any(|peer| peer.needs_backpressure(is_low_on_memory))
     }
 
-    /// Adds a subscription that the subscriber doesn't have yet. Returns the topic's name, to be shared.
+    /// Adds a subscription that the subscriber doesn't have yet. Returns the topic's name as shared `Bytes`.
     pub fn subscribe(
         &mut self,
         key: SubscriberKey,
@@ -165,13 +167,13 @@ impl Router {
         Ok(name)
     }
 
-    /// Ends a subscription.
+    /// Removes a subscription.
     pub fn unsubscribe(&mut self, key: SubscriberKey, topic: BusTopic<'_>) {
         self.table.remove(key, topic);
         self.broadcast_count(topic);
     }
 
-    /// Sends a message to all subscribers, and returns how many there are on living nodes.
+    /// Sends a message to all subscribers, and returns their number on live nodes.
     pub fn publish(
         &mut self,
         message: &BusMessage,
@@ -187,7 +189,7 @@ impl Router {
         self.deliver(message, local)
     }
 
-    /// Sends a message to one subscriber of its name, in turn. Returns whether there is one.
+    /// Sends a message to one subscriber of its name, round-robin. Returns whether there is a subscriber.
     pub fn publish_to_one(
         &mut self,
         message: &BusMessage,
@@ -198,14 +200,14 @@ impl Router {
         self.route_to_one(message, HOPS_MAX, local)
     }
 
-    /// How many subscribers a topic has on the nodes that answer.
+    /// The number of subscribers of a topic on responsive nodes.
     pub fn subscriber_count(&self, topic: BusTopic<'_>) -> u64 {
         let subscribers = self.table.by_name(topic.space, topic.kind).get(topic.name);
         subscribers
             .map_or(0, |subscribers| subscribers.count(|node| is_responsive(&self.peers, node)))
     }
 
-    /// The subscribers of a topic on this node.
+    /// The local subscribers of a topic.
     pub fn local_subscribers(
         &self,
         topic: BusTopic<'_>,
@@ -214,14 +216,14 @@ impl Router {
         subscribers.into_iter().flat_map(|subscribers| subscribers.local.iter().copied())
     }
 
-    /// The names or patterns that have subscribers on the nodes that answer, in order.
+    /// The sorted names or patterns that have subscribers on responsive nodes.
     pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
         let all = self.table.by_name(space, kind).iter();
         let active = all.filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
         active.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The figures for metrics.
+    /// Returns statistics for the metrics.
     pub fn stats(&self) -> BusStats {
         BusStats {
             published: self.published,
@@ -238,7 +240,7 @@ impl Router {
         }
     }
 
-    /// Hands a message to the subscribers of this node, and counts those of all members.
+    /// Delivers a message to local subscribers, and returns the number of subscribers on all members.
     fn deliver(&self, message: &BusMessage, local: &mut impl LocalSubscribers) -> u64 {
         let is_member = |node| self.peers.get(&node).is_some_and(|it| it.missing_since.is_none());
         let mut receivers = 0;
@@ -249,7 +251,7 @@ impl Router {
         receivers
     }
 
-    /// Each node gets as many turns as it has subscribers, and passes them round among these.
+    /// Weighted round-robin: each node gets one turn per subscriber, and rotates its turns among its subscribers.
     fn route_to_one(
         &mut self,
         message: &BusMessage,
@@ -284,7 +286,7 @@ impl Router {
     }
 }
 
-/// Whether the subscribers of a node count.
+/// Whether a peer is responsive, so that its subscribers are counted.
 fn is_responsive(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
     peers.get(&node).is_some_and(|it| it.is_responsive() || without(Rule::BusCountsLiveNodes))
 }

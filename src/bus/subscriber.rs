@@ -1,4 +1,4 @@
-//! A subscriber: the subscriptions of one connection, and the messages that wait for it.
+//! A bus subscriber: the subscriptions and the message queue of one connection.
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use super::queue::SubscriberQueue;
 use super::router::SubscriberKey;
 use super::{Bus, BusDelivery, BusError, BusSpace, BusTopic, DisconnectReason, TopicKind};
 
-/// See the module. Dropping it ends its subscriptions.
+/// The subscriptions and queued messages of one connection. Dropping it removes the subscriptions.
 pub struct BusSubscriber {
     bus: Bus,
     key: SubscriberKey,
     queue: Arc<SubscriberQueue>,
-    /// By space and kind.
+    /// Indexed by topic space and kind.
     topics: [[BTreeSet<Bytes>; TopicKind::ALL.len()]; BusSpace::ALL.len()],
 }
 
@@ -25,7 +25,7 @@ impl BusSubscriber {
         Self { bus, key, queue, topics: Default::default() }
     }
 
-    /// Begins to queue the messages of a topic, and returns whether it is new. Other nodes know of it after
+    /// Subscribes to a topic, and returns whether the subscription is new. Other nodes know of it after
     /// [`Bus::sync`].
     pub fn subscribe(&mut self, topic: BusTopic<'_>) -> Result<bool, BusError> {
         if self.is_subscribed(topic) {
@@ -38,7 +38,8 @@ impl BusSubscriber {
         Ok(self.topics[topic.space as usize][topic.kind as usize].insert(name))
     }
 
-    /// Ends a subscription, and returns whether there was one. Messages that are queued stay.
+    /// Unsubscribes from a topic, and returns whether the subscription existed. Messages that are already queued
+    /// remain.
     pub fn unsubscribe(&mut self, topic: BusTopic<'_>) -> bool {
         let existed = self.topics[topic.space as usize][topic.kind as usize].remove(topic.name);
         if existed {
@@ -50,33 +51,33 @@ impl BusSubscriber {
         existed
     }
 
-    /// Whether it has subscribed to a topic.
+    /// Whether this subscriber is subscribed to a topic.
     pub fn is_subscribed(&self, topic: BusTopic<'_>) -> bool {
         self.topic_set(topic.space, topic.kind).contains(topic.name)
     }
 
-    /// How many names or patterns it has subscribed to.
+    /// The number of subscribed names or patterns.
     pub fn count(&self, space: BusSpace, kind: TopicKind) -> usize {
         self.topic_set(space, kind).len()
     }
 
-    /// These names or patterns, in order.
+    /// The subscribed names or patterns, sorted.
     pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
         self.topic_set(space, kind).iter().cloned().collect()
     }
 
-    /// Waits until [`Self::recv_batch`] has a message or an error. Cancel-safe.
+    /// Waits until [`Self::recv_batch`] would return a message or an error. Cancel-safe.
     pub async fn ready(&self) {
         self.queue.ready().await;
     }
 
-    /// Appends about 256 KiB of the messages that wait, in their order, and at least one if any waits. A door takes no
-    /// more while its socket is full, because the queue here is the one that is bounded and counted.
+    /// Appends about 256 KiB of queued messages in order, and at least one if any is queued. A frontend must not call
+    /// this while its socket is congested, because this queue is the one that is bounded and accounted for.
     pub fn recv_batch(&self, out: &mut Vec<BusDelivery>) -> Result<(), DisconnectReason> {
         self.queue.recv_batch(out)
     }
 
-    /// Waits until the subscriber is cut off. Cancel-safe.
+    /// Waits until the bus disconnects the subscriber. Cancel-safe.
     pub async fn disconnected(&self) -> DisconnectReason {
         self.queue.disconnected().await
     }

@@ -1,4 +1,4 @@
-//! The bus as doors use it, on one node and on several. The simulation `bus` has the faults of networks.
+//! Tests of the bus as frontends use it, on one node and on several. The `bus` simulation covers network faults.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn subscriber(bus: &Bus, name: &str) -> BusSubscriber {
     subscriber
 }
 
-/// The payloads that wait, each behind its pattern if it has one.
+/// Returns the queued payloads, each prefixed with its pattern if it has one.
 fn received(subscriber: &BusSubscriber) -> Vec<String> {
     let mut deliveries = Vec::new();
     subscriber.recv_batch(&mut deliveries).unwrap();
@@ -34,7 +34,7 @@ fn received(subscriber: &BusSubscriber) -> Vec<String> {
     deliveries.iter().map(|it| String::from_utf8(text(it)).unwrap()).collect()
 }
 
-/// Buses whose letters arrive at once, except those to and from the nodes in `partitioned`.
+/// Buses whose packets arrive immediately, except those to and from partitioned nodes.
 struct BusMesh {
     buses: Vec<Bus>,
     partitioned: Arc<Mutex<BTreeSet<u128>>>,
@@ -106,7 +106,7 @@ fn subscriptions_are_limited_by_memory_and_release_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_consumer_is_disconnected_without_affecting_others() {
-    // The first has no bound of memory, so the bound of the queue holds.
+    // The first case has no memory limit, so the queue's own limit applies.
     for (max, bound) in [(u64::MAX, QUEUED_BYTES_MAX), (32 << 20, 4 << 20)] {
         let memory = MemoryBudget::new(max);
         let bus = Bus::standalone(memory.clone());
@@ -156,7 +156,7 @@ async fn all_nodes_count_and_reach_a_subscriber_after_a_sync() {
     all.ready().await;
     let expected: Vec<String> = (0..100).map(|n| format!("{}{n}", ["", "s"][n % 2])).collect();
     assert_eq!(received(&all), expected);
-    assert!(*lock(&mesh.packet_count) - packets <= 4, "messages that wait leave together");
+    assert!(*lock(&mesh.packet_count) - packets <= 4, "queued messages are batched");
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
@@ -170,7 +170,7 @@ async fn messages_to_one_subscriber_are_round_robin_across_nodes() {
     (0..8).for_each(|_| assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true)));
     a.sync().await;
     assert!(subscribers.iter().chain([&last]).all(|it| received(it).len() == 2));
-    // Its node hands on what is on its way to a subscriber that has gone.
+    // A node forwards the messages that are in flight to a subscriber that has left.
     drop(last);
     (0..4).for_each(|_| assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true)));
     a.sync().await;
@@ -195,7 +195,7 @@ async fn a_stalled_peer_blocks_publishers_briefly_and_is_notified_of_the_gap() {
     }
     assert!((2..3).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     a.sync().await;
-    assert_eq!(a.subscriber_count(SPACE, b"news"), 0, "its node doesn't answer");
+    assert_eq!(a.subscriber_count(SPACE, b"news"), 0, "the subscriber's node is unresponsive");
     assert_eq!(a.state().router.stats().backlog_drops, 1);
     lock(&mesh.partitioned).clear();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The side of the bus that faces other nodes: who they are, their letters, and the task that sends ours.
+//! The peer-facing side of the bus: membership updates, incoming packets, and the task that sends packets.
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,11 +8,11 @@ use super::router::BusPacket;
 use super::{Bus, BusMembers};
 use crate::protocol::ids::Incarnation;
 
-/// How often a bus that waits for another node looks at the time.
+/// How often the bus checks its timers while it waits for a peer.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Bus {
-    /// Sets who the other nodes are.
+    /// Updates the set of peers.
     pub fn set_members(&self, members: &BusMembers) {
         self.update(|state| {
             state.router.set_members(members, Instant::now());
@@ -20,7 +20,7 @@ impl Bus {
         });
     }
 
-    /// Takes a letter of another node.
+    /// Handles a packet from a peer.
     pub fn handle_packet(&self, from: Incarnation, packet: &[u8]) {
         let packet = match BusPacket::decode(packet) {
             Ok(packet) => packet,
@@ -32,8 +32,8 @@ impl Bus {
         });
     }
 
-    /// Hands letters to `send` as they become due, and never ends. All that was published since its last turn leaves
-    /// together.
+    /// Passes packets to `send` as they become due, and never returns. All messages published since the previous
+    /// iteration are sent as one batch.
     pub async fn send_packets(self, send: impl Fn(Incarnation, Bytes)) {
         loop {
             let (packets, has_pending_work) = self.poll_packets();

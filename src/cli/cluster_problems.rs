@@ -1,19 +1,20 @@
-//! The faults of a cluster, in sentences for people: `orbweb status` shows all, and `orbweb top` the gravest.
+//! Describes the problems of a cluster in human-readable sentences. `orbweb status` shows all of them, and `orbweb top`
+//! the most severe.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{MissingSlots, NodeReport, NodeState, ServingState};
 use crate::protocol::ids::NodeName;
 
-/// A disk that is behind for so many seconds doesn't keep up.
+/// A disk that lags by this many seconds isn't keeping up.
 pub(super) const DISK_LAG_MAX_S: u64 = 10;
 
-/// Said if nothing is wrong.
-pub(super) const HEALTHY: &str = "all is well: every node serves, and all data has its copies";
+/// The summary if there are no problems.
+pub(super) const HEALTHY: &str = "healthy: all nodes are serving, and all data is fully replicated";
 
-/// Said of a node that is meant to be alone, for all that anybody knows.
-const HEALTHY_STANDALONE: &str = "all is well: one node serves alone, so there are no copies";
+/// The summary for a single node that, as far as is known, is meant to run standalone.
+const HEALTHY_STANDALONE: &str = "healthy: one standalone node, so data is not replicated";
 
-/// The faults, the gravest first. Those that one rule finds are sorted by their nodes.
+/// Returns the problems, the most severe first. Problems of the same kind are in node order.
 pub(super) fn find_problems(nodes: &[NodeReport]) -> Vec<String> {
     let per_node = |find: fn(&NodeReport) -> Option<String>| nodes.iter().filter_map(find);
     let mut problems: Vec<String> = per_node(unresponsive).chain(missing_nodes(nodes)).collect();
@@ -35,7 +36,7 @@ pub(super) fn find_problems(nodes: &[NodeReport]) -> Vec<String> {
         let expired =
             diagnostics.certificates.iter().filter(|(_, seconds_left)| **seconds_left <= 0);
         problems.extend(
-            expired.map(|(it, _)| format!("the certificate {it} of {} has ended", node.name)),
+            expired.map(|(it, _)| format!("the certificate {it} of {} has expired", node.name)),
         );
     }
     problems.extend(replication_factor_mismatch(nodes));
@@ -43,7 +44,7 @@ pub(super) fn find_problems(nodes: &[NodeReport]) -> Vec<String> {
     problems
 }
 
-/// One sentence: the gravest fault and how many more there are, or that there is none.
+/// Returns one sentence: the most severe problem and the number of others, or that there is none.
 pub(super) fn summary(nodes: &[NodeReport]) -> String {
     let mut problems = find_problems(nodes);
     problems.extend(nodes.iter().filter_map(joining_or_leaving));
@@ -56,28 +57,29 @@ pub(super) fn summary(nodes: &[NodeReport]) -> String {
 }
 
 fn unresponsive(node: &NodeReport) -> Option<String> {
-    (node.state == NodeState::Silent).then(|| format!("{} doesn't answer", node.name))
+    (node.state == NodeState::Silent).then(|| format!("{} doesn't respond", node.name))
 }
 
-/// Nodes that others miss. One that starts again is in the list already.
+/// Reports the nodes that others consider missing. Skips a node that is restarting, which is already listed.
 fn missing_nodes(nodes: &[NodeReport]) -> impl Iterator<Item = String> {
     let missing: BTreeSet<&NodeName> = nodes.iter().flat_map(|node| &node.missing).collect();
     let is_listed = |name: &NodeName| nodes.iter().any(|node| node.name == *name);
     let gone = missing.into_iter().filter(move |name| !is_listed(name));
-    gone.map(|name| format!("{name} is gone without having left: start it again"))
+    gone.map(|name| format!("{name} disappeared without leaving the cluster: restart it"))
 }
 
-/// The slots of all nodes whose latest values are with missing nodes: each fault with its remedy.
+/// Reports the slots, summed over all nodes, whose latest values are on missing nodes. Each problem comes with its
+/// remedy.
 pub(super) fn missing_values(nodes: &[NodeReport]) -> impl Iterator<Item = (String, &'static str)> {
     let sum = MissingSlots::sum(nodes.iter().filter_map(|node| node.missing_values.as_ref()));
     let names = sum.node_names();
     let waiting = format_slots(sum.waiting).map(|slots| {
         let remedy = "bring the nodes back, or accept the loss with `orbweb give-up-values`";
-        (format!("the values of {slots} are refused and wait for {names}"), remedy)
+        (format!("the values of {slots} are unavailable and waiting for {names}"), remedy)
     });
     let abandoned = format_slots(sum.abandoned).map(|slots| {
-        let remedy = "bring the nodes back, or end this warning with `orbweb give-up-values`";
-        (format!("{slots} went on without the latest values, which are on {names}"), remedy)
+        let remedy = "bring the nodes back, or clear this warning with `orbweb give-up-values`";
+        (format!("{slots} resumed without the latest values, which are on {names}"), remedy)
     });
     waiting.into_iter().chain(abandoned)
 }
@@ -89,7 +91,7 @@ fn not_serving(node: &NodeReport) -> Option<String> {
 
 fn orphaned_replicas(node: &NodeReport) -> Option<String> {
     let (name, orphaned) = (&node.name, format_slots(node.slots_astray)?);
-    Some(format!("{name} may hold the only copy of data in {orphaned}: don't stop it yet"))
+    Some(format!("{name} may have the only replica of data in {orphaned}: don't stop it yet"))
 }
 
 fn disk_lagging(node: &NodeReport) -> Option<String> {
@@ -107,19 +109,19 @@ fn low_memory(node: &NodeReport) -> Option<String> {
 fn reduced_replication(node: &NodeReport) -> Option<String> {
     let (name, serving) = (&node.name, node.serving);
     let has_fewer = matches!(serving, ServingState::Standalone | ServingState::Degraded);
-    has_fewer.then(|| format!("{name} is {serving}: it acknowledges with fewer copies"))
+    has_fewer.then(|| format!("{name} is {serving}: it acknowledges with fewer replicas"))
 }
 
 fn under_replicated(node: &NodeReport) -> Option<String> {
     let (name, affected) = (&node.name, format_slots(node.slots_under_replicated)?);
     let next = match format_slots(node.slots_unrepaired) {
         None => "add nodes".to_owned(),
-        Some(repairing) => format!("copies of {repairing} are being made"),
+        Some(repairing) => format!("repairing {repairing}"),
     };
-    Some(format!("{name} has too few copies of {affected}: {next}"))
+    Some(format!("{name} has too few replicas of {affected}: {next}"))
 }
 
-/// A number of slots in words; `None` for 0.
+/// Formats a number of slots. Returns `None` for 0.
 pub(super) fn format_slots(count: u32) -> Option<String> {
     match count {
         0 => None,
@@ -128,16 +130,18 @@ pub(super) fn format_slots(count: u32) -> Option<String> {
     }
 }
 
-/// Nodes that come and go.
+/// Reports a node that is joining or leaving.
 fn joining_or_leaving(node: &NodeReport) -> Option<String> {
     match node.state {
-        NodeState::Joining => Some(format!("{} joins and copies what it will own", node.name)),
-        NodeState::Leaving => Some(format!("{} leaves and hands its slots over", node.name)),
+        NodeState::Joining => {
+            Some(format!("{} is joining and pulling the data of its slots", node.name))
+        }
+        NodeState::Leaving => Some(format!("{} is leaving and handing over its slots", node.name)),
         NodeState::Up | NodeState::Silent => None,
     }
 }
 
-/// Nodes that are set to different numbers of copies.
+/// Reports nodes that are configured with different replication factors.
 fn replication_factor_mismatch(nodes: &[NodeReport]) -> Option<String> {
     let mut nodes_by_factor: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for node in nodes {
@@ -149,22 +153,22 @@ fn replication_factor_mismatch(nodes: &[NodeReport]) -> Option<String> {
     let groups: Vec<String> = groups.collect();
     (nodes_by_factor.len() > 1).then(|| {
         format!(
-            "nodes are set to different `copies`, and all go by the least: {}",
+            "nodes have different values of `copies`, and the smallest applies: {}",
             groups.join("; ")
         )
     })
 }
 
-/// Nodes that see others than the rest does.
+/// Reports nodes whose views differ.
 fn view_mismatch(nodes: &[NodeReport]) -> Option<String> {
     let views = nodes_by_view(nodes);
     let groups: Vec<String> = views.values().map(|names| names.join(", ")).collect();
     (views.len() > 1).then(|| {
-        format!("nodes disagree on the view, so some are out of touch: {}", groups.join(" / "))
+        format!("nodes disagree on the view, so some have lost contact: {}", groups.join(" / "))
     })
 }
 
-/// The names of the `up` nodes, by the view that they have.
+/// Returns the names of the `up` nodes, grouped by view.
 pub(super) fn nodes_by_view(nodes: &[NodeReport]) -> BTreeMap<&str, Vec<&str>> {
     let mut views: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.state == NodeState::Up) {

@@ -1,4 +1,4 @@
-//! `orbweb config`: write a new file, make one from that of Centrifugo, check one, or show what is in effect.
+//! `orbweb config`: creates, imports, checks or shows a configuration.
 pub(super) mod check;
 pub(super) mod credentials;
 mod dry_run;
@@ -20,25 +20,27 @@ use crate::sanitize::SanitizingWriter;
 pub(super) enum ConfigCommand {
     /// Write a configuration file for the nodes of a new cluster, with fresh secrets
     New {
-        /// The file, which must not exist yet; its owner alone may read it [default: standard output]
+        /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,
     },
-    /// Make a configuration file from that of Centrifugo 5 or 6, and list what has no equal; exit code 3 = somebody will notice that something is missing
+    /// Convert a Centrifugo 5 or 6 configuration, and list the settings without an equivalent; exit code 3 = something
+    /// is missing that clients or backends will notice
     Import {
-        /// Centrifugo's file in JSON, YAML or TOML, or one that holds it: a compose file, a ConfigMap, values of a Helm chart, a list of variables
+        /// Centrifugo's configuration in JSON, YAML or TOML, or a file that contains it: a compose file, a ConfigMap,
+        /// Helm values, a list of environment variables
         from: PathBuf,
-        /// The new file, which must not exist yet; its owner alone may read it [default: standard output]
+        /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,
     },
-    /// Find everything for which `orbweb serve` would refuse to start
+    /// Check for all errors that would prevent `orbweb serve` from starting
     Check {
-        /// A configuration file to check without the environment [default: check what `orbweb serve` would use]
+        /// A configuration file to check, ignoring environment variables [default: check what `orbweb serve` would use]
         #[arg(conflicts_with = "config")]
         file: Option<PathBuf>,
         #[command(flatten)]
         flags: Box<ServeFlags>,
     },
-    /// Show the configuration in effect, with where each value came from; secrets are masked
+    /// Show the effective configuration and the source of each value; secrets are masked
     Show(Box<ServeFlags>),
 }
 

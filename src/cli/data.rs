@@ -1,4 +1,4 @@
-//! `orbweb data`: looks at the folder that `data_dir` names.
+//! `orbweb data`: inspects the data directory (`data_dir`).
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,9 +10,9 @@ use crate::data_dir::inspect::describe;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DataCommand {
-    /// Say what a folder holds, and whether it is damaged; changes nothing
+    /// Show the contents of a data directory, and whether it is corrupt; changes nothing
     Inspect {
-        /// The folder that `data_dir` names
+        /// The directory set by `data_dir`
         folder: PathBuf,
     },
 }

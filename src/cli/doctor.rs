@@ -1,5 +1,5 @@
-//! `orbweb doctor`: looks for faults in the configuration and in the cluster, and says what to do about each. It talks
-//! only to the node that is asked, which tells what the others say of themselves.
+//! `orbweb doctor`: finds problems in the configuration and the cluster, and suggests a remedy for each. It contacts
+//! only one node, which relays the reports of the others.
 mod cluster;
 mod local;
 mod permissions;
@@ -22,7 +22,7 @@ pub(super) struct DoctorFlags {
     target: TargetFlags,
 }
 
-/// A fault, and what to do about it.
+/// A problem and its remedy.
 #[derive(Debug, PartialEq, Eq)]
 struct Diagnosis {
     description: String,
@@ -35,14 +35,14 @@ impl Diagnosis {
     }
 }
 
-/// Prints what each check has found, and counts the faults.
+/// Prints the result of each check, and counts the problems.
 struct Reporter<'a> {
     out: &'a mut dyn Write,
     problems: usize,
 }
 
 impl Reporter<'_> {
-    /// `ok_message` says what holds if there are no faults.
+    /// Prints the problems, or `ok_message` if there are none.
     fn report(
         &mut self,
         topic: &str,
@@ -54,7 +54,7 @@ impl Reporter<'_> {
             writeln!(self.out, "ok     {topic}: {ok_message}")?;
         }
         for Diagnosis { description, remedy } in problems {
-            writeln!(self.out, "FAULT  {topic}: {}", indent_lines(description))?;
+            writeln!(self.out, "FAIL   {topic}: {}", indent_lines(description))?;
             writeln!(self.out, "       -> {}", indent_lines(remedy))?;
         }
         Ok(())
@@ -65,7 +65,7 @@ impl Reporter<'_> {
     }
 }
 
-/// A text whose further lines can't be taken for findings.
+/// Sanitizes a text and indents its continuation lines, so that they can't be mistaken for results.
 fn indent_lines(text: &str) -> String {
     text.lines().map(single_line).collect::<Vec<_>>().join("\n       ")
 }
@@ -74,7 +74,7 @@ pub(super) fn doctor(flags: &DoctorFlags, env: &ProcessEnv, out: &mut dyn Write)
     let mut reporter = Reporter { out, problems: 0 };
     match flags.target.is_node_without_config() {
         true => {
-            reporter.skip("configuration", "because --node names the node: add --config FILE")?
+            reporter.skip("configuration", "because only --node was given: add --config FILE")?
         }
         false => {
             let mut problems = local::check_configuration(flags.target.file(), env);
@@ -84,29 +84,31 @@ pub(super) fn doctor(flags: &DoctorFlags, env: &ProcessEnv, out: &mut dyn Write)
     }
     check_cluster(flags, env, &mut reporter)?;
     let summary = match reporter.problems {
-        0 => "no faults found".to_owned(),
-        1 => "1 fault found".to_owned(),
-        problems => format!("{problems} faults found"),
+        0 => "no problems found".to_owned(),
+        1 => "1 problem found".to_owned(),
+        problems => format!("{problems} problems found"),
     };
     writeln!(reporter.out, "{summary}")?;
     Ok(if reporter.problems == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Asks the node for itself and the others.
+/// Queries the node about itself and the others, and runs the cluster checks.
 fn check_cluster(
     flags: &DoctorFlags,
     env: &ProcessEnv,
     reporter: &mut Reporter<'_>,
 ) -> anyhow::Result<()> {
-    // Without a sound configuration it isn't known which node to ask.
+    // Without a valid configuration, the node's address is unknown.
     let Ok(client) = flags.target.api_client(env) else {
-        return Ok(reporter.skip("node", "because the configuration doesn't say where it is")?);
+        return Ok(
+            reporter.skip("node", "because its address can't be read from the configuration")?
+        );
     };
     let url = client.url();
     let readiness = match client.readiness() {
         Ok(readiness) => readiness,
         Err(error) => {
-            let remedy = "start the node, or name a running one by --node URL; the end of its log says why it stopped";
+            let remedy = "start the node, or specify a running one with --node URL; the end of its log shows why it stopped";
             return Ok(reporter.report(
                 "node",
                 "",
@@ -114,7 +116,7 @@ fn check_cluster(
             )?);
         }
     };
-    let hint = "docs/faults.md explains each reason under Readiness; most pass by themselves";
+    let hint = "docs/faults.md explains each reason under Readiness; most resolve on their own";
     let reasons = readiness
         .reasons
         .iter()
@@ -127,7 +129,7 @@ fn check_cluster(
     let nodes = match client.call::<ClusterStatus>("status", &json!({})) {
         Ok(status) => status.nodes,
         Err(error) => {
-            let remedy = "give one of `api.keys` that has the right `read`";
+            let remedy = "use a key from `api.keys` that has the `read` permission";
             return Ok(reporter.report(
                 "cluster",
                 "",
@@ -142,14 +144,10 @@ fn check_cluster(
         Ok(ports) => {
             if !ports.missing.is_empty() {
                 let topic = format!("ports from {}", ports.missing.join(", "));
-                reporter.skip(&topic, "because of no answer")?;
+                reporter.skip(&topic, "because there was no response")?;
             }
             let problems = cluster::check_ports(&ports);
-            reporter.report(
-                "ports",
-                "new connections get through by UDP, in both directions",
-                &problems,
-            )?
+            reporter.report("ports", "new UDP connections work in both directions", &problems)?
         }
         Err(error) => reporter.skip("ports", &format!("because {error:#}"))?,
     }

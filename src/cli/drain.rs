@@ -1,4 +1,4 @@
-//! `orbweb drain`: asks a node to leave, and waits until it is gone. The exit code tells scripts how that went.
+//! `orbweb drain`: asks a node to leave, and waits until it has left. The exit code reports the outcome to scripts.
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::api::DrainOutcome;
 use crate::cli::CommandResult;
 use crate::config::ProcessEnv;
 
-/// The node is gone, and nobody took over some of its slots.
+/// The node has left, but no other node took over some of its slots.
 const EXIT_SLOTS_LEFT: u8 = 3;
-/// The node still leaves.
+/// The node is still leaving.
 const EXIT_STILL_LEAVING: u8 = 4;
 
 #[derive(Args, Debug)]
 pub(super) struct DrainFlags {
     #[command(flatten)]
     target: TargetFlags,
-    /// How long to wait for the end of the node; it goes on leaving in any case
+    /// How long to wait for the node to leave; it continues leaving after the timeout
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_wait_duration)]
     timeout: Duration,
 }
@@ -35,7 +35,7 @@ pub(super) fn drain(flags: &DrainFlags, env: &ProcessEnv, out: &mut dyn Write) -
             let waited = humantime::format_duration(flags.timeout);
             writeln!(
                 out,
-                "{url} hasn't left after {waited}; if it was reached, it goes on leaving"
+                "{url} hasn't left after {waited}; if it received the request, it continues leaving"
             )?;
             return Ok(ExitCode::from(EXIT_STILL_LEAVING));
         }
@@ -43,8 +43,8 @@ pub(super) fn drain(flags: &DrainFlags, env: &ProcessEnv, out: &mut dyn Write) -
     };
     let suffix = match outcome.connections_left {
         0 => String::new(),
-        1 => "; 1 client was cut off".to_owned(),
-        clients => format!("; {clients} clients were cut off"),
+        1 => "; 1 client was forcibly disconnected".to_owned(),
+        clients => format!("; {clients} clients were forcibly disconnected"),
     };
     if outcome.slots_left == 0 {
         writeln!(out, "{url} has left{suffix}")?;

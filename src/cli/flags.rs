@@ -1,4 +1,4 @@
-//! The flags that set configuration. `config` checks their values, as it does for all layers.
+//! The flags that set configuration values. `config` validates them, as it does for all layers.
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::config::layers::Flag;
 use crate::config::{Config, ConfigError, Layers, Problem, ProcessEnv};
 use crate::sanitize::SanitizingWriter;
 
-/// Where the configuration file is.
+/// The location of the configuration file.
 #[derive(Args, Debug, Clone, Default)]
 pub(super) struct ConfigFlag {
     /// Configuration file (TOML); also ORBWEB_CONFIG
@@ -17,14 +17,14 @@ pub(super) struct ConfigFlag {
 }
 
 impl ConfigFlag {
-    /// The configuration without further flags. It has no secrets that are in files.
+    /// Loads the configuration without flag overrides, and without reading secrets from files.
     pub(super) fn load_without_secrets(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
         let layers = Layers { file: self.config.clone(), flags: Vec::new() };
         Ok(Config::load(&layers, env)?)
     }
 
-    /// The same with the keys of the server API, for commands that ask a node. If the file with the keys
-    /// can't be read, it says so and goes on: some questions need no key.
+    /// Also reads the API keys, for commands that query a node. If the key file can't be read, prints the error and
+    /// continues, because some requests need no key.
     pub(super) fn load(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
         let mut config = self.load_without_secrets(env)?;
         if let Err(problem) = config.read_api_keys() {
@@ -39,73 +39,73 @@ impl ConfigFlag {
 pub(super) struct ServeFlags {
     #[command(flatten)]
     pub(super) file: ConfigFlag,
-    /// This node's name, unique in the cluster [default: made of the host's]
+    /// This node's name, unique in the cluster [default: derived from the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Address for clients and HTTP [default: 127.0.0.1:8000]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<String>,
-    /// How others reach that address
+    /// The URL at which others reach that address
     #[arg(long, value_name = "URL")]
     client_url: Option<String>,
     /// Address for peers, UDP [default: 0.0.0.0:7400 if there is a secret, else none]
     #[arg(long, value_name = "IP[:PORT]")]
     mesh_listen: Option<String>,
-    /// How peers reach that address
+    /// The address at which peers reach this node
     #[arg(long, value_name = "HOST[:PORT]")]
     mesh_advertise: Option<String>,
-    /// A peer to ask for the way into its cluster; repeatable
+    /// A seed node through which to join the cluster; repeatable
     #[arg(long, value_name = "HOST[:PORT]")]
     join: Vec<String>,
-    /// File with the cluster's secret; or ORBWEB_SECRET. `orbweb secret` makes one
+    /// File with the cluster secret; or ORBWEB_SECRET. `orbweb secret` generates one
     #[arg(long, value_name = "FILE")]
     secret_file: Option<String>,
     /// The cluster's name [default: orbweb]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// How many nodes hold a publication before it is acknowledged [default: 2]
+    /// Replication factor: how many nodes store a publication before it is acknowledged [default: 2]
     #[arg(long, value_name = "1-5")]
     copies: Option<String>,
-    /// How long an orderly stop may take [default: 30s]
+    /// Time limit for a graceful shutdown [default: 30s]
     #[arg(long, value_name = "DURATION")]
     drain_timeout: Option<String>,
-    /// Authority for peers' certificates, in place of the one derived from the secret
+    /// CA for peer certificates, instead of the one derived from the secret
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<String>,
     /// This node's certificate for peers
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<String>,
-    /// The key of that certificate
+    /// The private key of that certificate
     #[arg(long, value_name = "FILE")]
     tls_key: Option<String>,
-    /// Level of the log [default: info]
+    /// Log level [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// How log lines look: text or json [default: text]
+    /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Development mode: everybody may be every user and do everything; loopback only
+    /// Development mode: any client may act as any user and do anything; loopback only
     #[arg(long)]
     dev: bool,
-    /// Development mode on addresses outside loopback
+    /// Allow development mode on non-loopback addresses
     #[arg(long)]
     dev_anywhere: bool,
-    /// Any key of the configuration, such as namespaces.chat.presence=true; repeatable
+    /// Set any configuration key, such as namespaces.chat.presence=true; repeatable
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Exit when standard input ends: the demo's nodes go with it, however it ends
+    /// Exit when standard input closes, so that the demo's nodes always exit with it
     #[arg(long, hide = true)]
     pub(super) stop_with_stdin: bool,
 }
 
 impl ServeFlags {
-    /// The configuration with these flags on top.
+    /// Loads the configuration with these flags as overrides.
     pub(super) fn load(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
         let layers = Layers { file: self.file.config.clone(), flags: self.overrides()? };
         Ok(Config::load(&layers, env)?)
     }
 
-    /// The flags that were given, as values of keys.
+    /// Returns the given flags as key-value overrides.
     fn overrides(&self) -> anyhow::Result<Vec<Flag>> {
         let mut flags = Vec::new();
         for assignment in &self.set {

@@ -1,5 +1,5 @@
-//! `orbweb give-up-values`: lets the slots that wait for missing replicas go on without their latest values. Exit code 0
-//! = all live nodes have answered.
+//! `orbweb give-up-values`: lets the slots that wait for missing replicas resume without their latest values. Exit code
+//! 0 means that all live nodes have responded.
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -37,14 +37,14 @@ pub(super) fn give_up_values(
     if let Some(abandoned) = &abandoned {
         writeln!(
             out,
-            "ended the warning about {abandoned} that had gone on without the values on {names}"
+            "cleared the warning about {abandoned} that had resumed without the values on {names}"
         )?;
     }
     if !given_up.missing.is_empty() {
         let unresponsive = given_up.missing.join(", ");
         writeln!(
             out,
-            "no answer from {unresponsive}, where slots may still wait: see `orbweb status`"
+            "no response from {unresponsive}, where slots may still wait: see `orbweb status`"
         )?;
         return Ok(ExitCode::FAILURE);
     }

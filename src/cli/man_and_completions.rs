@@ -1,4 +1,4 @@
-//! `orbweb completions` and `orbweb man`: what packages install beside the binary.
+//! `orbweb completions` and `orbweb man`: generate the files that packages install with the binary.
 use std::io::{self, Write};
 use std::process::ExitCode;
 
@@ -10,36 +10,36 @@ use clap_mangen::roff::{Roff, bold, roman};
 use super::Cli;
 use crate::cli::CommandResult;
 
-/// The parts of the man page that tell what no flag tells.
-const ENVIRONMENT: &str = "Each flag of a node can also be given as a variable, such as ORBWEB_MESH_LISTEN \
+/// The sections of the man page that aren't generated from the flags.
+const ENVIRONMENT: &str = "Each flag of a node can also be set as an environment variable, such as ORBWEB_MESH_LISTEN \
     for --mesh-listen. A flag overrides the variable, and the variable overrides the file.";
 const EXIT_STATUS: [(&str, &str); 5] = [
-    ("0", "Done. For a node: an orderly stop."),
-    ("1", "Failed. The last line on standard error says why."),
-    ("2", "The arguments or the configuration are wrong."),
+    ("0", "Success. For a node: a graceful shutdown."),
+    ("1", "Failure. The last line on standard error gives the reason."),
+    ("2", "The arguments or the configuration are invalid."),
     (
         "3",
-        "`config import` made a file, but something of consequence has no equal in it; \
-        or `redis-check` found commands that nodes lack.",
+        "`config import` wrote a file, but an important setting has no equivalent; \
+        or `redis-check` found commands that Orbweb doesn't support.",
     ),
-    ("130", "A second signal ended a node before it had shut down cleanly."),
+    ("130", "A second signal stopped a node before it had shut down cleanly."),
 ];
 
 #[derive(Args, Debug)]
 pub(super) struct CompletionFlags {
-    /// The shell that will read them
+    /// The shell to generate completions for
     shell: Shell,
 }
 
 pub(super) fn completions(flags: &CompletionFlags, out: &mut dyn Write) -> CommandResult {
-    // The generator panics if it can't write, and a reader such as `head` may leave early.
+    // The generator panics on a write error, and a reader such as `head` may close the pipe early.
     let mut script = Vec::new();
     clap_complete::generate(flags.shell, &mut Cli::command(), "orbweb", &mut script);
     out.write_all(&script)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes one page with all commands, so that a search in it finds every flag.
+/// Writes a single page with all commands, so that one search finds every flag.
 pub(super) fn man(out: &mut dyn Write) -> CommandResult {
     let mut orbweb = Cli::command()
         .disable_help_subcommand(true)
@@ -58,7 +58,7 @@ pub(super) fn man(out: &mut dyn Write) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Describes a command, or each of the commands below it.
+/// Renders a command or, if it has subcommands, each of them.
 fn render_command(command: &Command, out: &mut dyn Write) -> io::Result<()> {
     if command.has_subcommands() {
         return command
@@ -94,11 +94,11 @@ mod tests {
 
     fn printed(print: impl FnOnce(&mut dyn Write) -> CommandResult) -> String {
         let mut out = Vec::new();
-        print(&mut out).expect("a vector takes all");
+        print(&mut out).expect("writing to memory never fails");
         String::from_utf8(out).expect("text")
     }
 
-    /// All commands that do something, with the flags that users see.
+    /// Returns all leaf commands with their visible flags.
     fn commands() -> Vec<(String, Vec<String>)> {
         fn collect(command: &Command, all: &mut Vec<(String, Vec<String>)>) {
             let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
@@ -132,7 +132,7 @@ mod tests {
             for (name, flags) in commands() {
                 assert!(script.contains(&name), "{shell}: {name}");
                 for flag in flags {
-                    // Fish is told the name of a flag alone.
+                    // The fish script has flag names without the dashes.
                     assert!(script.contains(flag.trim_start_matches("--")), "{shell}: {flag}");
                 }
             }

@@ -1,4 +1,5 @@
-//! The command line: one file for each subcommand. It parses, checks and prints; it asks nodes over HTTP.
+//! The command-line interface, with one file per subcommand. It parses arguments, validates them and prints results. It
+//! queries nodes over HTTP.
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -35,11 +36,11 @@ mod tls;
 mod token;
 mod top;
 
-/// The exit code of a command that has done its work, or why it couldn't.
+/// The exit code of a command that ran to completion, or its error.
 type CommandResult = anyhow::Result<ExitCode>;
-/// Exit code for a wrong configuration, as for wrong arguments.
+/// The exit code for an invalid configuration or invalid arguments.
 const EXIT_USAGE: u8 = 2;
-/// How long a command that serves others waits until its output is written, once.
+/// How long a server command (`serve`, `demo`) waits, once, for its output to be written.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Orbweb: a self-coordinating mesh of realtime messaging nodes.
@@ -54,51 +55,51 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum CliCommand {
-    /// Run a node (the same as no command at all)
+    /// Run a node (the default command)
     Serve(Box<flags::ServeFlags>),
-    /// Make a secret for a cluster
+    /// Generate a cluster secret
     Secret,
-    /// Make a token for a user, for trying out, or check one
+    /// Create a user token for testing, or check a token
     Token(token::TokenFlags),
-    /// Check or show the configuration
+    /// Create, import, check or show the configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Look at what a node keeps on its disk
+    /// Inspect a node's data directory
     #[command(subcommand)]
     Data(data::DataCommand),
-    /// Show the nodes of a cluster; exit code 0 = the node asked is ready
+    /// Show the nodes of a cluster; exit code 0 = the queried node is ready
     Status(status::StatusFlags),
     /// Watch the nodes, busiest channels and slowest clients of a cluster
     Top(top::TopFlags),
-    /// Make a node leave its cluster, and wait until it is gone; exit code 0 = others took over all it had
+    /// Make a node leave its cluster, and wait until it has left; exit code 0 = other nodes took over all its slots
     Drain(drain::DrainFlags),
-    /// Let slots that wait for missing replicas go on without their latest values
+    /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
     /// Show which node owns a user or channel
     Owner(owner::OwnerFlags),
-    /// Find faults in the configuration and the cluster, and say what to do; exit code 0 = none found
+    /// Find problems in the configuration and the cluster, and suggest remedies; exit code 0 = none found
     Doctor(doctor::DoctorFlags),
     /// Publish a message to a channel
     Publish(publish::PublishFlags),
-    /// Print what is published to a channel, until it is stopped
+    /// Print the publications of a channel until interrupted
     Tail(tail::TailFlags),
-    /// Say whether nodes serve all commands that your present Redis gets; exit code 0 = they do
+    /// Check whether Orbweb supports all commands that your existing Redis receives; exit code 0 = it does
     RedisCheck(redis_check::RedisCheckFlags),
-    /// Run a cluster of some nodes on this machine, with a page to try it
+    /// Run a small cluster on this machine, with a demo page
     Demo(demo::DemoFlags),
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions(man_and_completions::CompletionFlags),
     /// Print the man page
     Man,
 }
 
-/// Runs the command that the arguments name.
+/// Runs the command that the arguments specify.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version also come as errors, and are printed to standard output. If that is
-            // closed, nobody reads them.
+            // clap also returns help and version as errors, and prints them to standard output. If that is closed,
+            // nobody is reading them.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(EXIT_USAGE));
         }
@@ -106,7 +107,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let result = open_stdout(&cli).and_then(|out| {
         let mut out = SanitizingWriter::new(out);
         let result = execute(cli, &ProcessEnv::current(), &mut out);
-        // Its reader may be gone.
+        // The reader may have closed the pipe.
         let _ = out.flush();
         result
     });
@@ -115,7 +116,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     code
 }
 
-/// Standard output. The commands that serve others go on if nobody reads it.
+/// Opens standard output. For server commands it is non-blocking, so that they keep running if nobody reads it.
 fn open_stdout(cli: &Cli) -> anyhow::Result<Box<dyn Write>> {
     if !matches!(cli.command, None | Some(CliCommand::Serve(_) | CliCommand::Demo(_))) {
         return Ok(Box::new(io::stdout()));
@@ -159,7 +160,7 @@ fn report_error(error: &anyhow::Error) -> ExitCode {
     write!(SanitizingWriter::new(&mut text), "orbweb: {error:#}")
         .expect("writing to memory never fails");
     log::print_stderr(&String::from_utf8_lossy(&text));
-    // A service manager doesn't start a node again that would fail again.
+    // The usage exit code keeps a service manager from restarting a node that would fail again.
     let is_permanent = error.downcast_ref::<DataDirError>().is_some_and(DataDirError::is_permanent);
     match error.downcast_ref::<ConfigError>() {
         None if !is_permanent => ExitCode::FAILURE,

@@ -12,7 +12,7 @@ use crate::config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct OwnerFlags {
-    /// A channel's name, or a user id (also as `#user`)
+    /// A channel name, or a user id (also as `#user`)
     key: String,
     #[command(flatten)]
     target: TargetFlags,

@@ -1,4 +1,4 @@
-//! `orbweb publish`: publishes to a channel by the server API.
+//! `orbweb publish`: publishes to a channel through the server API.
 use std::io::{self, Read as _, Write};
 use std::process::ExitCode;
 
@@ -13,23 +13,23 @@ use crate::config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct PublishFlags {
-    /// A channel's name; `#USER` is the inbox of a user
+    /// A channel name; `#USER` is a user's inbox
     channel: String,
-    /// The message in JSON; other text is sent as a text. `-` reads it from standard input
+    /// The message as JSON; any other text is sent as a JSON string. `-` reads it from standard input
     #[arg(allow_hyphen_values = true)]
     data: String,
     #[command(flatten)]
     target: TargetFlags,
 }
 
-/// The message travels as it was written.
+/// The request body. The message is passed through verbatim.
 #[derive(Serialize)]
 struct PublishParams<'a> {
     channel: &'a str,
     data: Box<RawValue>,
 }
 
-/// The place of the publication. Empty if the channel keeps none.
+/// The position of the publication. Empty if the channel has no history.
 #[derive(Deserialize)]
 struct PublishReply {
     offset: Option<u64>,
@@ -56,8 +56,8 @@ pub(super) fn publish(
         PublishReply { offset: Some(offset), copies } => {
             let copies = match copies {
                 None => String::new(),
-                Some(1) => ", held by this node alone".to_owned(),
-                Some(copies) => format!(", held by {copies} nodes"),
+                Some(1) => ", stored only on this node".to_owned(),
+                Some(copies) => format!(", stored on {copies} nodes"),
             };
             writeln!(out, "published to {} at offset {offset}{copies}", flags.channel)?;
         }
@@ -66,7 +66,8 @@ pub(super) fn publish(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Text that begins as JSON does is meant as JSON, so a fault in it isn't published as a text.
+/// Converts the argument to JSON. Text that starts like JSON must be valid, so that a syntax error isn't published as a
+/// string.
 fn payload(text: &str) -> anyhow::Result<Box<RawValue>> {
     match serde_json::from_str(text) {
         Ok(json) => Ok(json),

@@ -1,5 +1,5 @@
-//! `orbweb redis-check`: asks a Redis which commands its clients have used, and says which of them nodes don't serve.
-//! It changes nothing there.
+//! `orbweb redis-check`: reads from a Redis server which commands its clients have used, and reports those that Orbweb
+//! doesn't support. It changes nothing on that server.
 mod connection;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +15,21 @@ use crate::redis::is_supported;
 use crate::sanitize::single_line;
 use connection::RedisConnection;
 
-/// The exit code if commands are in use that nodes don't serve.
+/// The exit code if unsupported commands are in use.
 const EXIT_UNSUPPORTED: u8 = 3;
-/// The databases that nodes have.
+/// The number of databases that nodes provide.
 const DATABASES: u32 = 16;
 
-/// Commands of operators, monitors and replicas. Applications do without them.
+/// The commands of operators, monitoring and replicas. Applications don't need them.
 const ADMIN_COMMANDS: &str = "acl bgrewriteaof bgsave client cluster command config debug failover info lastsave latency \
     lolwut memory module monitor psync replconf replicaof role save sentinel shutdown slaveof slowlog sync";
-/// Commands with which every client begins. They don't show that an application has run.
+/// The commands that every client sends when it connects. They don't prove that an application has run.
 const HANDSHAKE_COMMANDS: &str = "auth echo hello ping quit select";
 
-/// Commands that belong together.
+/// A group of related commands.
 struct CommandFamily {
     name: &'static str,
-    /// Their names; one that ends with `*` is the beginning of names.
+    /// The command names. A trailing `*` matches any suffix.
     commands: &'static str,
     /// The libraries that are known to use them.
     used_by: &'static str,
@@ -39,7 +39,7 @@ const FAMILIES: [CommandFamily; 6] = [
     CommandFamily {
         name: "lists",
         commands: "bl* br* lindex linsert llen lm* lpo* lpush* lrange lrem lset ltrim rpop* rpush*",
-        used_by: "queues of jobs: Laravel's queues and Horizon, BullMQ, Sidekiq, Celery, RQ, workerman/redis-queue",
+        used_by: "job queues: Laravel's queues and Horizon, BullMQ, Sidekiq, Celery, RQ, workerman/redis-queue",
     },
     CommandFamily {
         name: "sorted sets",
@@ -49,7 +49,7 @@ const FAMILIES: [CommandFamily; 6] = [
     CommandFamily {
         name: "streams",
         commands: "x*",
-        used_by: "Socket.IO's adapter for streams, Symfony Messenger, BullMQ",
+        used_by: "Socket.IO's streams adapter, Symfony Messenger, BullMQ",
     },
     CommandFamily {
         name: "hashes",
@@ -59,15 +59,15 @@ const FAMILIES: [CommandFamily; 6] = [
     CommandFamily {
         name: "sets",
         commands: "sadd scard sdiff* sinter* sismember smembers smismember smove spop srandmember srem sscan sunion*",
-        used_by: "lists of who is online, tags of caches, the workers of queues",
+        used_by: "lists of online users, cache tags, queue workers",
     },
     CommandFamily { name: "others", commands: "*", used_by: "" },
 ];
 
 #[derive(Args, Debug)]
 pub(super) struct RedisCheckFlags {
-    /// Your present Redis: redis://[[USER]:PASSWORD@]HOST[:PORT], rediss://… for TLS, or unix:///PATH. Without it,
-    /// REDIS_URL counts, which keeps a password out of the list of processes
+    /// Your existing Redis: redis://[[USER]:PASSWORD@]HOST[:PORT], rediss://… for TLS, or unix:///PATH. Defaults to
+    /// REDIS_URL, which keeps the password out of the process list
     url: Option<String>,
 }
 
@@ -78,18 +78,18 @@ pub(super) fn redis_check(
 ) -> CommandResult {
     let url = flags.url.as_ref().or_else(|| env.environment.get("REDIS_URL"));
     let url = url.context(
-        "name your Redis, as in `orbweb redis-check redis://127.0.0.1:6379`, or set REDIS_URL",
+        "specify your Redis, as in `orbweb redis-check redis://127.0.0.1:6379`, or set REDIS_URL",
     )?;
     let mut redis = RedisConnection::connect(url)?;
     let calls = redis.query(&["INFO", "commandstats"])?;
     let info = redis.query(&["INFO"])?;
-    // Hosted servers may refuse it, and the verdict doesn't need it.
+    // Hosted servers may refuse this command, and the verdict doesn't depend on it.
     let clients = redis.query(&["CLIENT", "LIST"]).unwrap_or_default();
     print_server_info(&info, &clients, out)?;
     print_verdict(&parse_command_stats(&calls), out)
 }
 
-/// Says what is there, and what else matters for a move.
+/// Prints an overview of the server, and notes that matter for a migration.
 fn print_server_info(info: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<()> {
     let info: BTreeMap<&str, &str> = info.lines().filter_map(|line| line.split_once(':')).collect();
     let text = |name: &str| single_line(info.get(name).unwrap_or(&"?"));
@@ -107,7 +107,7 @@ fn print_server_info(info: &str, clients: &str, out: &mut dyn Write) -> std::io:
     if let evicted @ 1.. = number("evicted_keys") {
         writeln!(
             out,
-            "note     it has dropped {evicted} keys to make room; a full node refuses new values instead"
+            "note     it has evicted {evicted} keys to free memory; a full node refuses new values instead"
         )?;
     }
     let databases = info.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
@@ -133,7 +133,7 @@ fn print_server_info(info: &str, clients: &str, out: &mut dyn Write) -> std::io:
     Ok(())
 }
 
-/// The libraries of the clients, or their names if they tell no library.
+/// Returns the library of each client, or its name if it reports no library.
 fn libraries(clients: &str) -> BTreeSet<String> {
     let named = clients.lines().filter_map(|client| {
         let field = |name| {
@@ -141,11 +141,11 @@ fn libraries(clients: &str) -> BTreeSet<String> {
         };
         field("lib-name=").or_else(|| field("name=")).map(single_line)
     });
-    // Some applications give each connection a name of its own.
+    // The list is capped, because some applications give each connection its own name.
     named.collect::<BTreeSet<_>>().into_iter().take(20).collect()
 }
 
-/// How often each command was called, from the lines `cmdstat_NAME:calls=N,…`.
+/// Parses the call count of each command from the lines `cmdstat_NAME:calls=N,…`.
 fn parse_command_stats(statistics: &str) -> BTreeMap<&str, u64> {
     let calls = statistics.lines().filter_map(|line| {
         let (name, counts) = line.strip_prefix("cmdstat_")?.split_once(':')?;
@@ -159,7 +159,7 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
     let (mut supported, mut admin, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     for name in calls.keys().copied() {
         let kind = match is_supported(name) {
-            // A client that tracks keys would never hear that its copies are out of date.
+            // A client that uses key tracking would never be notified that its cache is stale.
             false if is_listed(name, ADMIN_COMMANDS) && name != "client|tracking" => &mut admin,
             false => &mut unsupported,
             true if is_listed(name, ADMIN_COMMANDS) || is_listed(name, HANDSHAKE_COMMANDS) => {
@@ -171,7 +171,7 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
     }
     ensure!(
         !supported.is_empty() || !unsupported.is_empty(),
-        "this Redis has counted no command of an application: let your applications run, then check again"
+        "this Redis has recorded no application commands: let your applications run, then check again"
     );
     if !supported.is_empty() {
         writeln!(out, "served   {}", supported.join(" "))?;
@@ -179,7 +179,7 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
     if !admin.is_empty() {
         writeln!(
             out,
-            "ignored  {} (of operators, monitors and replicas)",
+            "ignored  {} (used by operators, monitoring and replicas)",
             single_line(&admin.join(" "))
         )?;
     }
@@ -189,7 +189,7 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
         let counted: Vec<_> =
             in_family.map(|it| format!("{} ({})", single_line(it), calls[it])).collect();
         if !counted.is_empty() {
-            writeln!(out, "LACKING  {name}: {}", counted.join(", "))?;
+            writeln!(out, "MISSING  {name}: {}", counted.join(", "))?;
             if !used_by.is_empty() {
                 writeln!(out, "         typical of {used_by}")?;
             }
@@ -198,18 +198,18 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
     if count > 0 {
         writeln!(
             out,
-            "\nOrbweb lacks {count} of the commands in use. Keep Redis for their users; the others can move."
+            "\nOrbweb doesn't support {count} of the commands in use. Keep Redis for the applications that use them; the others can migrate."
         )?;
         return Ok(ExitCode::from(EXIT_UNSUPPORTED));
     }
     writeln!(
         out,
-        "\nOrbweb serves all commands that applications have used since this Redis began to count."
+        "\nOrbweb supports all commands that applications have used since this Redis started or reset its statistics."
     )?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether a list of names has a command, or the command whose subcommand it is.
+/// Whether a list of names contains the command or, for a subcommand, its parent command.
 fn is_listed(command: &str, names: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
     let matches_name =
@@ -234,14 +234,14 @@ mod tests {
              cmdstat_slowlog|get:calls=9\r\ncmdstat_pubsub:calls=1\r\n",
         );
         assert_eq!(code, ExitCode::SUCCESS, "{output}");
-        assert!(output.starts_with("served   get pubsub\nignored  slowlog|get (of"), "{output}");
+        assert!(output.starts_with("served   get pubsub\nignored  slowlog|get (used"), "{output}");
     }
 
     #[test]
     fn client_tracking_is_not_an_admin_command() {
         let (code, output) = verdict("cmdstat_client|tracking:calls=2");
         assert_eq!(code, ExitCode::from(EXIT_UNSUPPORTED));
-        assert!(output.starts_with("LACKING  others: client|tracking (2)\n\n"), "{output}");
+        assert!(output.starts_with("MISSING  others: client|tracking (2)\n\n"), "{output}");
     }
 
     #[test]
@@ -255,7 +255,7 @@ mod tests {
         for expected in
             ["8.0.1", "clients  cron, ioredis\n", "7 keys", "database 20", "replica", "Cluster"]
         {
-            assert!(output.contains(expected), "{output} lacks {expected}");
+            assert!(output.contains(expected), "{output} doesn't contain {expected}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `orbweb secret`: makes a secret for a cluster.
+//! `orbweb secret`: generates a cluster secret.
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::cli::CommandResult;
 
-/// Length of a secret: twice what links ask for.
+/// The length of a secret: twice the minimum that links require.
 const SECRET_BYTES: usize = 32;
 
 pub(super) fn secret(out: &mut dyn Write) -> CommandResult {
@@ -17,10 +17,10 @@ pub(super) fn secret(out: &mut dyn Write) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-/// 32 random bytes in base64.
+/// Returns 32 random bytes in base64.
 pub(super) fn generate_secret() -> anyhow::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.ok().context("the system gives no random bytes")?;
+    filled.ok().context("the system's random number generator failed")?;
     Ok(STANDARD.encode(bytes))
 }

@@ -16,7 +16,7 @@ use crate::{allocator, linger, log, tasks};
 
 pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let config = flags.load(env)?.read_secrets()?;
-    credentials::check(&config)?; // the log tells the warnings, again and again
+    credentials::check(&config)?; // the running node logs the warnings repeatedly
     let set_log_level = log::start(&config.log)?;
     tasks::spawn_optional_thread("allocator", allocator::purge_loop)?;
     if flags.stop_with_stdin {
@@ -36,7 +36,7 @@ pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -
         let runtime = builder.worker_threads(worker_thread_count()).enable_all().build();
         let runtime = runtime.context("cannot start threads")?;
         let result = runtime.block_on(node);
-        // A thread may wait for a disk that hangs.
+        // A thread may be blocked on a hanging disk.
         runtime.shutdown_background();
         result?;
     } else {
@@ -48,14 +48,14 @@ pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// The text that tells where to connect.
+/// Returns the startup banner, which shows where to connect.
 pub(super) fn banner(config: &Config) -> String {
     let mut text = format!("Orbweb {}, node {}\n", env!("CARGO_PKG_VERSION"), config.name);
     let mut line = |label: &str, value: String| {
         writeln!(text, "  {label:<8} {value}").expect("writing to a string never fails");
     };
     if config.listen.port() == 0 {
-        line("clients", "a free port, named in the log".to_owned());
+        line("clients", "a free port, shown in the log".to_owned());
     } else {
         let url = config.client_url(config.listen);
         let socket = url.replacen("http", "ws", 1);
@@ -64,7 +64,7 @@ pub(super) fn banner(config: &Config) -> String {
         line(
             "API",
             match config.api.keys.is_empty() {
-                true => format!("{admin}/api (closed: no `api.keys`)"),
+                true => format!("{admin}/api (disabled: no `api.keys`)"),
                 false => format!("{admin}/api"),
             },
         );
@@ -75,7 +75,7 @@ pub(super) fn banner(config: &Config) -> String {
     line(
         "peers",
         match config.mesh_address() {
-            None => "none: a node alone".to_owned(),
+            None => "none (standalone)".to_owned(),
             Some(address) if config.join.is_empty() => format!("{address} (UDP)"),
             Some(address) => {
                 let seeds: Vec<String> = config.join.iter().map(ToString::to_string).collect();
@@ -86,7 +86,7 @@ pub(super) fn banner(config: &Config) -> String {
     text
 }
 
-/// Ends the process when standard input ends, because then the process that started it is gone.
+/// Exits when standard input closes, which means that the parent process is gone.
 fn stop_with_stdin() {
     let mut ignored = [0; 64];
     while matches!(io::stdin().read(&mut ignored), Ok(read) if read > 0) {}

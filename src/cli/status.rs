@@ -1,5 +1,5 @@
-//! `orbweb status`: the nodes of a cluster as one of them sees them, and the health check of
-//! containers. Exit code 0 = the node that was asked is ready.
+//! `orbweb status`: shows the nodes of a cluster as one of them sees them. Also serves as the health check of
+//! containers. Exit code 0 means that the queried node is ready.
 use std::io::Write;
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -23,10 +23,10 @@ pub(super) struct StatusFlags {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Only ask whether the node is ready; needs no key
+    /// Only check whether the node is ready; needs no key
     #[arg(long)]
     ready: bool,
-    /// Wait until the node is in this state, also if it doesn't answer yet
+    /// Wait until the node is in this state, even if it doesn't respond yet
     #[arg(long, value_name = "STATE")]
     wait: Option<AwaitedState>,
     /// How long to wait
@@ -37,11 +37,11 @@ pub(super) struct StatusFlags {
 /// A state for which a script can wait.
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum AwaitedState {
-    /// Clients may be sent to the node, and after a start the next node may be restarted
+    /// The node can accept clients; in a rolling restart, the next node may be restarted
     Ready,
 }
 
-/// Pause between two questions to a node that isn't ready yet.
+/// The interval between readiness checks of a node that isn't ready yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const HEADER: [&str; 12] = [
@@ -83,7 +83,7 @@ pub(super) fn status(flags: &StatusFlags, env: &ProcessEnv, out: &mut dyn Write)
     Ok(if readiness.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Asks until the node is ready or the time is over, and returns the last answer.
+/// Polls until the node is ready or the time limit is reached, and returns the last response.
 fn wait_until_ready(client: &ApiClient, time_limit: Duration) -> anyhow::Result<Readiness> {
     let started_at = Instant::now();
     loop {
@@ -120,7 +120,7 @@ fn write_readiness(url: &str, readiness: &Readiness, out: &mut dyn Write) -> any
     Ok(())
 }
 
-/// Prints the table for people, and a warning for each fault.
+/// Prints the node table, and a warning for each problem.
 fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> {
     let mut rows = vec![HEADER.map(str::to_owned)];
     rows.extend(nodes.iter().map(row));
@@ -163,7 +163,7 @@ fn row(node: &NodeReport) -> [String; HEADER.len()] {
     ]
 }
 
-/// The versions that a node's links speak. If there are several, each has its number of links.
+/// Formats the protocol versions of a node's links. If there are several, each is shown with its number of links.
 fn protocol(node: &NodeReport) -> String {
     let versions = &node.link_versions;
     let counted = versions.iter().map(|(version, links)| format!("{version} ({links})"));

@@ -1,4 +1,4 @@
-//! `orbweb tail`: prints what is published to a channel, until it is stopped.
+//! `orbweb tail`: prints the publications of a channel until interrupted.
 use std::io::{BufRead as _, BufReader, Write};
 
 use clap::Args;
@@ -13,9 +13,9 @@ use crate::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct TailFlags {
-    /// A channel's name
+    /// A channel name
     channel: String,
-    /// First print so many of the last publications that the channel keeps
+    /// First print this many recent publications from the channel's history
     #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1000))]
     last: u32,
     /// Print each publication as a line of JSON, with offset, publisher and tags
@@ -29,7 +29,7 @@ pub(super) struct TailFlags {
 struct TailedPublication<'a> {
     #[serde(borrow)]
     data: &'a RawValue,
-    /// 0 if the channel keeps nothing.
+    /// 0 if the channel has no history.
     offset: u64,
     info: Option<Publisher>,
 }
@@ -47,7 +47,7 @@ struct HistoryReply {
 
 pub(super) fn tail(flags: &TailFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let client = flags.target.api_client(env)?;
-    // The stream begins before the history is read, so nothing falls between the two.
+    // The stream starts before the history is read, so no publication is missed in between.
     let lines = BufReader::new(client.stream("tail", &[("channel", &flags.channel)])?).lines();
     let seen_offset = if flags.last > 0 { print_last(flags, &client, out)? } else { 0 };
     for line in lines {
@@ -56,10 +56,13 @@ pub(super) fn tail(flags: &TailFlags, env: &ProcessEnv, out: &mut dyn Write) -> 
             print(&line, seen_offset, flags.json, out)?;
         }
     }
-    anyhow::bail!("{} has ended the stream: it leaves, or this reader was too slow", client.url())
+    anyhow::bail!(
+        "{} has closed the stream: it is leaving, or this reader was too slow",
+        client.url()
+    )
 }
 
-/// Prints the end of the history, and returns the offset up to which it goes.
+/// Prints the most recent publications of the history, and returns the latest offset.
 fn print_last(flags: &TailFlags, client: &ApiClient, out: &mut dyn Write) -> anyhow::Result<u64> {
     let params = json!({ "channel": flags.channel, "limit": flags.last, "reverse": true });
     let HistoryReply { publications, offset } = client.call("history", &params)?;
@@ -69,9 +72,9 @@ fn print_last(flags: &TailFlags, client: &ApiClient, out: &mut dyn Write) -> any
     Ok(offset)
 }
 
-/// Prints a publication, unless it has been `seen_offset` in the history.
+/// Prints a publication, unless it was already printed from the history, up to `seen_offset`.
 fn print(line: &str, seen_offset: u64, json: bool, out: &mut dyn Write) -> anyhow::Result<()> {
-    // Between values, it may be there in place of a space.
+    // JSON may contain line breaks as whitespace between values.
     let line = &line.replace(['\r', '\n'], " ");
     let TailedPublication { data, offset, info } = serde_json::from_str(line)?;
     match info {

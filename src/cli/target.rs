@@ -1,4 +1,4 @@
-//! The node that a command asks, over its HTTP API.
+//! The HTTP API client with which commands query a node, and the flags that select that node.
 use std::io::Read;
 use std::time::Duration;
 
@@ -17,31 +17,31 @@ use super::tls;
 use crate::api::Readiness;
 use crate::config::ProcessEnv;
 
-/// How long a node may take to answer; it may ask its peers meanwhile.
+/// The timeout for a request. The node may have to query its peers first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest time that a command can be told to wait.
+/// The maximum wait that a flag can specify.
 const WAIT_MAX: Duration = Duration::from_hours(24);
 
-/// The type of an answer that goes on: a line of JSON for each event.
+/// The content type of a streaming response: one line of JSON per event.
 const STREAM_CONTENT_TYPE: &str = "application/x-ndjson";
-/// The beginning of a node's answer to a request without TLS on a port with it.
+/// The start of a node's response to a plain HTTP request on a TLS port.
 const TLS_ONLY_PREFIX: &str = "this port speaks only TLS";
-/// The beginning of the page at the root of the address for clients.
+/// The start of the root page of the client listener.
 const WELCOME_PAGE_PREFIX: &str = "This is a node of Orbweb";
 
 #[derive(Args, Debug, Default)]
 pub(super) struct TargetFlags {
     #[command(flatten)]
     file: ConfigFlag,
-    /// The node to ask [default: the one that the configuration describes, on this machine]
+    /// The node to query [default: the local node that the configuration describes]
     #[arg(long, value_name = "URL", env = "ORBWEB_NODE")]
     node: Option<String>,
-    /// Key of its API [default: the first of `api.keys`]
+    /// The API key [default: the first of `api.keys`]
     #[arg(long, value_name = "KEY", env = "ORBWEB_API_KEY", hide_env_values = true)]
     api_key: Option<String>,
 }
 
-/// A node to ask.
+/// A client for a node's HTTP API.
 pub(super) struct ApiClient {
     url: String,
     key: Option<String>,
@@ -61,25 +61,26 @@ struct ReplyError {
 }
 
 impl TargetFlags {
-    /// Whether the caller names a node and no configuration, which may then be one of another machine.
+    /// Whether the user specified a node but no configuration. The node may then run on another machine, with another
+    /// configuration.
     pub(super) fn is_node_without_config(&self) -> bool {
         self.node.is_some() && self.file.config.is_none()
     }
 
-    /// Where the configuration is.
+    /// Returns the flag with the location of the configuration.
     pub(super) fn file(&self) -> &ConfigFlag {
         &self.file
     }
 
     pub(super) fn api_client(&self, env: &ProcessEnv) -> anyhow::Result<ApiClient> {
-        // A caller that names the node doesn't need a valid configuration.
+        // A user who specifies the node doesn't need a valid configuration.
         let config = match (self.file.load(env), &self.node, &self.file.config) {
             (Ok(config), ..) => config,
             (Err(_), Some(_), None) => crate::config::Config::default(),
             (Err(error), ..) => return Err(error),
         };
         let local_url = || {
-            // Operators who have a listener of their own connect without TLS.
+            // A separate admin listener doesn't use TLS.
             let uses_tls = config.client.tls.cert.is_some() && config.admin_listen.is_none();
             let scheme = if uses_tls { "https" } else { "http" };
             let mut listen = config.admin_listen.unwrap_or(config.listen);
@@ -101,7 +102,7 @@ impl TargetFlags {
 }
 
 impl ApiClient {
-    /// A node by its URL, with or without `http://`.
+    /// Creates a client for a URL, with or without `http://`.
     pub(super) fn new(url: &str, key: Option<String>) -> anyhow::Result<Self> {
         let url = url.trim_end_matches('/');
         if url.starts_with("https://") {
@@ -128,12 +129,12 @@ impl ApiClient {
         self.key.is_some()
     }
 
-    /// Whether the node is ready; needs no key.
+    /// Checks whether the node is ready. Needs no key.
     pub(super) fn readiness(&self) -> anyhow::Result<Readiness> {
         self.readiness_with_timeout(REQUEST_TIMEOUT)
     }
 
-    /// The same for a caller that has less time.
+    /// Checks readiness with a shorter timeout.
     pub(super) fn readiness_with_timeout(&self, time_limit: Duration) -> anyhow::Result<Readiness> {
         let request = self.agent.get(format!("{}/readyz", self.url));
         let mut response = request
@@ -142,31 +143,31 @@ impl ApiClient {
             .build()
             .call()
             .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not answer", self.url))?;
+            .with_context(|| format!("{} does not respond", self.url))?;
         self.parse_response(&mut response)
     }
 
-    /// Reads an answer of the API, or says what else is at the address.
+    /// Parses an API response. On failure, the error explains what else is at the address.
     fn parse_response<T: DeserializeOwned>(
         &self,
         response: &mut Response<Body>,
     ) -> anyhow::Result<T> {
         let url = &self.url;
         let text = response.body_mut().read_to_string();
-        let text = text.with_context(|| format!("{url} answers with something else than text"))?;
+        let text = text.with_context(|| format!("{url} sent a response that isn't text"))?;
         match serde_json::from_str(&text) {
             Ok(value) => Ok(value),
             Err(_) if text.starts_with(TLS_ONLY_PREFIX) => {
-                bail!("{url} speaks TLS: ask {}", url.replacen("http", "https", 1))
+                bail!("{url} requires TLS: use {}", url.replacen("http", "https", 1))
             }
             Err(_) if self.serves_welcome_page() => bail!(
-                "{url} is the address for clients of an Orbweb node, which answers commands elsewhere: ask the address in its `admin_listen`"
+                "{url} is the client listener of an Orbweb node that serves its API elsewhere: use the address in its `admin_listen`"
             ),
             Err(_) => bail!("{url} is not an Orbweb node"),
         }
     }
 
-    /// Whether the page is there by which a node greets people.
+    /// Whether the address serves a node's welcome page.
     fn serves_welcome_page(&self) -> bool {
         let page = self.agent.get(format!("{}/", self.url)).call();
         let text = page.and_then(|mut page| page.body_mut().read_to_string());
@@ -182,7 +183,7 @@ impl ApiClient {
         self.call_with_timeout(REQUEST_TIMEOUT, method, body)
     }
 
-    /// Calls a method whose answer may take long.
+    /// Calls a method that may take long.
     pub(super) fn call_with_timeout<T: DeserializeOwned>(
         &self,
         time_limit: Duration,
@@ -199,11 +200,11 @@ impl ApiClient {
             .header("content-type", "application/json")
             .send(&serde_json::to_vec(body)?[..])
             .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not answer", self.url))?;
+            .with_context(|| format!("{} does not respond", self.url))?;
         self.unwrap_reply(self.parse_response(&mut response)?)
     }
 
-    /// Asks for an answer that goes on until one side ends it.
+    /// Requests a streaming response, which continues until either side closes it.
     pub(super) fn stream(
         &self,
         method: &str,
@@ -220,7 +221,7 @@ impl ApiClient {
             .header("x-api-key", self.key()?)
             .call()
             .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not answer", self.url))?;
+            .with_context(|| format!("{} does not respond", self.url))?;
         let content_type = response
             .headers()
             .get("content-type")
@@ -229,7 +230,7 @@ impl ApiClient {
             return Ok(response.into_body().into_reader());
         }
         self.unwrap_reply::<Value>(self.parse_response(&mut response)?)?;
-        bail!("{} answers `{method}` with something else than a stream", self.url)
+        bail!("{} did not respond to `{method}` with a stream", self.url)
     }
 
     fn key(&self) -> anyhow::Result<&str> {
@@ -240,17 +241,17 @@ impl ApiClient {
         match reply {
             ApiReply { error: Some(error), .. } => bail!("{}: {}", self.url, error.message),
             ApiReply { result: Some(result), .. } => Ok(result),
-            ApiReply { .. } => bail!("{} answered neither result nor error", self.url),
+            ApiReply { .. } => bail!("{} returned neither a result nor an error", self.url),
         }
     }
 }
 
-/// Whether a call failed because its time was over.
+/// Whether a call timed out.
 pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ureq::Error::Timeout(_)))
 }
 
-/// Reads how long a command is to wait.
+/// Parses how long a command should wait.
 pub(super) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let max = humantime::format_duration(WAIT_MAX);

@@ -1,4 +1,4 @@
-//! The commands as an operator types them, against a node that answers from a script.
+//! Tests of the commands as an operator types them, against a fake node with scripted responses.
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::peers::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
-#[expect(clippy::duplicate_mod, reason = "the tests of `node` make certificates by it, too")]
+#[expect(clippy::duplicate_mod, reason = "the tests of `node` also use it to create certificates")]
 #[path = "../peers/tests/ca.rs"]
 mod ca;
 mod config;
@@ -44,7 +44,7 @@ fn temp_file(text: &str) -> tempfile::NamedTempFile {
     file
 }
 
-/// A node that gives these answers at these paths, and refuses wrong keys.
+/// Starts a fake node that serves these responses at these paths, and refuses wrong API keys.
 fn fake_node(responses: &[(&str, u16, Value)]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -72,7 +72,7 @@ fn fake_node(responses: &[(&str, u16, Value)]) -> SocketAddr {
             let head = format!(
                 "HTTP/1.1 {status} x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
             );
-            // The body of a request isn't read, so the client may be gone early.
+            // The request body isn't read, so the client may disconnect early.
             let _ = stream.write_all(format!("{head}{body}").as_bytes());
         }
     });
@@ -112,7 +112,7 @@ fn serve_flags_work_with_and_without_the_subcommand() {
 fn the_banner_shows_where_to_connect() {
     let config =
         |line: &str| match Cli::try_parse_from(["orbweb"].into_iter().chain(line.split(' '))) {
-            Ok(cli) => cli.serve.load(&ProcessEnv::default()).expect("a sound configuration"),
+            Ok(cli) => cli.serve.load(&ProcessEnv::default()).expect("a valid configuration"),
             Err(error) => panic!("{error}"),
         };
     let standalone = serve::banner(&config("--name n1 --dev"));
@@ -121,8 +121,8 @@ fn the_banner_shows_where_to_connect() {
         standalone,
         format!(
             "Orbweb {version}, node n1\n  clients  ws://127.0.0.1:8000/connection/websocket\n  \
-             API      http://127.0.0.1:8000/api (closed: no `api.keys`)\n  \
-             demo     http://127.0.0.1:8000/demo\n  peers    none: a node alone\n"
+             API      http://127.0.0.1:8000/api (disabled: no `api.keys`)\n  \
+             demo     http://127.0.0.1:8000/demo\n  peers    none (standalone)\n"
         )
     );
     let clustered =
@@ -180,13 +180,13 @@ fn tokens_need_a_secret() {
 #[test]
 fn health_checks_need_no_key() {
     let up = fake_node(&[ready()]);
-    let (code, text) = orbweb(&format!("status --ready --node {up}")).expect("an answer");
+    let (code, text) = orbweb(&format!("status --ready --node {up}")).expect("a response");
     assert_eq!((code, text), (ExitCode::SUCCESS, format!("http://{up} is ready\n")));
-    let (code, text) = orbweb(&format!("status --node {up}")).expect("an answer");
+    let (code, text) = orbweb(&format!("status --node {up}")).expect("a response");
     assert!(code == ExitCode::SUCCESS && text.contains("give a key"));
     let not_ready = json!({"ready": false, "reasons": ["no link to a peer yet", "joining"]});
     let joining = fake_node(&[("/readyz", 503, not_ready)]);
-    let (code, text) = orbweb(&format!("status --ready --node {joining}")).expect("an answer");
+    let (code, text) = orbweb(&format!("status --ready --node {joining}")).expect("a response");
     assert_eq!(code, ExitCode::FAILURE);
     assert_eq!(text, format!("http://{joining} is not ready: no link to a peer yet; joining\n"));
 }
@@ -210,10 +210,10 @@ fn a_node_that_does_not_respond_is_an_error() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = free.local_addr().expect("bound");
     drop(free);
-    let error = orbweb(&format!("status --node {address}")).expect_err("nobody is there");
-    assert!(error.contains("does not answer"), "{error}");
+    let error = orbweb(&format!("status --node {address}")).expect_err("nothing is listening");
+    assert!(error.contains("does not respond"), "{error}");
     let other = fake_node(&[("/readyz", 200, json!("hello"))]);
-    let error = orbweb(&format!("status --node {other}")).expect_err("not one of ours");
+    let error = orbweb(&format!("status --node {other}")).expect_err("not an Orbweb node");
     assert!(error.contains("is not an Orbweb node"), "{error}");
 }
 
@@ -226,7 +226,7 @@ fn status_shows_nodes_and_where_they_disagree() {
     let nodes = json!([report("n1", "up", "aa"), mixed, silent]);
     let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     let (code, text) =
-        orbweb(&format!("status --node {address} --api-key right")).expect("an answer");
+        orbweb(&format!("status --node {address} --api-key right")).expect("a response");
     assert_eq!(code, ExitCode::SUCCESS);
     let text = text.replace(&format!("http://{address} is ready\n"), "");
     assert_eq!(
@@ -236,13 +236,13 @@ NAME    INCARNATION  STATE   SERVING  SLOTS   UNDER-REPLICATED  LINKS  PROTOCOL 
 n1      1a2b3c4d     up      full     5461+3  0                 2      1             1200   1h 2m 5s  0.1.0    http://n1:8000, 10.0.0.1:7400
 node-2  1a2b3c4d     up      full     5461+3  0                 2      1 (1), 2 (1)  1200   1h 2m 5s  0.1.0    http://node-2:8000, 10.0.0.1:7400
 n3      1a2b3c4d     silent  full     5461+3  0                 2      -             1200   1h 2m 5s  0.1.0    http://n3:8000, 10.0.0.1:7400
-warning: n3 doesn't answer
-warning: nodes disagree on the view, so some are out of touch: n1 / node-2
+warning: n3 doesn't respond
+warning: nodes disagree on the view, so some have lost contact: n1 / node-2
 "
     );
     let key = [("ORBWEB_API_KEYS", "right-and-long-enough,other-and-long-enough")];
     let (_, text) =
-        orbweb_with_env(&key, &format!("status --json --node {address}")).expect("an answer");
+        orbweb_with_env(&key, &format!("status --json --node {address}")).expect("a response");
     let document: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!((&document["ready"], &document["views_agree"]), (&json!(true), &json!(false)));
     assert_eq!(document["nodes"], nodes);
@@ -250,7 +250,7 @@ warning: nodes disagree on the view, so some are out of touch: n1 / node-2
     let key = [("ORBWEB_API_KEYS_FILE", keys.path().to_str().expect("UTF-8"))];
     assert!(
         orbweb_with_env(&key, &format!("status --node {address}"))
-            .expect("an answer")
+            .expect("a response")
             .1
             .contains("n3")
     );
@@ -275,16 +275,17 @@ fn status_warns_of_missing_replicas() {
     }
     let nodes = json!([degraded, repairing, orphaned]);
     let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
-    let (_, text) = orbweb(&format!("status --node {address} --api-key right")).expect("an answer");
+    let (_, text) =
+        orbweb(&format!("status --node {address} --api-key right")).expect("a response");
     let (_, warnings) = text.split_once("warning: ").expect("a warning");
     assert_eq!(
         warnings,
-        "n4 is gone without having left: start it again\n\
-         warning: n3 may hold the only copy of data in 5 slots: don't stop it yet\n\
-         warning: n1 is degraded: it acknowledges with fewer copies\n\
-         warning: n1 has too few copies of 7 slots: add nodes\n\
-         warning: n2 has too few copies of 9 slots: copies of 2 slots are being made\n\
-         warning: nodes are set to different `copies`, and all go by the least: 2 on n2; 3 on n1, n3\n"
+        "n4 disappeared without leaving the cluster: restart it\n\
+         warning: n3 may have the only replica of data in 5 slots: don't stop it yet\n\
+         warning: n1 is degraded: it acknowledges with fewer replicas\n\
+         warning: n1 has too few replicas of 7 slots: add nodes\n\
+         warning: n2 has too few replicas of 9 slots: repairing 2 slots\n\
+         warning: nodes have different values of `copies`, and the smallest applies: 2 on n2; 3 on n1, n3\n"
     );
 }
 
@@ -294,12 +295,12 @@ fn owner_shows_the_slot_and_nodes_of_a_key() {
     let location = json!({"slot": 5808, "owner": n("n1"), "successors": [n("n2"), n("n3")]});
     let address = fake_node(&[("/api/owner", 200, json!({"result": location}))]);
     let line = format!("owner alice --node {address} --api-key right");
-    let (_, text) = orbweb(&line).expect("an answer");
+    let (_, text) = orbweb(&line).expect("a response");
     assert_eq!(
         text,
         "slot        5808\nowner       n1@1a2b3c4d\nsuccessors  n2@1a2b3c4d, n3@1a2b3c4d\n"
     );
-    let (_, text) = orbweb(&format!("{line} --json")).expect("an answer");
+    let (_, text) = orbweb(&format!("{line} --json")).expect("a response");
     assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), location);
     let error = orbweb(&format!("owner alice --node {address}")).expect_err("no key");
     assert!(error.contains("needs a key"), "{error}");

@@ -1,4 +1,4 @@
-//! `orbweb token`: makes tokens, as the operator's own service would do, and says why a node refuses one.
+//! `orbweb token`: creates tokens as the operator's backend would, and explains why a node refuses a token.
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::reading;
 mod admission;
 mod check;
 
-/// Longest file of a private key in bytes.
+/// The maximum size of a private key file in bytes.
 const KEY_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Args, Debug)]
@@ -43,30 +43,30 @@ pub(super) struct TokenFlags {
     /// A channel that the server subscribes the user to; repeatable
     #[arg(long = "channel", value_name = "CHANNEL")]
     channels: Vec<String>,
-    /// Make a subscription token for this channel in place of a connect token
+    /// Create a subscription token for this channel instead of a connect token
     #[arg(long, value_name = "CHANNEL", conflicts_with = "channels")]
     subscribe: Option<String>,
-    /// Further claims, such as `jti`, `meta`, `subs` or `expire_at`, as a JSON object
+    /// Additional claims, such as `jti`, `meta`, `subs` or `expire_at`, as a JSON object
     #[arg(long, value_name = "JSON")]
     claims: Option<String>,
-    /// The algorithm of the signature [default: that of the first secret in the configuration]
+    /// The signature algorithm [default: that of the first secret in the configuration]
     #[arg(long, value_name = "NAME", value_parser = parse_algorithm)]
     algorithm: Option<Algorithm>,
-    /// A file with the private key (PEM) that signs [default: a secret of the configuration]
+    /// A file with the private signing key (PEM) [default: a secret from the configuration]
     #[arg(long, value_name = "FILE", requires = "algorithm")]
     key_file: Option<PathBuf>,
-    /// The id of the key (`kid`), if the node knows several
+    /// The key id (`kid`), if the node has several keys
     #[arg(long, value_name = "ID")]
     key_id: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
 enum TokenCommand {
-    /// Say whether a node with this configuration accepts a token, and why not; exit code 0 = it does
+    /// Check whether a node with this configuration accepts a token, and why not; exit code 0 = it does
     Check(check::CheckFlags),
 }
 
-/// The claims of a token by their names, as they stand in it.
+/// The claims of a token by name, as raw JSON.
 type ClaimMap = BTreeMap<String, Box<RawValue>>;
 
 pub(super) fn token(flags: &TokenFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
@@ -84,7 +84,7 @@ pub(super) fn token(flags: &TokenFlags, env: &ProcessEnv, out: &mut dyn Write) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// The claims that the flags ask for. Those of `--claims` count first.
+/// Builds the claims from the flags. Those in `--claims` take precedence.
 fn build_claims(flags: &TokenFlags, config: &Config, now: u64) -> anyhow::Result<ClaimMap> {
     let standard = json!({
         "sub": flags.user,
@@ -115,7 +115,7 @@ fn parse_algorithm(name: &str) -> Result<Algorithm, String> {
     Algorithm::from_name(name).ok_or_else(|| format!("it must be one of {}", names()))
 }
 
-/// The configuration with all keys of tokens.
+/// Loads the configuration with all token keys.
 fn load_token_config(file: &ConfigFlag, env: &ProcessEnv) -> anyhow::Result<Config> {
     let mut config = file.load_without_secrets(env)?;
     let read = config.read_token_secret().and_then(|()| config.read_token_keys());
@@ -123,7 +123,7 @@ fn load_token_config(file: &ConfigFlag, env: &ProcessEnv) -> anyhow::Result<Conf
     Ok(config)
 }
 
-/// Seconds of the Unix epoch.
+/// Returns the Unix time in seconds.
 fn now() -> anyhow::Result<u64> {
     Ok(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs())
 }
@@ -136,7 +136,8 @@ fn private_key(file: &Path, algorithm: Option<Algorithm>) -> anyhow::Result<Sign
     SigningKey::parse(algorithm, text.trim()).with_context(|| file.display().to_string())
 }
 
-/// The first secret of the configuration that fits, with its id. `for_subscription`: it is for a subscription token.
+/// Returns the first matching secret in the configuration, with its key id. `for_subscription` is set for a
+/// subscription token.
 fn find_secret(
     config: &Config,
     wanted: Option<Algorithm>,
@@ -157,14 +158,14 @@ fn find_secret(
     match wanted {
         Some(algorithm) if !algorithm.is_symmetric() => {
             bail!(
-                "a node has only the public half of such a key: give the private one by --key-file"
+                "a node has only the public key for this algorithm: pass the private key with --key-file"
             )
         }
         Some(algorithm) => {
             bail!("the configuration has no secret for {} in `token.keys`", algorithm.name())
         }
         None => bail!(
-            "`token.hmac_secret` is not set: give it by --config or ORBWEB_TOKEN_HMAC_SECRET, or sign with a private key by --algorithm and --key-file"
+            "`token.hmac_secret` is not set: set it with --config or ORBWEB_TOKEN_HMAC_SECRET, or sign with a private key using --algorithm and --key-file"
         ),
     }
 }

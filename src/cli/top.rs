@@ -1,5 +1,5 @@
-//! `orbweb top`: whether a cluster is well, its nodes, what happened, its busiest channels and slowest clients, in a
-//! terminal. It is refreshed while somebody looks. The admin page shows the same.
+//! `orbweb top`: a live terminal view of a cluster's health, nodes, events, busiest channels and slowest clients. The
+//! admin page shows the same data.
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -24,27 +24,27 @@ mod screen;
 
 use screen::Screen;
 
-/// Shortest pause between two questions.
+/// The minimum refresh interval.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// Lines and columns of what is printed once.
+/// The rows and columns for `--once`.
 const ONCE_SIZE: (usize, usize) = (usize::MAX, 100);
-/// Lines and columns of a terminal that doesn't tell its size.
+/// The rows and columns of a terminal that doesn't report its size.
 const DEFAULT_TERMINAL_SIZE: (usize, usize) = (40, 100);
 
 #[derive(Args, Debug)]
 pub(super) struct TopFlags {
     #[command(flatten)]
     target: TargetFlags,
-    /// Print everything once and end
+    /// Print everything once and exit
     #[arg(long)]
     once: bool,
     /// Print JSON
     #[arg(long, requires = "once")]
     json: bool,
-    /// The order of the nodes; the key `s` changes it
+    /// The sort order of the nodes; press `s` to change it
     #[arg(long, value_name = "COLUMN", default_value = "name")]
     sort: Column,
-    /// Pause between two questions
+    /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_wait_duration)]
     every: Duration,
 }
@@ -94,7 +94,7 @@ impl Column {
     }
 }
 
-/// All that is shown, and the JSON for scripts.
+/// Everything that is displayed. Also the JSON output for scripts.
 #[derive(Serialize, Debug)]
 struct Overview {
     nodes: Vec<NodeReport>,
@@ -128,17 +128,17 @@ pub(super) fn top(flags: &TopFlags, env: &ProcessEnv, out: &mut dyn Write) -> Co
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(watch(Arc::new(client), flags.sort, flags.every));
-    // A question that is still open would keep the process for some seconds.
+    // A request in flight would keep the process alive for several seconds.
     runtime.shutdown_background();
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Shows the cluster until somebody presses `q` or Ctrl-C.
+/// Shows the cluster until the user presses `q` or Ctrl-C.
 async fn watch(client: Arc<ApiClient>, mut sort: Column, interval: Duration) -> anyhow::Result<()> {
-    // The first answer comes before the screen is cleared, so that a wrong key or address is told plainly.
+    // The first fetch happens before the screen is cleared, so that an error about the key or address stays readable.
     let mut overview = fetch(&client).await?;
     let mut keys = KeyPresses::listen()?;
-    // The screen commands the terminal itself.
+    // The screen writes escape sequences, so it bypasses the sanitizing writer.
     let mut out = io::stdout();
     let mut screen = Screen::open(&mut out)?;
     let mut last_error = None;
@@ -160,7 +160,7 @@ async fn watch(client: Arc<ApiClient>, mut sort: Column, interval: Duration) -> 
                         Ok(new) => overview = new,
                         Err(error) => last_error = Some(format!("{error:#}")),
                     },
-                    // Nobody should wait for a node that hangs.
+                    // Ctrl-C must work while the node hangs.
                     _ = ctrl_c() => return Ok(()),
                 },
             },
@@ -174,7 +174,7 @@ async fn fetch(client: &Arc<ApiClient>) -> anyhow::Result<Overview> {
     spawn_blocking(move || Overview::fetch(&client)).await?
 }
 
-/// Lines and columns of the terminal.
+/// Returns the rows and columns of the terminal.
 fn terminal_size() -> (usize, usize) {
     let window_size = tcgetwinsize(io::stdout())
         .ok()

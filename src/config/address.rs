@@ -1,22 +1,22 @@
-//! Addresses as operators write them: a host and a port. Resolves no names.
+//! Parses `HOST:PORT` addresses. Never resolves names.
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use thiserror::Error;
 
-/// The port for peers (UDP) if an address has none.
+/// The default UDP port for peers.
 pub const MESH_PORT_DEFAULT: u16 = 7400;
-/// Longest DNS name in bytes (RFC 1035, section 2.3.4).
+/// Maximum length of a DNS name in bytes (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 
-/// The text isn't a host with an optional port.
+/// The string isn't a host with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("not a host name or IP address with an optional port")]
 pub struct AddressError;
 
-/// A host name or IP address, and a port. Names in `join` are looked up again and again while the
-/// node runs; the one in `mesh_advertise` only at start, until it has an address.
+/// A host name or IP address, and a port. Names in `join` are resolved periodically while the node runs. The name in
+/// `mesh_advertise` is resolved only at startup, until that succeeds.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct HostPort {
     /// A DNS name or an IP address, without brackets.
@@ -66,7 +66,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Splits an IPv6 address without brackets whose end looks like a port: four or five decimal digits. `fd00::1:7400`
+/// Splits an unbracketed IPv6 address whose last group looks like a port: four or five decimal digits. `fd00::1:7400`
 /// may mean port 7400 of `fd00::1`, or an address without a port.
 fn split_ambiguous_ipv6(text: &str) -> Option<(Ipv6Addr, u16)> {
     let (host, port) = text.rsplit_once(':')?;
@@ -74,7 +74,7 @@ fn split_ambiguous_ipv6(text: &str) -> Option<(Ipv6Addr, u16)> {
     Some((host.parse().ok()?, port.parse().ok().filter(|_| looks_like_port)?))
 }
 
-/// For the message that refuses a value: how to write the IPv6 address in it that can be read in two ways.
+/// A hint for a rejected value: how to write the ambiguous IPv6 address in it.
 pub fn hint(value: &str) -> Option<String> {
     let is_address_char = |c: char| c.is_ascii_hexdigit() || matches!(c, ':' | '.' | '[' | ']');
     let mut parts = value.split(|c| !is_address_char(c));
@@ -83,7 +83,7 @@ pub fn hint(value: &str) -> Option<String> {
     Some(format!("write [{host}]:{port} for port {port} of {host}{}", whole.unwrap_or_default()))
 }
 
-/// Reads an IP address with an optional port.
+/// Parses an IP address with an optional port.
 pub(crate) fn parse_ip_and_port(text: &str, port_default: u16) -> Option<SocketAddr> {
     if split_ambiguous_ipv6(text).is_some() {
         return None;

@@ -1,8 +1,8 @@
-//! Second names of settings: those of Centrifugo, where they mean the same. Loading a configuration turns them
-//! into the names that the list of knobs has.
+//! Aliases of settings: Centrifugo's names, where the meaning is the same. The loader resolves them to the canonical
+//! keys.
 use std::borrow::Cow;
 
-/// Centrifugo's names of settings, and ours.
+/// Pairs of Centrifugo's name and the canonical key.
 const SETTINGS: [(&str, &str); 9] = [
     ("client.allow_anonymous_connect_without_token", "client.allow_anonymous"),
     ("client.channel_limit", "client.channels_max"),
@@ -14,10 +14,10 @@ const SETTINGS: [(&str, &str); 9] = [
     ("client.stale_close_delay", "client.auth_timeout"),
     ("client.user_connection_limit", "per_user.connections_max"),
 ];
-/// The same for options of channels.
+/// The same for channel options.
 const OPTIONS: [(&str, &str); 1] = [("force_recovery", "recovery")];
 
-/// The key that a name in a configuration means.
+/// Resolves an alias to its key. Other names are returned unchanged.
 pub(super) fn canonical_key(name: &str) -> Cow<'_, str> {
     let lookup = |names: &[(&str, &'static str)], name: &str| {
         names.iter().find(|(alias, _)| *alias == name).map(|(_, key)| *key)
@@ -32,17 +32,17 @@ pub(super) fn canonical_key(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// Whether a table holds options of channels.
+/// Whether a table contains channel options.
 pub(super) fn is_channel_table(table: &str) -> bool {
     matches!(table, "channels" | "inbox") || table.starts_with("namespaces.")
 }
 
-/// The second names of settings.
+/// The aliases of settings.
 pub(super) fn setting_aliases() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().map(|(name, _)| *name)
 }
 
-/// The second names of options of channels.
+/// The aliases of channel options.
 pub(super) fn option_aliases() -> impl Iterator<Item = &'static str> + Clone {
     OPTIONS.iter().map(|(name, _)| *name)
 }
@@ -70,7 +70,7 @@ mod tests {
         assert_eq!(
             canonical_key("force_recovery"),
             "force_recovery",
-            "only in a table of channels"
+            "only in a table of channel options"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Keys of the server API, as the operator writes them: texts, which open everything, and tables, which have a name
-//! and rights. The API compares what callers send with their hashes.
+//! API keys in the configuration: plain strings, which have all rights, and tables, which have a name and a list of
+//! rights. The API authenticates callers by comparing hashes.
 use std::fmt;
 
 use ring::digest::{SHA256, digest};
@@ -10,61 +10,61 @@ use super::secret::{MASK, SecretString};
 use super::settings::has_only_key_chars;
 use super::value::{Raw, SettingValue, parse_toml_lists};
 
-/// Longest name of a key in bytes. Logs and metrics show it.
+/// Maximum length of a key's name in bytes. The name appears in logs and metrics.
 const NAME_BYTES_MAX: usize = 64;
 
 orbweb_cores::named_enum! {
-    /// Something that a key may be good for.
+    /// A right that an API key can grant.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ApiRight,
-    /// The word for it.
+    /// The right's name in the configuration.
     name {
         /// Send messages to channels and users.
         Publish: "publish",
-        /// See channels, users and nodes.
+        /// Inspect channels, users and nodes.
         Read: "read",
-        /// Change what users have, end connections, and make nodes leave.
+        /// Modify user data, close connections, and drain nodes.
         Manage: "manage",
     }
 }
 
-/// The SHA-256 of a key.
+/// The SHA-256 hash of a key.
 pub type KeyHash = [u8; 32];
 
-/// A key as the server API needs it.
+/// A key for the server API.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiKey {
-    /// Its name in logs and metrics; empty if it was written as a text alone.
+    /// The name in logs and metrics; empty if the key was configured as a plain string.
     pub name: String,
-    /// The rights that it gives.
+    /// The rights that the key grants.
     pub rights: Vec<ApiRight>,
-    /// Its hash.
+    /// The hash of the key.
     pub hash: KeyHash,
-    /// The key itself, if the operator gave it.
+    /// The key itself, unless only its hash is configured.
     secret: Option<SecretString>,
 }
 
 /// The value of `api.keys`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ApiKeys {
-    /// Keys without a name, with all rights.
+    /// Unnamed keys, which have all rights.
     pub(super) unnamed: Vec<SecretString>,
     named: Vec<ApiKey>,
 }
 
 impl ApiKey {
-    /// A key without a name, which has all rights.
+    /// Creates an unnamed key, which has all rights.
     pub fn unnamed(secret: &SecretString) -> Self {
         let (rights, secret) = (ApiRight::ALL.to_vec(), secret.clone());
         Self { name: String::new(), rights, hash: hash(&secret), secret: Some(secret) }
     }
 
-    /// The key that one of the given texts is.
+    /// Finds the key that matches one of the candidates.
     pub fn find_match<T: AsRef<[u8]>>(
         keys: &[Self],
         candidate: impl IntoIterator<Item = T>,
     ) -> Option<&Self> {
-        // Every hash is compared to its end, and with all keys, so that the time taken tells nothing about them.
+        // Compare every hash in full and against all keys, so that timing leaks nothing about them.
         let mut found = u64::MAX;
         for candidate in candidate {
             let candidate = digest(&SHA256, candidate.as_ref());
@@ -75,7 +75,7 @@ impl ApiKey {
         usize::try_from(found).ok().and_then(|index| keys.get(index))
     }
 
-    /// The same key with one more right.
+    /// Adds a right to the key.
     pub fn with_right(mut self, right: ApiRight) -> Self {
         if !self.rights.contains(&right) {
             self.rights.push(right);
@@ -85,13 +85,12 @@ impl ApiKey {
 }
 
 impl ApiKeys {
-    /// Whether there is no key, so that the API is closed.
+    /// Whether there is no key, which disables the API.
     pub fn is_empty(&self) -> bool {
         self.unnamed.is_empty() && self.named.is_empty()
     }
 
-    /// The key for commands on this machine: the first that is there as a text. One with all rights comes before
-    /// others.
+    /// The key for local CLI commands: the first whose secret is configured. Keys with all rights take precedence.
     pub fn first(&self) -> Option<&SecretString> {
         let has_all_rights =
             |key: &&ApiKey| ApiRight::ALL.iter().all(|right| key.rights.contains(right));
@@ -100,7 +99,7 @@ impl ApiKeys {
         self.unnamed.first().or(with_all_rights).or_else(|| self.secrets().next())
     }
 
-    /// All keys that are there as texts.
+    /// The secrets of all keys, except those configured as a hash.
     pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
         self.unnamed.iter().chain(self.named.iter().filter_map(|key| key.secret.as_ref()))
     }
@@ -110,7 +109,7 @@ impl ApiKeys {
         self.unnamed.iter().map(ApiKey::unnamed).chain(self.named.iter().cloned()).collect()
     }
 
-    /// Says which named key is there twice: its rights would depend on which of the two is found.
+    /// Reports a named key whose secret is a duplicate: its rights would depend on which entry matches.
     pub(super) fn duplicate_error(&self) -> Option<String> {
         let all = self.all();
         let earlier =
@@ -119,7 +118,7 @@ impl ApiKeys {
         let (_, duplicate) = named.into_iter().find(|(index, key)| earlier(*index, key))?;
         let name = &duplicate.name;
         Some(format!(
-            "`api.keys`: the secret of the key `{name}` is there twice: give each key its own, made by `orbweb secret`"
+            "`api.keys`: the secret of the key `{name}` is a duplicate: give each key its own, generated by `orbweb secret`"
         ))
     }
 }
@@ -136,7 +135,7 @@ fn hash(secret: &SecretString) -> KeyHash {
     hash
 }
 
-/// Shows no secret and no hash, because a short secret can be found from its hash.
+/// Omits the secret and the hash, because a short secret can be brute-forced from its hash.
 impl fmt::Debug for ApiKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ApiKey")
@@ -146,7 +145,7 @@ impl fmt::Debug for ApiKey {
     }
 }
 
-/// One part of the list.
+/// One entry of `api.keys`.
 enum KeyEntry {
     Unnamed(SecretString),
     Named(ApiKey),
@@ -193,7 +192,7 @@ impl SettingValue for ApiKeys {
 }
 
 impl ApiKey {
-    /// Reads a table, or says what is wrong with it, without its secret.
+    /// Parses a table. The error never contains the secret.
     fn from_table(table: &Table) -> Result<Self, String> {
         let fields = ["name", "rights", "secret", "sha256"];
         if let Some(other) = table.keys().find(|key| !fields.contains(&key.as_str())) {
@@ -263,7 +262,7 @@ fn from_hex(text: &str) -> Option<KeyHash> {
     Some(hash)
 }
 
-/// For the message that refuses a list: what is wrong with the first table in it that isn't a key.
+/// A hint for a rejected list: what is wrong with its first invalid table.
 pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
     let lists;
     let parts = match raw {
@@ -280,7 +279,7 @@ pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
     let (index, table, reason) = invalid.next()?;
     let name = table.get("name").and_then(Value::as_str).filter(|name| is_valid_name(name));
     let key = name.map_or_else(|| format!("key {}", index + 1), |name| format!("the key `{name}`"));
-    Some(format!("{key} is wrong: {reason}"))
+    Some(format!("{key} is invalid: {reason}"))
 }
 
 #[cfg(test)]
@@ -302,7 +301,7 @@ mod tests {
             r#"["{SECRET}", {{ name = "a", rights = ["read"], secret = "{SECRET}" }},
                 {{ name = "b", rights = ["publish", "manage"], sha256 = "{HASH}" }}]"#
         );
-        let keys = ApiKeys::read(Raw::Toml(&list(&text))).expect("sound keys");
+        let keys = ApiKeys::read(Raw::Toml(&list(&text))).expect("valid keys");
         let all = keys.all();
         assert!(all.iter().all(|key| key.hash == all[0].hash));
         let rights: Vec<_> = all.iter().map(|key| (key.name.as_str(), key.rights.len())).collect();
@@ -316,7 +315,7 @@ mod tests {
     #[test]
     fn the_cli_prefers_a_key_with_all_rights() {
         let first = |text: &str| {
-            let keys = ApiKeys::read(Raw::Toml(&list(text))).expect("sound keys");
+            let keys = ApiKeys::read(Raw::Toml(&list(text))).expect("valid keys");
             keys.first().map(|key| key.expose().to_owned())
         };
         let (read, hashed) = (
@@ -332,9 +331,9 @@ mod tests {
     #[test]
     fn an_invalid_key_is_reported_with_the_reason() {
         for (entry, expected) in [
-            (r#"{ rights = ["read"], secret = "s3cret" }"#, "key 2 is wrong: `name` must be"),
+            (r#"{ rights = ["read"], secret = "s3cret" }"#, "key 2 is invalid: `name` must be"),
             (r#"{ name = "a b", rights = ["read"], secret = "s3cret" }"#, "`name` must be"),
-            (r#"{ name = "a", secret = "s3cret" }"#, "the key `a` is wrong: `rights` must be"),
+            (r#"{ name = "a", secret = "s3cret" }"#, "the key `a` is invalid: `rights` must be"),
             (r#"{ name = "a", rights = ["write"], secret = "s3cret" }"#, "\"publish\", \"read\""),
             (r#"{ name = "a", rights = ["read"] }"#, "either `secret` or `sha256`"),
             (r#"{ name = "a", rights = ["read"], secret = "s3cret", sha256 = "0" }"#, "either"),

@@ -1,4 +1,4 @@
-//! Options of channels: of those without a namespace, of each namespace, and of inboxes.
+//! Channel options: for channels without a namespace, for each namespace, and for inboxes.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -9,61 +9,60 @@ use super::hook::HookName;
 use super::permissions::Permissions;
 use crate::protocol::channel::{Channel, ChannelOptions};
 
-/// The options of a group of channels: what clients may do, and what the cluster keeps. The
-/// defaults allow nothing and keep nothing.
+/// The options of a group of channels: what clients may do, and what the cluster stores. The defaults allow nothing and
+/// store nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Namespace {
-    /// How many publications each channel keeps; 0 (default) = none, and delivery at most once.
+    /// How many publications each channel retains; 0 (default) = no history, and at-most-once delivery.
     pub history_size: u32,
-    /// How long they are kept; needs `history_size`.
+    /// How long publications are retained; requires `history_size`.
     #[serde(with = "humantime_serde")]
     pub history_ttl: Duration,
-    /// Whether clients can continue from a position; needs history.
+    /// Whether clients can resume from a position; requires history.
     pub recovery: bool,
-    /// Whether the owner keeps a list of the subscribers.
+    /// Whether the owner tracks who is subscribed.
     pub presence: bool,
-    /// Whether subscribers are told when others join and leave.
+    /// Whether subscribers are notified when others join and leave.
     pub join_leave: bool,
     /// Whether clients may subscribe.
     pub allow_subscribe: bool,
     /// Whether clients may publish; they must be subscribed to the channel.
     pub allow_publish: bool,
-    /// Whether subscribed clients may ask who is subscribed; needs `presence`.
+    /// Whether subscribed clients may query presence; requires `presence`.
     pub allow_presence: bool,
-    /// Whether subscribed clients may read history; needs history.
+    /// Whether subscribed clients may read history; requires history.
     pub allow_history: bool,
-    /// Whether subscribers may ask for publications with certain tags only.
+    /// Whether subscribers may filter publications by tags.
     pub allow_tags_filter: bool,
-    /// Whether clients that ask for it get only what changed in the payload.
+    /// Whether clients may request delta compression of payloads.
     pub delta: bool,
-    /// More permissions, as options with Centrifugo's names.
+    /// Further permissions, from the options with Centrifugo's names.
     pub rights: Permissions,
-    /// How to treat a client that reads its publications too slowly.
+    /// What happens to a slow consumer.
     pub slow_reader: SlowConsumerPolicy,
-    /// Maximum number of commands a second for these channels, of all clients of a node together; 0
-    /// (default) = no limit.
+    /// Maximum commands per second for these channels, across all clients of a node; 0 (default) = no limit.
     pub commands_per_second: u32,
-    /// The same for publications alone.
+    /// The same limit for publications only.
     pub publications_per_second: u32,
     /// The hook for clients that subscribe without a token.
     pub subscribe_hook: HookName,
-    /// The hook for subscriptions whose time is over.
+    /// The hook for expired subscriptions.
     pub sub_refresh_hook: HookName,
-    /// The hook for publications of clients.
+    /// The hook for client publications.
     pub publish_hook: HookName,
 }
 
-/// How to treat a client that reads publications more slowly than they come.
+/// What happens to a client that reads publications more slowly than they arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SlowConsumerPolicy {
-    /// It is disconnected, comes back, and recovers what it missed if the channel has `recovery`.
+    /// Disconnect it. After reconnecting, it recovers what it missed if the channel has `recovery`.
     #[default]
     Disconnect,
-    /// The oldest publications that wait for it are dropped.
+    /// Drop the oldest publications queued for it.
     DropOldest,
-    /// Only the latest publication of the channel waits for it.
+    /// Keep only the channel's latest publication queued for it.
     Latest,
 }
 
@@ -91,18 +90,18 @@ pub struct Channels {
     pub inbox: Namespace,
     /// `@user`: keeps nothing, and only owners publish there.
     pub status: Box<Namespace>,
-    /// The names of private channels begin so, as `token.private_prefix` says; empty = there are none.
+    /// The name prefix of private channels, from `token.private_prefix`; empty = there are none.
     pub private_prefix: String,
-    /// Turns every `allow_*` on: for development only.
+    /// Enables every `allow_*` option. For development only.
     pub dev: bool,
 }
 
-/// The table of the configuration that has a channel's options. Its text is the table's name.
+/// The configuration table that contains a channel's options. `Display` prints the table's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Table<'a> {
     /// `channels`, for channels without a namespace.
     WithoutNamespace,
-    /// `namespaces.NAME`, which may not be configured.
+    /// `namespaces.NAME`, which might not be configured.
     Named(&'a str),
     /// `inbox`.
     Inbox,
@@ -111,8 +110,8 @@ pub enum Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// The table for a channel. Names of private channels begin with a sign that isn't part of the namespace:
-    /// with `private_prefix` `$`, `$chat:x` is a channel of `chat`.
+    /// The table for a channel. The private prefix isn't part of the namespace: with `private_prefix` `$`, `$chat:x`
+    /// belongs to `chat`.
     pub fn of(channel: &'a Channel, private_prefix: &str) -> Self {
         match channel.namespace() {
             _ if channel.inbox_user().is_some() => Self::Inbox,
@@ -138,19 +137,19 @@ impl fmt::Display for Table<'_> {
     }
 }
 
-/// Longest name of a namespace: it is part of every channel name.
+/// Maximum length of a namespace name, which is part of every channel name.
 const NAMESPACE_BYTES_MAX: usize = 64;
-/// The names that namespaces may have, in words.
+/// Describes a valid namespace name.
 pub(super) const NAMESPACE_NAME_ALLOWED: &str =
     "1 to 64 letters, digits, dots, dashes and underscores";
 
-/// Whether a namespace may have this name.
+/// Whether this is a valid namespace name.
 pub(super) fn is_namespace_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.');
     !name.is_empty() && name.len() <= NAMESPACE_BYTES_MAX && name.bytes().all(allowed)
 }
 
-/// The name of a group of channels as a file writes it in brackets: one with dots has quotes.
+/// The TOML table header for a group of channels. A namespace name with dots is quoted.
 pub(super) fn table_header(group: &str) -> String {
     let named = group.strip_prefix("namespaces.").map(|name| Table::Named(name).to_string());
     named.unwrap_or_else(|| group.to_owned())
@@ -187,12 +186,12 @@ impl Channels {
         }
     }
 
-    /// The table that has the options of a channel.
+    /// The table that contains a channel's options.
     pub fn table<'a>(&self, channel: &'a Channel) -> Table<'a> {
         Table::of(channel, &self.private_prefix)
     }
 
-    /// The options of a channel; `None` if it names an unknown namespace.
+    /// The options of a channel; `None` if its namespace is unknown.
     pub fn of(&self, channel: &Channel) -> Option<&Namespace> {
         match self.table(channel) {
             Table::WithoutNamespace => Some(&self.without_namespace),

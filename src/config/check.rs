@@ -1,4 +1,4 @@
-//! Checks that concern more than one knob. Contradictions are errors; probable mistakes are warnings.
+//! Validation across several settings. Contradictions are errors; likely mistakes are warnings.
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::web_origin::OriginPattern;
 use super::{Config, GatewayWorkerConfig, Namespace, SlowConsumerPolicy};
 
 impl Config {
-    /// The contradictions between knobs; empty if there are none.
+    /// The contradictions between settings; empty if there are none.
     pub(super) fn conflicts(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         self.secret_conflicts(&mut problems);
@@ -24,7 +24,7 @@ impl Config {
         self.event_conflicts(&mut problems);
         if self.data_sync.is_zero() && self.data_dir.is_none() {
             problems.push(
-                "`data_sync` is 0s, so nothing is acknowledged before it is on disks: set `data_dir`, too"
+                "`data_sync` is 0s, so nothing is acknowledged before it is on disk: also set `data_dir`"
                     .to_owned(),
             );
         }
@@ -43,12 +43,12 @@ impl Config {
         problems.into_iter().map(Problem::Conflict).chain(self.weak_secret_errors()).collect()
     }
 
-    /// Warnings of settings that are allowed, but probably a mistake.
+    /// Warnings about settings that are allowed, but likely mistakes.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.example_secret_warnings();
         warnings.extend(self.weak_secret_warnings());
         if self.dev {
-            warnings.push("`dev` is on: everybody may be every user and do everything".to_owned());
+            warnings.push("`dev` is on: anyone can act as any user and do anything".to_owned());
         } else if !self.has_token_keys()
             && !self.client.allow_anonymous
             && self.client.connect_hook.get().is_none()
@@ -66,7 +66,7 @@ impl Config {
         let (notice, notice_max) = (self.drain_notice, self.drain_timeout / 2);
         if notice > notice_max && self.origins.contains_key("drain_notice") {
             warnings.push(format!(
-                "`drain_notice` is {}, and the node gives only {}, half of `drain_timeout`: raise that, too",
+                "`drain_notice` is {}, but the node caps it at {}, half of `drain_timeout`: raise that, too",
                 format_duration(notice),
                 format_duration(notice_max)
             ));
@@ -76,7 +76,7 @@ impl Config {
         let GatewayWorkerConfig { listen, workers_listen, secret, .. } = &self.gatewayworker;
         if listen.is_some() && secret.is_none() && !workers_listen.ip().is_loopback() {
             warnings.push(format!(
-                "`gatewayworker.workers_listen` is {workers_listen}, and without `gatewayworker.secret` everybody who reaches it may do everything with all clients"
+                "`gatewayworker.workers_listen` is {workers_listen}, and without `gatewayworker.secret` anyone who can reach it has full control over all clients"
             ));
         }
         let channels = &self.channels;
@@ -96,7 +96,7 @@ impl Config {
         warnings
     }
 
-    /// A secret and a file for it in the same layer; see [`Config::resolve_secret_precedence`].
+    /// Reports a secret and its file that are set in the same layer; see [`Config::resolve_secret_precedence`].
     fn secret_conflicts(&self, problems: &mut Vec<String>) {
         let (token, api, redis) = (&self.token, &self.api, &self.ports.redis);
         for (key, set, file) in [
@@ -108,8 +108,9 @@ impl Config {
             ("outbox.database", self.outbox.database.is_some(), &self.outbox.database_file),
         ] {
             if set && file.is_some() {
-                problems
-                    .push(format!("`{key}` and `{key}_file` exclude each other: give one of them"));
+                problems.push(format!(
+                    "`{key}` and `{key}_file` are mutually exclusive: set only one of them"
+                ));
             }
         }
         problems.extend(api.keys.duplicate_error());
@@ -126,17 +127,17 @@ impl Config {
         ];
         for (key, _) in mesh_settings.iter().filter(|(_, set)| *set && !self.has_secret()) {
             problems.push(format!(
-                "`{key}` ({}) needs the cluster's secret: make one with `orbweb secret` and give it to every node by `secret_file` (or ORBWEB_SECRET)",
+                "`{key}` ({}) needs the cluster secret: generate one with `orbweb secret` and set it on every node with `secret_file` (or ORBWEB_SECRET)",
                 self.origin(key)
             ));
         }
         if self.secret.is_some() && self.secret == self.previous_secret {
-            problems.push("`previous_secret` is the same as `secret`: drop it".to_owned());
+            problems.push("`previous_secret` is the same as `secret`: remove it".to_owned());
         }
         let tls = [&self.tls.ca, &self.tls.cert, &self.tls.key];
         if tls.iter().any(|file| file.is_some()) && tls.iter().any(|file| file.is_none()) {
             problems.push(
-                "`tls.ca`, `tls.cert` and `tls.key` go together: give all or none".to_owned(),
+                "`tls.ca`, `tls.cert` and `tls.key` require each other: set all or none".to_owned(),
             );
         }
         let unspecified = self.mesh_advertise.as_ref().and_then(|mesh| mesh.literal());
@@ -152,21 +153,22 @@ impl Config {
         let (client, listen) = (&self.client, self.listen);
         if let Some(admin) = self.admin_listen.filter(|admin| addresses_overlap(*admin, listen)) {
             problems.push(format!(
-                "`admin_listen` ({admin}) needs another port than `listen` ({listen}): leave it out to serve all on one"
+                "`admin_listen` ({admin}) needs a different port than `listen` ({listen}): omit it to serve everything on one port"
             ));
         }
         if client.tls.cert.is_some() != client.tls.key.is_some() {
             problems.push(
-                "`client.tls.cert` and `client.tls.key` go together: give both or none".to_owned(),
+                "`client.tls.cert` and `client.tls.key` require each other: set both or neither"
+                    .to_owned(),
             );
         }
         if self.dev && !listen.ip().is_loopback() && !self.dev_anywhere {
             problems.push(format!(
-                "`dev` lets everybody be every user, and `listen` is {listen}, which others can reach: listen on 127.0.0.1, or say `dev_anywhere` (--dev-anywhere)"
+                "`dev` lets anyone act as any user, and `listen` is {listen}, which others can reach: listen on 127.0.0.1, or set `dev_anywhere` (--dev-anywhere)"
             ));
         }
         if self.dev_anywhere && !self.dev {
-            problems.push("`dev_anywhere` means nothing without `dev`".to_owned());
+            problems.push("`dev_anywhere` has no effect without `dev`".to_owned());
         }
         let session = &self.session;
         if session.ttl <= session.offline_after {
@@ -190,12 +192,12 @@ impl Config {
         let Some(listen) = listen else { return };
         if addresses_overlap(listen, workers_listen) {
             problems.push(format!(
-                "`gatewayworker.workers_listen` ({workers_listen}) needs another port than `gatewayworker.listen` ({listen})"
+                "`gatewayworker.workers_listen` ({workers_listen}) needs a different port than `gatewayworker.listen` ({listen})"
             ));
         }
         if addresses_overlap(listen, self.listen) {
             problems.push(format!(
-                "`gatewayworker.listen` ({listen}) needs another port than `listen` ({}): clients of GatewayWorker speak another protocol",
+                "`gatewayworker.listen` ({listen}) needs a different port than `listen` ({}): GatewayWorker clients use a different protocol",
                 self.listen
             ));
         }
@@ -206,7 +208,7 @@ impl Config {
         ] {
             if let Some(other) = other.filter(|other| addresses_overlap(address, *other)) {
                 problems.push(format!(
-                    "`gatewayworker.{key}` ({address}) needs another port than `{other_key}` ({other})"
+                    "`gatewayworker.{key}` ({address}) needs a different port than `{other_key}` ({other})"
                 ));
             }
         }
@@ -214,20 +216,20 @@ impl Config {
             && !self.channels.namespaces.contains_key(name)
         {
             problems.push(format!(
-                "`gatewayworker.namespace` is {name:?}, and there is no table `[namespaces.{name}]`"
+                "`gatewayworker.namespace` is {name:?}, but there is no table `[namespaces.{name}]`"
             ));
         }
         problems.extend(self.gatewayworker.unreachable_from_register());
         if workers_listen.is_ipv6() && workers_advertise.is_none() {
             problems.push(format!(
-                "`gatewayworker.workers_listen` is {workers_listen}, and ids of clients have room for an IPv4 address only: set `gatewayworker.workers_advertise`"
+                "`gatewayworker.workers_listen` is {workers_listen}, but client ids can only contain an IPv4 address: set `gatewayworker.workers_advertise`"
             ));
         }
     }
 }
 
 impl GatewayWorkerConfig {
-    /// The problem that a Register tells workers on other machines an address that only this one can reach.
+    /// Reports that a Register would advertise a loopback address to workers on other machines.
     fn unreachable_from_register(&self) -> Option<String> {
         let (key, advertised) = match self.workers_advertise {
             Some(address) => ("workers_advertise", address.into()),
@@ -240,7 +242,7 @@ impl GatewayWorkerConfig {
     }
 }
 
-/// Whether two listeners can't have both addresses.
+/// Whether two listen addresses can't be bound at the same time.
 pub(super) fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip(), other.ip());
     let same_host = a == b || a.is_unspecified() || b.is_unspecified();
@@ -256,11 +258,12 @@ fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String
         problems.push(format!("{size_text} needs `{group}.history_ttl`"));
     }
     if has_ttl && !has_size {
-        problems.push(format!("{ttl_text} needs `{group}.history_size`; with 0 nothing is kept"));
+        problems
+            .push(format!("{ttl_text} needs `{group}.history_size`; with 0 there is no history"));
     }
     if options.delta && options.slow_reader != SlowConsumerPolicy::Disconnect {
         problems.push(format!(
-            "`{group}.delta` needs `{group}.slow_reader = \"disconnect\"`: a client that misses a publication can't make the next one out of what changed"
+            "`{group}.delta` needs `{group}.slow_reader = \"disconnect\"`: a client that misses a publication can't apply the next delta"
         ));
     }
     let (history, presence) = (options.rights.history, options.rights.presence);
@@ -279,7 +282,7 @@ fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String
     }
 }
 
-/// Warnings of rights that change nothing, because another option gives them already or is missing.
+/// Warnings about permission options without effect, because another option already grants more or is missing.
 fn ineffective_permissions(group: &str, options: &Namespace) -> Vec<String> {
     let Permissions { subscribe, publish, presence, history, .. } = options.rights;
     let permissions = [
@@ -293,13 +296,13 @@ fn ineffective_permissions(group: &str, options: &Namespace) -> Vec<String> {
         let option = format!("{group}.allow_{permission}");
         if grantees.anonymous && !grantees.clients && !grantees.subscribers {
             warnings.push(format!(
-                "`{option}_for_anonymous` does nothing alone: it extends `{option}_for_client` to anonymous clients"
+                "`{option}_for_anonymous` has no effect on its own: it extends `{option}_for_client` to anonymous clients"
             ));
         }
         if to_all && overlapping_grant {
             let who = if permission == "subscribe" { "client" } else { "subscriber" };
             warnings.push(format!(
-                "`{option}_for_{who}` does nothing, because `{option}` gives more: anonymous clients may, too"
+                "`{option}_for_{who}` has no effect, because `{option}` grants more: it includes anonymous clients"
             ));
         }
     }

@@ -1,4 +1,4 @@
-//! Environment variables: the key that each one sets, and those that set none.
+//! Maps environment variables to setting keys, and warns about variables that set nothing.
 use std::collections::BTreeSet;
 
 use super::hints::match_inexact_key;
@@ -8,24 +8,24 @@ use super::similarity::most_similar;
 use super::{Config, ProcessEnv, aliases};
 use crate::reading::text::{CURLY_QUOTES, unquoted};
 
-/// Variables that the command line reads, though they set no key.
+/// Variables that the CLI reads, although they set no key.
 const CLI_VARIABLES: [&str; 3] = ["ORBWEB_CONFIG", "ORBWEB_NODE", "ORBWEB_API_KEY"];
-/// Prefix of variables for the options of a namespace.
+/// Prefix of the variables for namespace options.
 const NAMESPACE_PREFIX: &str = "ORBWEB_NAMESPACES_";
 
-/// The keys that a variable sets.
+/// The key that a variable resolves to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Resolved {
-    /// This key.
+    /// Exactly this key.
     Key(String),
-    /// One of these keys: the names of several namespaces fit.
+    /// One of these keys: several namespaces match.
     Ambiguous(Vec<String>),
     /// No key.
     Unknown,
 }
 
 impl ProcessEnv {
-    /// Variables that begin like settings of Orbweb and set nothing, or something else, probably by a mistake.
+    /// Warnings about `ORBWEB_` variables that set nothing, or probably not what the operator intended.
     pub fn warnings(&self, config: &Config) -> Vec<String> {
         let none = BTreeSet::new();
         let unknown = self.variables().filter(|(name, value)| {
@@ -58,24 +58,24 @@ impl ProcessEnv {
             .into_iter()
             .filter(|name| self.variable(name).is_some_and(|value| unquoted(value).is_some()));
         warnings.extend(quoted.map(|name| {
-            format!("the quotes around the value of {name} are a part of the secret: remove them, and everywhere else, too")
+            format!("the quotes around the value of {name} are part of the secret: remove them, here and wherever else the secret is used")
         }));
         let curly = self.variables().filter(|(_, value)| value.trim().starts_with(CURLY_QUOTES));
         warnings.extend(curly.map(|(name, _)| {
-            format!("the typographic quotes around the value of {name} are a part of it: type plain ones, or none")
+            format!("the typographic quotes around the value of {name} are part of the value: use straight quotes, or none")
         }));
         if self.variable("ORBWEB_API_KEY").is_some()
             && config.api.keys.is_empty()
             && config.api.keys_file.is_none()
         {
-            warnings.push("ORBWEB_API_KEY is the key with which commands ask a node, and gives this node none: set ORBWEB_API_KEYS".to_owned());
+            warnings.push("ORBWEB_API_KEY is the key that CLI commands send to a node; it doesn't configure a key for this node: set ORBWEB_API_KEYS".to_owned());
         }
         warnings
     }
 }
 
-/// The key that a variable sets. A variable for a namespace means the one of `namespaces` that fits: the name
-/// may be in small letters, and have dashes for underscores. If none fits, it means a new one in small letters.
+/// Resolves a variable to a key. A namespace variable refers to the matching entry of `namespaces`, whose name may be
+/// in lowercase and have dashes for underscores. Without a match, it refers to a new namespace with a lowercase name.
 pub(super) fn resolve_variable(variable: &str, namespaces: &BTreeSet<String>) -> Resolved {
     if let Some(rest) = variable.strip_prefix(NAMESPACE_PREFIX) {
         return resolve_namespace_option(rest, namespaces);
@@ -86,13 +86,13 @@ pub(super) fn resolve_variable(variable: &str, namespaces: &BTreeSet<String>) ->
     keys.find(|key| variable_name(key) == variable).map_or(Resolved::Unknown, Resolved::Key)
 }
 
-/// `rest`: the name of a namespace and an option, in capitals and with an underscore between them.
+/// `rest` is a namespace name and an option, in uppercase and joined by an underscore.
 fn resolve_namespace_option(rest: &str, namespaces: &BTreeSet<String>) -> Resolved {
     let parts = options().filter_map(|option| {
         let name = rest.strip_suffix(&option.to_ascii_uppercase())?.strip_suffix('_')?;
         (!name.is_empty()).then_some((name, option))
     });
-    // `X_ALLOW_PRESENCE` ends with two options. Without a namespace that fits, the longer one is meant.
+    // `X_ALLOW_PRESENCE` ends with two options. If no namespace matches, the longer option wins.
     let Some((new, option)) = parts.clone().min_by_key(|(name, _)| name.len()) else {
         return Resolved::Unknown;
     };
@@ -111,13 +111,13 @@ fn resolve_namespace_option(rest: &str, namespaces: &BTreeSet<String>) -> Resolv
     }
 }
 
-/// The keys of the groups of channels that always exist.
+/// The keys of `[channels]` and `[inbox]`, which always exist.
 fn group_keys() -> impl Iterator<Item = String> {
     let keys_of = |group| options().map(move |option| format!("{group}.{option}"));
     ["channels", "inbox"].into_iter().flat_map(keys_of)
 }
 
-/// The options of a group of channels, with their second names.
+/// The names of all channel options, including aliases.
 fn options() -> impl Iterator<Item = &'static str> + Clone {
     CHANNEL_SETTINGS.iter().map(|setting| setting.key).chain(aliases::option_aliases())
 }
@@ -130,11 +130,11 @@ fn to_env_case(key: &str) -> String {
     key.to_ascii_uppercase().replace(['.', '-'], "_")
 }
 
-/// The known variables with which an unknown one is compared.
+/// The known variables that may be suggested for an unknown one.
 fn suggestion_candidates(unknown: &str) -> impl Iterator<Item = String> {
     let rest = unknown.strip_prefix(NAMESPACE_PREFIX);
     let options = CHANNEL_SETTINGS.iter().filter_map(move |setting| {
-        // The unknown option has as many words as the known one.
+        // Assume that the unknown option has as many segments as the known one.
         let segments = setting.key.split('_').count();
         let name = rest?.rsplitn(segments + 1, '_').nth(segments)?;
         Some(format!("{NAMESPACE_PREFIX}{name}_{}", setting.key.to_ascii_uppercase()))
@@ -142,7 +142,7 @@ fn suggestion_candidates(unknown: &str) -> impl Iterator<Item = String> {
     let keys = settings()
         .map(|setting| setting.env_name())
         .chain(group_keys().map(|key| variable_name(&key)));
-    // A name that begins like a variable of a namespace is meant as one.
+    // A name with the namespace prefix is compared only with namespace variables.
     let others = keys.chain(["ORBWEB_CONFIG".to_owned()]).filter(move |_| rest.is_none());
     others.chain(options)
 }
@@ -251,6 +251,6 @@ mod tests {
         let environment = [("ORBWEB_API_KEY".to_owned(), "k".to_owned())].into();
         let process_env = ProcessEnv { environment, ..ProcessEnv::default() };
         config.api.keys.unnamed.push(crate::config::SecretString::new("0123456789abcdef"));
-        assert_eq!(process_env.warnings(&config), [""; 0], "the node has a key of its own");
+        assert_eq!(process_env.warnings(&config), [""; 0], "the node has its own key");
     }
 }

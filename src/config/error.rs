@@ -1,4 +1,4 @@
-//! The errors of a configuration. When one is returned, nothing was started.
+//! Configuration errors. When one is returned, nothing has been started.
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -16,12 +16,12 @@ pub enum SettingOrigin {
     File(PathBuf),
     /// An environment variable.
     Environment(String),
-    /// A flag of the command line.
+    /// A command-line flag.
     Flag(String),
 }
 
 impl SettingOrigin {
-    /// The layer that it belongs to; a higher one overrides a lower one.
+    /// The precedence of the layer; a higher one overrides a lower one.
     pub fn layer(&self) -> u8 {
         match self {
             Self::Default => 0,
@@ -43,52 +43,52 @@ impl fmt::Display for SettingOrigin {
     }
 }
 
-/// One thing that is wrong.
+/// One configuration problem.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum Problem {
-    /// No knob has this key.
+    /// No setting has this key.
     #[error("unknown key `{key}` ({origin}){}", suggestion(.nearest.as_deref()))]
     UnknownKey {
         /// The key as it was written.
         key: String,
-        /// The place where it was written.
+        /// Where the key was set.
         origin: SettingOrigin,
-        /// The known key that looks most like it.
+        /// The most similar known key.
         nearest: Option<String>,
     },
-    /// The knob doesn't take this value.
+    /// The setting doesn't allow this value.
     #[error("`{key}` is {value} ({origin}), but must be {allowed}")]
     InvalidValue {
-        /// The key of the knob.
+        /// The setting's key.
         key: String,
-        /// The value as it was written; a mask for secrets.
+        /// The value as it was written; masked for secrets.
         value: String,
-        /// The place where it was written.
+        /// Where the value was set.
         origin: SettingOrigin,
-        /// The values that the knob takes.
+        /// The allowed values.
         allowed: String,
     },
-    /// A file that a knob names can't be used.
+    /// A file that a setting refers to can't be used.
     #[error("cannot use {}, which `{key}` names: {reason}", .path.display())]
     UnusableFile {
-        /// The key of the knob.
+        /// The setting's key.
         key: &'static str,
         /// The path of the file.
         path: PathBuf,
-        /// The fault in it, and its place.
+        /// What is wrong with the file, and where.
         reason: String,
     },
-    /// Two knobs contradict each other, or one needs another.
+    /// Two settings contradict each other, or one requires another.
     #[error("{0}")]
     Conflict(String),
 }
 
-/// Suggests the nearest known key.
+/// Suggests the closest known key.
 fn suggestion(key: Option<&str>) -> String {
     key.map(|key| format!("; did you mean `{key}`?")).unwrap_or_default()
 }
 
-/// Why there is no configuration.
+/// Why the configuration couldn't be loaded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ConfigError {
     /// The configuration file couldn't be read.
@@ -96,7 +96,7 @@ pub enum ConfigError {
     Unreadable {
         /// The path of the file.
         path: PathBuf,
-        /// The fault in it, or the reason that the system gives.
+        /// The problem with its contents, or the OS error.
         reason: String,
     },
     /// The file isn't TOML.
@@ -104,21 +104,21 @@ pub enum ConfigError {
     Syntax {
         /// The path of the file.
         path: PathBuf,
-        /// The place in the file, and what is wrong there.
+        /// The line and column, and what is wrong there.
         reason: String,
     },
-    /// Everything that is wrong with the values.
+    /// All problems with the values.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Invalid(Vec<Problem>),
 }
 
 impl ConfigError {
-    /// The same error with the way out, if the file looks like one of Centrifugo.
+    /// Adds a hint about `config import` if the file looks like a Centrifugo configuration.
     pub(super) fn with_import_hint(mut self, path: &Path) -> Self {
         if has_centrifugo_keys(path) {
             let path = path.display();
             let hint = format!(
-                "{path} has keys of Centrifugo: `orbweb config import {path} orbweb.toml` translates them"
+                "{path} contains Centrifugo keys: `orbweb config import {path} orbweb.toml` translates them"
             );
             match &mut self {
                 Self::Unreadable { .. } => {}

@@ -1,4 +1,4 @@
-//! Settings for the events that a backend is told.
+//! Settings for the webhook events that the backend receives.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,25 +9,25 @@ use super::hook::HookName;
 use super::pusher::PusherApp;
 use crate::protocol::backend::EventFilter;
 
-/// The longest `timeout` of the hook: events that aren't confirmed are told again soon after.
+/// Maximum `timeout` of a hook that receives events: unacknowledged events are redelivered soon afterwards.
 const TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Stands for channels without a namespace.
 const NO_NAMESPACE: &str = "";
 
-/// See the module.
+/// The `[events]` settings: which events go to which hook.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventsConfig {
-    /// The hook that gets them; none = nobody is told.
+    /// The hook that receives the events; none = no events are sent.
     pub hook: HookName,
-    /// Whether it is told when users come online or go offline.
+    /// Whether to report users coming online or going offline.
     pub users: bool,
-    /// Whether it is told of each connection of a user.
+    /// Whether to report each connection of a user.
     pub connections: bool,
-    /// The namespaces of the channels of which it is told whether they have subscribers.
+    /// Namespaces for which to report whether a channel has subscribers.
     pub namespaces: Vec<String>,
-    /// The namespaces of the channels of which it is told each publication.
+    /// Namespaces for which to report every publication.
     pub publications: Vec<String>,
-    /// The namespaces of the channels of which it is told each user who joins or leaves.
+    /// Namespaces for which to report every user who joins or leaves.
     pub members: Vec<String>,
 }
 
@@ -40,7 +40,7 @@ impl Default for EventsConfig {
 }
 
 impl EventsConfig {
-    /// The events that the hook gets. Names of private channels begin with `private_prefix`.
+    /// The events that the hook receives. `private_prefix` is the name prefix of private channels.
     pub fn wanted(&self, private_prefix: &str) -> EventFilter {
         if self.hook.get().is_none() {
             return EventFilter::default();
@@ -58,7 +58,7 @@ impl EventsConfig {
 }
 
 impl Config {
-    /// The events that the cores note: those for the hook of `events`, and those for the webhooks of apps.
+    /// The events that the state machines record: those for `events.hook`, and those for the webhooks of Pusher apps.
     pub fn wanted_events(&self) -> EventFilter {
         let mut wanted = self.events.wanted(&self.channels.private_prefix);
         let apps = self.pusher.apps.0.iter().filter(|app| app.has_webhooks());
@@ -72,7 +72,7 @@ impl Config {
         wanted
     }
 
-    /// Whether any backend is told what happens.
+    /// Whether any backend receives events.
     pub fn has_webhooks(&self) -> bool {
         self.events.hook.get().is_some() || self.pusher.apps.0.iter().any(PusherApp::has_webhooks)
     }
@@ -84,7 +84,7 @@ impl Config {
         let hooks = self.hooks.0.iter().filter(|hook| event_hooks.contains(&*hook.name));
         for hook in hooks.filter(|hook| hook.timeout > TIMEOUT_MAX) {
             problems.push(format!(
-                "`timeout` of the hook {:?} must be at most 4s, because it gets events",
+                "`timeout` of the hook {:?} must be at most 4s, because it receives events",
                 hook.name
             ));
         }
@@ -98,7 +98,7 @@ impl Config {
         {
             for name in names.iter().filter(|name| options(name).is_none()) {
                 problems.push(format!(
-                    "`events.{key}` has {name:?}, and there is no table `[namespaces.{name}]`"
+                    "`events.{key}` has {name:?}, but there is no table `[namespaces.{name}]`"
                 ));
             }
         }
@@ -106,13 +106,13 @@ impl Config {
             |name: &str| options(name).is_none_or(|it| it.presence && it.join_leave);
         for name in members.iter().filter(|name| !tracks_members(name)) {
             problems.push(format!(
-                "`events.members` has {name:?}, and nobody knows who is in its channels: give them `presence` and `join_leave`"
+                "`events.members` has {name:?}, but its channels don't track members: enable `presence` and `join_leave`"
             ));
         }
         let has_history = |name: &str| options(name).is_none_or(|it| it.options().is_stream());
         for name in publications.iter().filter(|name| !has_history(name)) {
             problems.push(format!(
-                "`events.publications` has {name:?}, whose channels keep no publications: give them `history_size` and `history_ttl`"
+                "`events.publications` has {name:?}, whose channels have no history: set `history_size` and `history_ttl`"
             ));
         }
     }
@@ -142,7 +142,7 @@ mod tests {
         let rest = "[namespaces.a]\n[namespaces.b]\npresence = true\njoin_leave = true\n";
         let events = "[events]\nhook = \"h\"\nmembers = [\"b\"]\n";
         let wanted = |more: &str| {
-            let config = Config::from_toml(&format!("{app}{more}\n{hook}{rest}")).expect("sound");
+            let config = Config::from_toml(&format!("{app}{more}\n{hook}{rest}")).expect("valid");
             config.wanted_events()
         };
         assert_eq!(wanted(""), EventFilter::default());

@@ -1,33 +1,33 @@
-//! Settings for applications of GatewayWorker.
+//! Settings for GatewayWorker applications.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use super::{HookName, SecretString};
 
-/// Applications of GatewayWorker, whose Register and Gateway processes this node replaces.
+/// The `[gatewayworker]` settings. This node replaces the application's Register and Gateway processes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GatewayWorkerConfig {
-    /// The address for clients; `None` = it is off.
+    /// The listen address for clients; `None` = disabled.
     pub listen: Option<SocketAddr>,
-    /// The address for workers and GatewayClients.
+    /// The listen address for workers and GatewayClients.
     pub workers_listen: SocketAddr,
-    /// How they reach `workers_listen`, if it isn't its own address.
+    /// The address at which workers reach `workers_listen`, if it differs.
     pub workers_advertise: Option<SocketAddrV4>,
-    /// The secret key that they must know.
+    /// The secret that workers and GatewayClients must present.
     pub secret: Option<SecretString>,
-    /// Registers in PHP at which this node announces itself.
+    /// PHP Register processes with which this node registers.
     pub registers: Vec<SocketAddr>,
-    /// The hook that is asked whether a client may come in.
+    /// The hook that authorizes client connections.
     pub connect_hook: HookName,
-    /// Whether clients get messages in binary frames.
+    /// Whether clients receive messages in binary frames.
     pub binary: bool,
-    /// How often silent clients are pinged; zero = never.
+    /// Interval at which idle clients are pinged; zero = never.
     pub ping_interval: Duration,
-    /// The message that pings them.
+    /// The ping message.
     pub ping_message: String,
-    /// After how many intervals a silent client is closed; 0 = never.
+    /// Number of intervals after which an idle client is disconnected; 0 = never.
     pub pings_unanswered_max: u32,
-    /// The namespace whose channels are groups; `None` = these clients are among themselves.
+    /// The namespace whose channels serve as groups; `None` = these clients are isolated from all others.
     pub namespace: Option<String>,
 }
 

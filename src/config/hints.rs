@@ -1,4 +1,4 @@
-//! What an operator probably meant by a name or a value that isn't allowed.
+//! "Did you mean" hints for unknown keys and invalid values.
 use orbweb_import::is_channel_option;
 
 use super::aliases::is_channel_table;
@@ -6,7 +6,7 @@ use super::error::SettingOrigin;
 use super::settings::{CHANNEL_SETTINGS, settings};
 use super::similarity::most_similar;
 
-/// The known key that looks most like an unknown one.
+/// The known key that is most similar to an unknown one.
 pub(super) fn closest_key(key: &str) -> Option<String> {
     let key = key.replace('-', "_");
     if let Some(known) = match_inexact_key(&key) {
@@ -18,7 +18,7 @@ pub(super) fn closest_key(key: &str) -> Option<String> {
     most_similar(&key, known)
 }
 
-/// The key that has this name in the singular or plural, or in a table that was left out.
+/// The key that matches `name` in the singular or plural, or without its table prefix.
 pub(super) fn match_inexact_key(name: &str) -> Option<String> {
     let singular = |name: &str| name.trim_end_matches('s').replace('.', "_");
     let is_match = |known: &str| singular(known) == singular(name);
@@ -30,37 +30,37 @@ pub(super) fn match_inexact_key(name: &str) -> Option<String> {
     let key = key.or_else(|| keys().find(|key| is_match(unqualified(key))));
     let suffix = format!("_{}", singular(name));
     let mut with_suffix = keys().filter(|key| singular(key).ends_with(&suffix));
-    // Only one key may end so: `timeout` could be any of several.
+    // The suffix must be unique: `timeout` could mean several keys.
     let key = key.or_else(|| with_suffix.next().filter(|_| with_suffix.next().is_none()));
     let mut options = CHANNEL_SETTINGS.iter().filter(|setting| is_match(setting.key));
     key.map(str::to_owned).or_else(|| Some(format!("channels.{}", options.next()?.key)))
 }
 
-/// Whether a key is an option of channels that only Centrifugo has. The name that looks most like it could give
-/// other rights than the operator wants.
+/// Whether a key is a channel option that only Centrifugo has. No similar name is suggested for it, because that could
+/// grant unintended permissions.
 pub(super) fn is_centrifugo_only_option(key: &str) -> bool {
     let option = key.rsplit_once('.').filter(|(group, _)| is_channel_table(group));
     option.is_some_and(|(_, option)| is_channel_option(option))
 }
 
-/// The setting outside all tables that a file has in a table, because it was added at the end. In some tables the
-/// name means another setting: `secret` in `token` is rather `hmac_secret`.
+/// The top-level setting that ended up inside a table because it was appended to the file. In some tables the name more
+/// likely means another setting: `secret` in `token` means `hmac_secret`.
 pub(super) fn misplaced_top_level_key<'a>(key: &'a str, origin: &SettingOrigin) -> Option<&'a str> {
     let (_, name) = key.rsplit_once('.').filter(|_| matches!(origin, SettingOrigin::File(_)))?;
     let matches_in_table = closest_key(key).is_some_and(|near| near.ends_with(name));
     (!matches_in_table && settings().any(|setting| setting.key == name)).then_some(name)
 }
 
-/// The duration that somebody may have meant by a text without quotes, in which a number has no unit or a capital one.
+/// Suggests a valid duration for a value in which a unit is missing or in uppercase.
 pub(super) fn duration_hint(displayed: &str) -> Option<String> {
     let text = displayed.trim_matches('"').trim();
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if is_number(text) {
-        return Some(format!("a unit is missing: \"{text}s\" are {text} seconds"));
+        return Some(format!("a unit is missing: \"{text}s\" means {text} seconds"));
     }
     let lowercase = text.to_ascii_lowercase();
     if lowercase != text && humantime_serde::re::humantime::parse_duration(&lowercase).is_ok() {
-        return Some(format!("units have small letters: \"{lowercase}\""));
+        return Some(format!("units are lowercase: \"{lowercase}\""));
     }
     let last = text.rfind(|ch: char| !ch.is_ascii_digit())? + 1;
     let (before, after) = text.split_at_checked(last)?;

@@ -1,5 +1,5 @@
-//! Hooks, as the operator writes them: addresses at which the node asks a backend about clients. Settings of
-//! clients and of channels name them.
+//! Hook configuration: backend endpoints that the node calls about clients. Client settings and channel options refer
+//! to hooks by name.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ mod tests;
 pub(super) use parse::hint;
 use parse::parse_hooks;
 
-/// Longest name of a hook: logs and metrics show it.
+/// Maximum length of a hook's name, which appears in logs and metrics.
 const NAME_BYTES_MAX: usize = 64;
-/// The name of a hook that a setting refers to; empty = none. It takes one word, because each command of a client
-/// copies the options of its channel.
+/// A setting's reference to a hook, by name; empty = none. It is pointer-sized, because every client command clones its
+/// channel's options.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HookName(Option<Arc<String>>);
 
@@ -48,10 +48,10 @@ impl SettingValue for HookName {
     }
 }
 
-/// The node's decision when a backend doesn't answer as it should.
+/// What the node does when a call to the backend fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnFailure {
-    /// The client gets an error, and may try again.
+    /// The client gets an error and may retry.
     #[default]
     Deny,
     /// The node decides as if there were no hook.
@@ -63,25 +63,25 @@ pub enum OnFailure {
 pub struct Hook {
     /// The name by which settings refer to it.
     pub name: String,
-    /// The address that the node asks.
+    /// The URL that the node calls.
     pub url: String,
-    /// How long the answer may take in all.
+    /// Timeout of the whole request.
     pub timeout: Duration,
-    /// The decision without an answer.
+    /// What to do if the call fails.
     pub on_failure: OnFailure,
-    /// Headers of the client's handshake that are passed on, in small letters.
+    /// Headers of the client's handshake to forward, in lowercase.
     pub http_headers: Vec<String>,
-    /// Headers that the SDK sends in its connect command and that are passed on, in small letters.
+    /// Headers from the SDK's connect command to forward, in lowercase.
     pub emulated_headers: Vec<String>,
-    /// Headers that each request has. Their values may be passwords.
+    /// Headers added to every request. Their values may be credentials.
     pub static_headers: BTreeMap<String, SecretString>,
-    /// Whether payloads go out in base64.
+    /// Whether payloads are sent in base64.
     pub binary_encoding: bool,
-    /// Whether requests have the `meta` of the connection.
+    /// Whether requests include the connection's `meta`.
     pub include_connection_meta: bool,
-    /// The key of signatures; `None` = requests aren't signed.
+    /// The signing secret; `None` = requests aren't signed.
     pub secret: Option<SecretString>,
-    /// A file with that key.
+    /// A file that contains the signing secret.
     pub secret_file: Option<PathBuf>,
 }
 
@@ -102,7 +102,7 @@ impl SettingValue for HookList {
 }
 
 impl Hook {
-    /// The table without what has its default.
+    /// The hook as a table, with secrets masked. Fields that are unset, empty or false are omitted.
     fn to_masked_toml(&self) -> Table {
         let is_set = |value: &Value| match value {
             Value::Array(list) => !list.is_empty(),

@@ -1,5 +1,5 @@
-//! `config import`: makes the configuration of a Centrifugo server into one of ours. `orbweb_import` translates the
-//! settings; this module tells it which ones there are, and writes and checks the new file.
+//! `config import`: converts a Centrifugo configuration into an Orbweb configuration. `orbweb_import` translates the
+//! settings; this module provides the schema, and writes and validates the new file.
 mod write;
 
 #[cfg(test)]
@@ -26,7 +26,7 @@ use super::{ByteSize, Config, Namespace};
 /// The result of an import.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Imported {
-    /// The new file. It holds secrets.
+    /// The contents of the new file. It contains secrets.
     pub text: String,
     /// The differences, in the order of the old file's keys.
     pub notes: Vec<Difference>,
@@ -34,8 +34,8 @@ pub struct Imported {
     pub config: Option<Config>,
 }
 
-/// Reads a file of Centrifugo or of an app that speaks Pusher, and the variables in `environment` that it would read. `secret` becomes the cluster's, if
-/// there was more than one node.
+/// Imports the configuration file of Centrifugo or of a Pusher app, together with the variables in `environment` that
+/// the old server would read. `secret` becomes the cluster secret if the old setup had several nodes.
 pub fn import(
     path: &Path,
     secret: &str,
@@ -44,7 +44,7 @@ pub fn import(
     let mut draft = orbweb_import::import(path, secret, environment, &SettingsSchema)?;
     let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
     let text = write::write(&draft, &name);
-    // The values fit by themselves. If they don't fit together, the operator has to decide.
+    // Each value is valid on its own. If they conflict with each other, the operator has to decide.
     let config = Config::from_toml(&text);
     if let Err(error) = &config {
         error.to_string().lines().for_each(|problem| draft.note_breaking("the new file", problem));
@@ -52,12 +52,12 @@ pub fn import(
     Ok(Imported { text, notes: draft.notes, config: config.ok() })
 }
 
-/// Whether a file has settings that Centrifugo has and this program hasn't.
+/// Whether a file contains settings that Centrifugo has and Orbweb doesn't.
 pub(super) fn has_centrifugo_keys(path: &Path) -> bool {
     orbweb_import::has_centrifugo_keys(path, &SettingsSchema)
 }
 
-/// The list of all settings.
+/// Exposes the settings registry to the importer.
 struct SettingsSchema;
 
 impl Schema for SettingsSchema {
@@ -104,7 +104,7 @@ fn find_setting(key: &str) -> Option<&'static Setting<Config>> {
     settings().find(|setting| setting.key == key)
 }
 
-/// The option of channels at the end of a key.
+/// The channel option that the last segment of a key names.
 fn find_channel_option(key: &str) -> Option<&'static Setting<Namespace>> {
     let (group, option) = key.rsplit_once('.')?;
     CHANNEL_SETTINGS.iter().find(|setting| is_channel_table(group) && setting.key == option)

@@ -1,5 +1,5 @@
-//! Makes one [`Config`] from file, environment and flags. Flags override the environment, which overrides the
-//! file, which overrides the defaults. The command line calls this once. It reports all problems together.
+//! Loads a [`Config`] from its layers. Flags override the environment, which overrides the file, which overrides the
+//! defaults. The CLI calls it. It reports all problems at once.
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -18,27 +18,27 @@ use super::{Config, Namespace, TokenKey, api_key, hook, log_level, pusher};
 use crate::protocol::ids::NODE_NAME_BYTES_MAX;
 use crate::reading::text::{describe_position, explain_parse_error, read_text, unquoted};
 
-/// The port that isn't made part of a node's default name.
+/// The port that is omitted from a node's default name.
 const DEFAULT_LISTEN_PORT: u16 = 8000;
 
-/// Problems that are told. Each unknown key is compared with all known ones.
+/// Maximum number of reported problems. Each unknown key is costly, because it is compared with all known keys.
 const PROBLEMS_MAX: usize = 100;
 
-/// Secrets that others know by what the variable holds, and that are compared as a whole. In variables, they keep quotes.
+/// Secrets whose quotes aren't stripped in environment variables: other programs use the variable's exact value, and
+/// the secret is compared as a whole.
 pub(super) const KEEP_QUOTES: [&str; 4] =
     ["secret", "previous_secret", "token.keys", "gatewayworker.secret"];
 
-/// The layers that the command line gives.
+/// The configuration sources from the command line.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Layers {
-    /// The configuration file; `ORBWEB_CONFIG` is taken if there is none.
+    /// The configuration file; defaults to `ORBWEB_CONFIG`.
     pub file: Option<PathBuf>,
-    /// Values given by flags. If a key is given twice, a list gets longer; of other values, the
-    /// last one counts.
+    /// Values from flags. A repeated flag appends to a list; for other types, the last value wins.
     pub flags: Vec<Flag>,
 }
 
-/// One value given by a flag.
+/// One value from a flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Flag {
     /// The key that it sets.
@@ -49,17 +49,17 @@ pub struct Flag {
     pub value: String,
 }
 
-/// The surroundings of a process. The caller passes them, so that tests can have their own.
+/// The environment variables and hostname of a process. The caller passes them in, so that tests can supply their own.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProcessEnv {
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
-    /// The host's name.
+    /// The hostname.
     pub hostname: String,
 }
 
 impl ProcessEnv {
-    /// The surroundings of this process.
+    /// The environment of this process.
     pub fn current() -> Self {
         let utf8_vars = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -68,12 +68,12 @@ impl ProcessEnv {
         Self { environment: utf8_vars.collect(), hostname: host }
     }
 
-    /// A variable, unless it is empty: compose files set empty variables that mean "not given".
+    /// A variable's value, unless it is blank: Compose files use empty variables to mean "unset".
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(name).map(String::as_str).filter(|value| !value.trim().is_empty())
     }
 
-    /// The variables with a value whose names begin like those of settings.
+    /// The non-blank variables that have the `ORBWEB_` prefix.
     pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
         let prefixed = self.environment.keys().filter(|name| name.starts_with(ENV_PREFIX));
         prefixed.filter_map(|name| Some((name.as_str(), self.variable(name)?)))
@@ -81,8 +81,7 @@ impl ProcessEnv {
 }
 
 impl Config {
-    /// Applies the layers and checks the result. It doesn't read the files that hold secrets;
-    /// [`Config::read_secrets`] does.
+    /// Applies the layers and validates the result. It doesn't read secret files; [`Config::read_secrets`] does.
     pub fn load(layers: &Layers, process_env: &ProcessEnv) -> Result<Self, ConfigError> {
         let mut loader = Loader::default();
         let file = layers.file.clone();
@@ -99,7 +98,7 @@ impl Config {
         })
     }
 
-    /// The layer of a file alone, by its text, as [`Config::load`] would read it.
+    /// Loads a configuration from the contents of a file alone, as [`Config::load`] would.
     pub(super) fn from_toml(text: &str) -> Result<Self, ConfigError> {
         let mut loader = Loader::default();
         let path = Path::new("");
@@ -109,7 +108,7 @@ impl Config {
     }
 }
 
-/// The tables of a file.
+/// Parses the contents of a configuration file.
 fn parse_toml(text: &str, path: &Path) -> Result<Table, ConfigError> {
     text.parse().map_err(|error: toml::de::Error| {
         let reason = match error.span() {
@@ -130,12 +129,12 @@ fn parse_toml(text: &str, path: &Path) -> Result<Table, ConfigError> {
 #[derive(Default)]
 struct Loader {
     config: Config,
-    /// The name by which each key was set last.
+    /// The name (key or alias) under which each key was last set.
     names: BTreeMap<String, String>,
     problems: Vec<Problem>,
-    /// Values that weren't looked at, because there are enough problems.
+    /// Number of values that were skipped because `PROBLEMS_MAX` was reached.
     skipped: usize,
-    /// `token.hmac_secret` with the quotes that a variable has around it.
+    /// `token.hmac_secret` including the quotes that its environment variable has around it.
     quoted_secret: Option<TokenKey>,
 }
 
@@ -148,7 +147,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Sets what a table holds; `prefix` ends with a dot unless it is the root.
+    /// Applies all values of a table. `prefix` is empty for the root, and otherwise ends with a dot.
     fn apply_table(&mut self, prefix: &str, table: &Table, origin: &SettingOrigin) {
         for (name, value) in table {
             let key = format!("{prefix}{name}");
@@ -165,8 +164,8 @@ impl Loader {
         }
     }
 
-    /// Unknown variables aren't errors: orchestrators set some of their own (ORBWEB_PORT, …) for a service of
-    /// this name. [`ProcessEnv::warnings`] tells the others.
+    /// Unknown variables aren't errors: orchestrators set their own (ORBWEB_PORT, …) for a service of this name.
+    /// [`ProcessEnv::warnings`] reports the rest.
     fn apply_environment(&mut self, process_env: &ProcessEnv, flags: &[Flag]) {
         let from_flags = flags.iter().filter_map(|flag| flag.key.strip_prefix("namespaces."));
         let from_flags = from_flags.filter_map(|rest| Some(rest.rsplit_once('.')?.0.to_owned()));
@@ -179,12 +178,12 @@ impl Loader {
                     let bare = unquoted(value).filter(|_| !KEEP_QUOTES.contains(&&*key));
                     self.set(&key, Raw::Text(bare.unwrap_or(value)), origin);
                     if bare.is_some() && key == "token.hmac_secret" {
-                        // The backend may have the secret with its quotes.
+                        // The backend may use the secret with its quotes.
                         self.quoted_secret = TokenKey::read(Raw::Text(value));
                     }
                 }
                 Resolved::Ambiguous(keys) => self.problems.push(Problem::Conflict(format!(
-                    "the variable {name} fits `{}`: set the one that you mean in the file, or by --set",
+                    "the variable {name} matches `{}`: set the one that you mean in the file, or with --set",
                     keys.join("` and `")
                 ))),
                 Resolved::Unknown => {}
@@ -208,7 +207,7 @@ impl Loader {
         }
     }
 
-    /// Sets what one name means, or notes the problem.
+    /// Sets the value for a key or alias, or records the problem.
     fn set(&mut self, name: &str, raw: Raw<'_>, origin: SettingOrigin) {
         if self.problems.len() >= PROBLEMS_MAX {
             self.skipped += 1;
@@ -217,7 +216,7 @@ impl Loader {
         let key = &*canonical_key(name);
         if let Some(other) = self.conflicting_alias(key, name, &origin) {
             self.problems.push(Problem::Conflict(format!(
-                "`{other}` and `{name}` are two names of the same setting: give one of them"
+                "`{other}` and `{name}` are two names of the same setting: set only one of them"
             )));
             return;
         }
@@ -229,7 +228,7 @@ impl Loader {
             (setting.set(group, raw), setting.allowed, false)
         } else if key.starts_with("namespaces.") && matches!(raw, Raw::Toml(Value::Table(_))) {
             self.problems.push(Problem::Conflict(format!(
-                "[{key}] ({origin}) is a table in a table: a namespace with dots in its name has quotes, as in [{}]",
+                "[{key}] ({origin}) is a nested table: a namespace name with dots needs quotes, as in [{}]",
                 table_header(key)
             )));
             return;
@@ -237,7 +236,7 @@ impl Loader {
             (false, "a table of keys", false)
         } else if is_centrifugo_only_option(key) {
             self.problems.push(Problem::Conflict(format!(
-                "`{key}` ({origin}) is an option of Centrifugo that has another form here: `orbweb config import` translates its files"
+                "`{key}` ({origin}) is a Centrifugo option that has a different form in Orbweb: `orbweb config import` translates Centrifugo files"
             )));
             return;
         } else if let Some(top_level_key) = misplaced_top_level_key(key, &origin) {
@@ -269,7 +268,7 @@ impl Loader {
         }
     }
 
-    /// Names the first entry of a list that isn't allowed, or says how a file writes lists.
+    /// Names the first invalid entry of a list, or explains TOML's list syntax.
     fn list_hint(&self, key: &str, raw: Raw<'_>) -> Option<String> {
         let setting = settings()
             .find(|setting| setting.key == key && setting.allowed.starts_with("a list"))?;
@@ -279,27 +278,27 @@ impl Loader {
                 let invalid = |entry: &&Value| {
                     is_invalid(Raw::Toml(&Value::Array(vec![Value::clone(entry)])))
                 };
-                entries.iter().find(invalid).map(|entry| format!("{entry} is wrong"))
+                entries.iter().find(invalid).map(|entry| format!("{entry} is invalid"))
             }
             Raw::Toml(Value::String(_)) => {
-                Some("a list has brackets, and each entry has quotes".to_owned())
+                Some("a list needs brackets, and each entry needs quotes".to_owned())
             }
             Raw::Text(text) if split_list(text).nth(1).is_some() => {
                 let entry = split_list(text).find(|entry| is_invalid(Raw::Text(entry)))?;
-                Some(format!("{entry:?} is wrong"))
+                Some(format!("{entry:?} is invalid"))
             }
             _ => None,
         }
     }
 
-    /// Another name by which the same layer has set the key already.
+    /// Another name under which the same layer has already set the key.
     fn conflicting_alias(&self, key: &str, name: &str, origin: &SettingOrigin) -> Option<&String> {
         let same_layer = self.config.origin(key).layer() == origin.layer();
         self.names.get(key).filter(|other| same_layer && *other != name)
     }
 
-    /// Finds the knob for a key of a group of channels, and the group. A namespace is created when
-    /// it is first named.
+    /// Looks up the definition of a channel option, and the namespace that the key refers to. A namespace is created
+    /// when it is first mentioned.
     fn channel_setting(
         &mut self,
         key: &str,
@@ -325,7 +324,7 @@ impl Loader {
                 port => format!("-{port}"),
             };
             self.config.name =
-                default_name(host, &suffix).parse().expect("made of allowed characters only");
+                default_name(host, &suffix).parse().expect("contains only allowed characters");
         }
         self.config.resolve_secret_precedence();
         if matches!(self.config.origin("token.hmac_secret"), SettingOrigin::Environment(_)) {
@@ -333,7 +332,7 @@ impl Loader {
         }
         self.config.derive_channel_options();
         if self.skipped > 0 {
-            let text = format!("{} more settings weren't checked: mend these first", self.skipped);
+            let text = format!("{} more settings weren't checked: fix these first", self.skipped);
             self.problems.push(Problem::Conflict(text));
             return Err(ConfigError::Invalid(self.problems));
         }
@@ -349,7 +348,7 @@ impl Loader {
     }
 }
 
-/// Whether a conflict may only be there because a key that it names has a wrong value.
+/// Whether a conflict may be just a consequence of an invalid value for a key that it mentions.
 fn is_follow_up_error(conflict: &Problem, problems: &[Problem]) -> bool {
     let text = conflict.to_string();
     problems.iter().any(|problem| match problem {
@@ -358,7 +357,7 @@ fn is_follow_up_error(conflict: &Problem, problems: &[Problem]) -> bool {
     })
 }
 
-/// Whether a key is a table of keys.
+/// Whether a key names a table.
 fn is_section(key: &str) -> bool {
     let prefix = format!("{key}.");
     let namespace = key.strip_prefix("namespaces.").is_some_and(|name| !name.contains('.'));
@@ -373,7 +372,7 @@ fn is_list(key: &str) -> bool {
     matches!(setting.and_then(|setting| setting.get(&Config::default())), Some(Value::Array(_)))
 }
 
-/// A node name made from the host's name: characters that aren't allowed become dashes.
+/// Derives a node name from the hostname. Disallowed characters become dashes.
 fn default_name(host: &str, suffix: &str) -> String {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let len_max = NODE_NAME_BYTES_MAX - suffix.len();

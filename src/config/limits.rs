@@ -1,35 +1,35 @@
-//! How much one client may ask of a node. Applications meet these limits, so operators can move them. The upper
-//! end of each range is what the rest of a node is made for; the knobs say what it costs.
+//! Per-client limits. Applications can run into them, so they are configurable. The top of each range is what the rest
+//! of the node is designed for; the descriptions of the settings state the cost.
 use super::size::ByteSize;
 
-/// Bytes of commands that may wait for the connect reply beside one publication.
+/// Bytes of commands that may be buffered until the connect reply, in addition to one publication.
 const BUFFERED_EXTRA_BYTES: usize = 64 << 10;
-/// Bytes of a subscribe command with a channel name and a position of usual length.
+/// Size of a subscribe command with a typical channel name and position.
 const SUBSCRIBE_BYTES: usize = 256;
 
-/// The limits of one connection, and of one publication.
+/// The limits per connection and per publication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientLimits {
-    /// Channels of a connection, server-side ones included.
+    /// Subscriptions per connection, including server-side ones.
     pub channels_max: u32,
-    /// Requests of a connection that wait for an answer; see [`ClientLimits::requests`].
+    /// In-flight requests per connection; see [`ClientLimits::requests`].
     pub requests_max: u32,
-    /// Commands of a connection a second; see [`ClientLimits::commands_burst`].
+    /// Command rate per connection; see [`ClientLimits::commands_burst`].
     pub commands_per_second: u32,
-    /// Bytes of a user id.
+    /// Length of a user id in bytes.
     pub user_bytes_max: u32,
-    /// Publications in one answer to `history`.
+    /// Publications in one `history` reply.
     pub history_max: u32,
-    /// Publications that a client can have missed in a channel and still recover.
+    /// Missed publications per channel that a client can recover.
     pub recovery_max: u32,
-    /// Bytes that may wait for a client; see [`ClientLimits::unread_bytes`].
+    /// Bytes queued for a client; see [`ClientLimits::unread_bytes`].
     pub unread_max: ByteSize,
-    /// Bytes of a client's command, and of a publication by the server API.
+    /// Size of a client command, and of a publication through the server API.
     pub message_max: ByteSize,
 }
 
 impl ClientLimits {
-    /// The limits of a node whose configuration names none.
+    /// The default limits.
     pub const DEFAULT: Self = Self {
         channels_max: 128,
         requests_max: 256,
@@ -41,43 +41,43 @@ impl ClientLimits {
         message_max: ByteSize(64 << 10),
     };
 
-    /// Channels of a connection.
+    /// Maximum number of subscriptions per connection.
     pub fn channels(&self) -> usize {
         self.channels_max as usize
     }
 
-    /// Requests of a connection that may wait. SDKs subscribe to all channels at once, so there is always room
-    /// for that.
+    /// Maximum number of in-flight requests per connection. SDKs subscribe to all channels at once, so the limit always
+    /// allows that.
     pub fn requests(&self) -> usize {
         self.requests_max.max(self.channels_max) as usize
     }
 
-    /// Commands that a connection may send at once. A low rate doesn't lower this number: clients that have
-    /// just connected send many.
+    /// Burst size for a connection's commands. A low rate doesn't reduce it, because clients send many commands right
+    /// after connecting.
     pub fn commands_burst(&self) -> u32 {
         2 * self.commands_per_second.max(Self::DEFAULT.commands_per_second)
     }
 
-    /// Tokens that a connection may send at once. A page begins with one for each of its channels, and they may all end
-    /// together soon after.
+    /// Burst size for a connection's tokens. A page starts with one token per channel, and these may all expire
+    /// together soon afterwards.
     pub fn tokens_burst(&self) -> u64 {
         2 * u64::from(self.channels_max.max(Self::DEFAULT.channels_max))
     }
 
-    /// Bytes of a command or a publication.
+    /// Maximum size of a command or a publication.
     pub fn message_bytes(&self) -> usize {
         usize::try_from(self.message_max.0).unwrap_or(usize::MAX)
     }
 
-    /// Bytes that may wait for a client. A publication of the greatest length always has room, whatever the client says
-    /// about itself in it.
+    /// Maximum bytes queued for a client. A publication of the maximum size always fits, whatever client info it
+    /// carries.
     pub fn unread_bytes(&self) -> usize {
         let configured = usize::try_from(self.unread_max.0).unwrap_or(usize::MAX);
         configured.max(2 * self.message_bytes())
     }
 
-    /// Bytes of commands that may wait for the connect reply: SDKs send the subscribes of a page with the
-    /// connect command.
+    /// Maximum bytes of commands buffered until the connect reply: SDKs send a page's subscribe commands together with
+    /// the connect command.
     pub fn buffered_command_bytes(&self) -> usize {
         (self.message_bytes() + BUFFERED_EXTRA_BYTES).max(self.channels() * SUBSCRIBE_BYTES)
     }

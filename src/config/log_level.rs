@@ -1,4 +1,4 @@
-//! `log.level`: which messages are logged.
+//! Parses `log.level`, the log filter.
 use toml::Value;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -6,7 +6,7 @@ use tracing_subscriber::filter::LevelFilter;
 use super::similarity::most_similar;
 use super::value::{Raw, SettingValue};
 
-/// The levels, and words for them that other programs have.
+/// Level names, including those of other programs, each with the level that it corresponds to.
 const LEVEL_NAMES: [(&str, &str); 14] = [
     ("error", "error"),
     ("critical", "error"),
@@ -24,17 +24,18 @@ const LEVEL_NAMES: [(&str, &str); 14] = [
     ("none", "off"),
 ];
 
-/// Levels, also by module, in the format of `tracing`'s filter. As a text it is that filter.
+/// Log levels, optionally per module, in the syntax of `tracing`'s filter. `as_ref` returns that filter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLevel {
     /// As the operator wrote it.
     original: String,
-    /// With `warn` for `warning`.
+    /// The filter, with `warning` replaced by `warn`.
     filter: String,
 }
 
 impl LogLevel {
-    /// Reads levels; `None` if a part has no level after its `=`, or if a word alone should be a level and is none.
+    /// Parses a filter; `None` if a directive has no level after its `=`, or if a bare name looks like a mistyped
+    /// level.
     pub fn parse(text: &str) -> Option<Self> {
         let parts = text.split(',').map(|part| match part.rsplit_once('=') {
             Some((module, level)) if is_warning(level) => format!("{module}=warn"),
@@ -43,7 +44,7 @@ impl LogLevel {
         });
         let filter = parts.collect::<Vec<_>>().join(",");
         EnvFilter::try_new(&filter).ok()?;
-        // The filter takes such a word for a module. If it were all that there is, nothing else would be logged.
+        // The filter treats an unknown name as a module. If there were only such names, nothing else would be logged.
         let only_unknown = filter.split(',').all(|part| unknown_name(part).is_some());
         if only_unknown
             || filter.split(',').filter_map(unknown_name).any(|it| closest_level(it).is_some())
@@ -53,7 +54,7 @@ impl LogLevel {
         Some(Self { original: text.to_owned(), filter })
     }
 
-    /// Words that the filter takes for something else than the operator meant.
+    /// Warnings about names that the filter may interpret differently than the operator intended.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.original != self.filter {
@@ -62,35 +63,35 @@ impl LogLevel {
         }
         for name in self.filter.split(',').filter_map(unknown_name) {
             warnings.push(format!(
-                "`log.level` has {name:?}, which is taken for a module: levels are error, warn, info, debug, trace and off"
+                "`log.level` has {name:?}, which is treated as a module: levels are error, warn, info, debug, trace and off"
             ));
         }
         warnings
     }
 }
 
-/// A part that is a word alone, and neither a level nor a module of Orbweb.
+/// Returns a directive that is a bare name, and neither a level nor an Orbweb module.
 fn unknown_name(part: &str) -> Option<&str> {
     let name = part.trim();
     let is_module = name.contains(['=', '[', ':']) || name.starts_with("orbweb");
     (!is_module && name.parse::<LevelFilter>().is_err()).then_some(name)
 }
 
-/// The level that a word was probably meant to be.
+/// The level that a name was probably meant to be.
 fn closest_level(name: &str) -> Option<&'static str> {
     let known = LEVEL_NAMES.iter().map(|(name, _)| (*name).to_owned());
     let closest = most_similar(&name.to_ascii_lowercase(), known)?;
     LEVEL_NAMES.iter().find(|(name, _)| *name == closest).map(|(_, level)| *level)
 }
 
-/// For the message that refuses a text: the level that a word in it was probably meant to be.
+/// A hint for a rejected filter: the level that a name in it was probably meant to be.
 pub(super) fn hint(text: &str) -> Option<String> {
     let names = || text.split(',').filter_map(unknown_name);
     let name = names().find(|name| closest_level(name).is_some()).or_else(|| names().next())?;
     let levels = "levels are error, warn, info, debug, trace and off";
     Some(match closest_level(name) {
-        Some(level) => format!("{name:?} is none, did you mean {level:?}? The {levels}"),
-        None => format!("{name:?} is none, and the {levels}"),
+        Some(level) => format!("{name:?} is not a level, did you mean {level:?}? The {levels}"),
+        None => format!("{name:?} is not a level; the {levels}"),
     })
 }
 
@@ -153,7 +154,7 @@ mod tests {
         ] {
             assert_eq!(LogLevel::parse(text), None, "{text}");
             let hint_text = hint(text).expect("advice");
-            let prefix = format!("{name:?} is none, did you mean {level:?}?");
+            let prefix = format!("{name:?} is not a level, did you mean {level:?}?");
             assert!(hint_text.starts_with(&prefix), "{hint_text}");
         }
         assert_eq!(LogLevel::parse("quinn"), None, "nothing else would be logged");
@@ -163,7 +164,7 @@ mod tests {
     #[test]
     fn modules_may_appear_without_a_level() {
         let warnings = |text| LogLevel::parse(text).expect("a filter").warnings();
-        assert!(warnings("info,quinn")[0].contains("\"quinn\", which is taken for a module"));
+        assert!(warnings("info,quinn")[0].contains("\"quinn\", which is treated as a module"));
         for valid in ["info", "WARN", "off", "info,orbweb::peers=debug", "orbweb", "info,quinn=off"]
         {
             assert_eq!(warnings(valid), [""; 0], "{valid}");

@@ -1,8 +1,8 @@
-//! The configuration of a node: every setting, where its value came from, and how it is checked.
-//! The command line reads it and gives it to the node, and does so again on SIGHUP.
+//! Node configuration: all settings, the origin of each value, and validation. The CLI loads it at startup and again on
+//! SIGHUP, and passes it to the node.
 //!
-//! [`settings::settings`] lists every key once: file, environment, flags, `config show` and error messages
-//! all go by that list.
+//! [`settings::settings`] defines every key once. The file, environment variables, flags, `config show` and error messages
+//! all use that list.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZero;
@@ -69,12 +69,12 @@ pub use token_key::TokenKey;
 pub use traces::TracesConfig;
 pub use value::MeshListen;
 
-/// Maximum number of copies of a publication. The ring gives each slot one spare node beyond them.
+/// Maximum replication factor. The ring assigns each slot one substitute follower in addition to its replicas.
 pub const COPIES_MAX: u8 = 5;
-/// The greatest share of the ring, in units of 256 virtual entries.
+/// Maximum weight of a node on the ring, in units of 256 virtual nodes.
 pub const WEIGHT_MAX: u16 = 64;
 
-/// Everything that can be set, with defaults, files and checks applied.
+/// All settings of a node, validated and with defaults applied.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
     /// This node's name.
@@ -83,115 +83,115 @@ pub struct Config {
     pub cluster: String,
     /// The address for clients and HTTP.
     pub listen: SocketAddr,
-    /// The address for the server API, metrics and health checks, if not `listen`.
+    /// The address for the server API, metrics and health checks, if it differs from `listen`.
     pub admin_listen: Option<SocketAddr>,
-    /// How long an HTTP connection is kept for its next request.
+    /// Idle timeout of keep-alive HTTP connections.
     pub keep_alive: Duration,
-    /// How others reach what `listen` serves; see [`Config::client_url`].
+    /// The advertised URL of `listen`; see [`Config::client_url`].
     pub client_url: Option<String>,
-    /// The address for peers (UDP); see [`Config::mesh_address`].
+    /// The UDP address for peers; see [`Config::mesh_address`].
     pub mesh_listen: Option<MeshListen>,
-    /// How peers reach `mesh_listen`.
+    /// The address at which peers reach `mesh_listen`.
     pub mesh_advertise: Option<HostPort>,
-    /// Peers to ask for the way into the cluster.
+    /// Seed nodes to contact in order to join the cluster.
     pub join: Vec<HostPort>,
-    /// The cluster's secret.
+    /// The cluster secret.
     pub secret: Option<SecretString>,
-    /// A file with the cluster's secret.
+    /// A file that contains the cluster secret.
     pub secret_file: Option<PathBuf>,
-    /// The previous secret, accepted from peers while it is being replaced.
+    /// The previous cluster secret, still accepted from peers during a rotation.
     pub previous_secret: Option<SecretString>,
-    /// A file with the previous secret.
+    /// A file that contains the previous secret.
     pub previous_secret_file: Option<PathBuf>,
-    /// Certificates for the links, from an operator's own authority.
+    /// Certificates for peer links, issued by the operator's own CA.
     pub tls: LinkTls,
     /// Number of slots in the cluster.
     pub slots: u16,
-    /// How many nodes hold a publication to a channel with history before it is acknowledged.
+    /// Replication factor: how many nodes store a publication to a channel with history before it is acknowledged.
     pub copies: u8,
-    /// How a node behaves that sees fewer than `copies` nodes.
+    /// What a node does when it sees fewer than `copies` nodes.
     pub degraded: DegradedMode,
-    /// Which parts of a cluster that was cut apart serve.
+    /// Which sides of a network partition keep serving.
     pub partition: Partition,
-    /// This node's share of the ring.
+    /// This node's relative share of the ring.
     pub weight: u16,
-    /// Pause between two rounds of gossip.
+    /// Interval between gossip rounds.
     pub gossip_interval: Duration,
-    /// How long a busy thread waits to take messages together; see [`crate::linger`].
+    /// How long a busy thread waits in order to batch messages; see [`crate::linger`].
     pub linger: Duration,
-    /// How much memory this node may use.
+    /// Memory limit of this node.
     pub memory_max: Option<ByteSize>,
-    /// How long a leaving node still takes clients and calls, so that balancers notice first.
+    /// How long a draining node still accepts clients and API calls, so that load balancers notice first.
     pub drain_notice: Duration,
-    /// How long a node may take to leave.
+    /// Maximum duration of a drain.
     pub drain_timeout: Duration,
-    /// The folder in which this node keeps what it holds, in case all nodes are down; `None` = nothing is kept.
+    /// The directory in which this node persists its data, in case all nodes go down; `None` = no persistence.
     pub data_dir: Option<PathBuf>,
-    /// How often what is held is written there.
+    /// Interval between writes to the data directory.
     pub data_sync: Duration,
-    /// How long a node with such data waits for the other nodes at its start.
+    /// How long a node with persisted data waits for the other nodes at startup.
     pub data_wait: Duration,
     /// Development mode.
     pub dev: bool,
-    /// Development mode on addresses outside loopback.
+    /// Allows development mode on non-loopback addresses.
     pub dev_anywhere: bool,
     /// Client connections.
     pub client: ClientConfig,
-    /// How much one client may ask for.
+    /// Limits per connection and per publication.
     pub bounds: ClientLimits,
-    /// Limits of one user.
+    /// Limits per user.
     pub per_user: Quota,
-    /// Limits of one client address.
+    /// Limits per client address.
     pub per_address: Quota,
-    /// How long users without a connection are remembered.
+    /// How long the cluster remembers disconnected users.
     pub session: SessionConfig,
     /// Connect tokens.
     pub token: TokenConfig,
     /// The server API.
     pub api: ApiConfig,
-    /// Addresses at which a backend is asked about clients.
+    /// Backend endpoints that the node calls about clients.
     pub hooks: HookList,
-    /// Clients and workers of GatewayWorker.
+    /// GatewayWorker clients and workers.
     pub gatewayworker: GatewayWorkerConfig,
-    /// Apps whose clients and services speak Pusher.
+    /// Apps whose clients and backends use the Pusher protocol.
     pub pusher: PusherConfig,
-    /// The ports for an application's own processes.
+    /// The ports for application processes.
     pub ports: PortsConfig,
-    /// The events that a backend is told.
+    /// Webhook events for the backend.
     pub events: EventsConfig,
-    /// A table whose rows become publications.
+    /// The outbox table, whose rows become publications.
     pub outbox: OutboxConfig,
-    /// How publications are followed through the cluster.
+    /// Distributed tracing of publications.
     pub traces: TracesConfig,
-    /// Logs.
+    /// Logging.
     pub log: LogConfig,
     /// Options of channels, namespaces and inboxes.
     pub channels: Channels,
-    /// The origin of each value that isn't a default, by key.
+    /// The origin of each non-default value, by key.
     pub origins: BTreeMap<String, SettingOrigin>,
 }
 
-/// Certificate files (PEM) for links, from an operator's own authority.
+/// Certificate files (PEM) for peer links, issued by the operator's own CA.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LinkTls {
-    /// The authority that peers' certificates must come from.
+    /// The CA that must have issued the peers' certificates.
     pub ca: Option<PathBuf>,
     /// This node's certificate.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
 }
 
-/// Certificate files (PEM) for clients.
+/// Certificate files (PEM) for the client listener.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientTls {
-    /// The certificate that clients see, with those behind it that vouch for it. `None` = no TLS.
+    /// The server certificate, followed by its intermediate certificates. `None` = no TLS.
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
 }
 
-/// How a node behaves that sees fewer than `copies` nodes.
+/// What a node does when it sees fewer than `copies` nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DegradedMode {
     /// Serve if it sees at least half of the stable membership.
@@ -203,74 +203,74 @@ pub enum DegradedMode {
     Accept,
 }
 
-/// Which parts of a cluster that was cut apart serve.
+/// Which sides of a network partition keep serving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Partition {
-    /// Every part that has `copies` nodes.
+    /// Every side that has at least `copies` nodes.
     #[default]
     Serve,
-    /// Only the part that has more than half of the stable membership.
+    /// Only the side that has more than half of the stable membership.
     Majority,
 }
 
-/// How long users without a connection are remembered.
+/// How long the cluster remembers disconnected users.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SessionConfig {
-    /// How long a user may be without a connection before they are called offline.
+    /// How long a user may be disconnected before they count as offline.
     pub offline_after: Duration,
     /// How long a user's data outlives their last connection.
     pub ttl: Duration,
 }
 
-/// Limits and rights of client connections.
+/// Limits and permissions of client connections.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ClientConfig {
     /// Whether clients may connect without a token.
     pub allow_anonymous: bool,
-    /// Whether clients may keep attributes of their own user.
+    /// Whether clients may store attributes for their own user.
     pub allow_sessions: bool,
-    /// Whether clients may be told whether a user is connected.
+    /// Whether clients may subscribe to a user's online status.
     pub allow_status: bool,
-    /// Web origins besides the node's own that may connect.
+    /// Web origins that may connect, in addition to the node's own.
     pub allowed_origins: Vec<String>,
-    /// Maximum number of connections of this node.
+    /// Maximum number of connections on this node.
     pub connections_max: u32,
-    /// New connections of this node a second; 0 = as many as it can take.
+    /// Maximum rate of new connections on this node; 0 = as many as it can handle.
     pub connects_per_second: u32,
-    /// Proxies that are believed when they name a client's address.
+    /// Proxies that are trusted to report a client's address.
     pub trusted_proxies: Vec<Network>,
-    /// How long a connection may stay without credentials.
+    /// How long a connection may stay unauthenticated.
     pub auth_timeout: Duration,
-    /// Pause between pings.
+    /// Interval between pings.
     pub ping_interval: Duration,
-    /// How long a pong may take.
+    /// How long the node waits for a pong.
     pub pong_timeout: Duration,
-    /// How long a connection outlives its token.
+    /// Grace period of a connection after its token expires.
     pub expired_close_delay: Duration,
-    /// How long a subscription outlives its token.
+    /// Grace period of a subscription after its token expires.
     pub expired_sub_close_delay: Duration,
-    /// Whether a node with far more than its share of the clients moves some to other nodes.
+    /// Whether a node with far more than its share of the clients rebalances some to other nodes.
     pub even_out: bool,
-    /// Threads that serve connections; 0 = one for each core. See [`ClientConfig::threads`].
+    /// Number of threads that serve connections; 0 = one per core. See [`ClientConfig::threads`].
     pub shards: u16,
-    /// Whether clients may pack messages, and get packed ones.
+    /// Whether clients may send and receive compressed messages.
     pub compression: bool,
-    /// The shortest message that the node packs, in bytes.
+    /// Minimum size of a message that the node compresses, in bytes.
     pub compression_min: u32,
     /// TLS on `listen`.
     pub tls: ClientTls,
     /// The hook for clients that connect without a token.
     pub connect_hook: HookName,
-    /// The hook for connections whose time is over.
+    /// The hook for expired connections.
     pub refresh_hook: HookName,
-    /// The hook for calls of methods that the node doesn't have.
+    /// The hook for RPC methods that aren't built in.
     pub rpc_hook: HookName,
-    /// The hook for messages without an answer.
+    /// The hook for one-way messages.
     pub send_hook: HookName,
 }
 
 impl ClientConfig {
-    /// Threads that serve connections, at least 1. With 1 all of the node runs on that thread.
+    /// Number of threads that serve connections, at least 1. With 1, the whole node runs on that thread.
     pub fn threads(&self) -> u16 {
         match self.shards {
             0 => available_parallelism().map_or(1, NonZero::get).try_into().unwrap_or(u16::MAX - 1),
@@ -279,57 +279,57 @@ impl ClientConfig {
     }
 }
 
-/// Tokens (JWT).
+/// Token (JWT) verification.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TokenConfig {
-    /// The key of HS256.
+    /// The HS256 secret.
     pub hmac_secret: Option<SecretString>,
-    /// A file with that key.
+    /// A file that contains the HS256 secret.
     pub hmac_secret_file: Option<PathBuf>,
-    /// Further keys.
+    /// Additional keys.
     pub keys: Vec<TokenKey>,
-    /// The address of keys that another server publishes.
+    /// The URL of a JWKS endpoint.
     pub jwks_url: Option<String>,
-    /// A value that the claim `aud` must have.
+    /// A value that the `aud` claim must contain.
     pub audience: Option<String>,
-    /// The value that the claim `iss` must have.
+    /// The required value of the `iss` claim.
     pub issuer: Option<String>,
-    /// Clients need a subscription token for channels whose names begin so.
+    /// Clients need a subscription token for channels whose names have this prefix.
     pub private_prefix: Option<String>,
 }
 
 /// The server API.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ApiConfig {
-    /// Keys that open it; none = closed.
+    /// The API keys. Without any, the API is disabled.
     pub keys: ApiKeys,
-    /// A file with keys that have no name.
+    /// A file that contains unnamed keys.
     pub keys_file: Option<PathBuf>,
 }
 
-/// The logs, which go to standard error.
+/// Logging. Logs go to standard error.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogConfig {
     /// Which messages are logged.
     pub level: LogLevel,
-    /// How it looks.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
-    /// Text for people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object for each line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Self {
-            name: "orbweb".parse().expect("a literal of letters is a node name"),
+            name: "orbweb".parse().expect("the literal is a valid node name"),
             cluster: "orbweb".to_owned(),
             listen: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8000),
             admin_listen: None,
@@ -417,20 +417,20 @@ impl Default for ClientConfig {
 }
 
 impl Config {
-    /// Whether peers are wanted: an address for them, a seed, or a secret is configured.
+    /// Whether the node talks to peers: a mesh address, a seed or a secret is configured.
     pub fn mesh_enabled(&self) -> bool {
         self.has_mesh_addresses() || self.has_secret()
     }
 
-    /// The address to listen on for peers (UDP); `None` for a node alone.
+    /// The UDP address to listen on for peers; `None` for a standalone node.
     pub fn mesh_address(&self) -> Option<SocketAddr> {
         let any = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), MESH_PORT_DEFAULT);
         let configured = self.mesh_listen.map(|listen| listen.0);
         configured.or_else(|| self.mesh_enabled().then_some(any))
     }
 
-    /// The URL of this node's HTTP side that others are told. `bound` is the address that it listens on. An
-    /// unspecified address (0.0.0.0) is replaced by the host that peers are told, if there is one.
+    /// The advertised URL of this node's HTTP listener. `bound` is the listener's address. An unspecified address
+    /// (0.0.0.0) is replaced by the host that is advertised to peers, if there is one.
     pub fn client_url(&self, bound: SocketAddr) -> String {
         if let Some(url) = &self.client_url {
             return url.trim_end_matches('/').to_owned();
@@ -448,8 +448,8 @@ impl Config {
         self.origins.get(key).cloned().unwrap_or_default()
     }
 
-    /// Applies to channels what other settings mean for them. Development mode allows everything,
-    /// and adds a namespace `chat` unless there is one.
+    /// Derives channel options from other settings. Development mode allows everything, and adds a `chat` namespace
+    /// unless one exists.
     fn derive_channel_options(&mut self) {
         self.channels.dev = self.dev;
         self.channels.private_prefix = self.private_prefix().unwrap_or_default().to_owned();
@@ -459,19 +459,19 @@ impl Config {
         }
     }
 
-    /// Whether a key for connect tokens is configured, here or in a file.
+    /// Whether a key for connect tokens is configured, inline or in a file.
     fn has_token_keys(&self) -> bool {
         let TokenConfig { hmac_secret, hmac_secret_file, keys, jwks_url, .. } = &self.token;
         let secret = hmac_secret.is_some() || hmac_secret_file.is_some();
         secret || !keys.is_empty() || jwks_url.is_some()
     }
 
-    /// Whether a seed or an address for peers is configured.
+    /// Whether a seed or a mesh address is configured.
     fn has_mesh_addresses(&self) -> bool {
         !self.join.is_empty() || self.mesh_listen.is_some() || self.mesh_advertise.is_some()
     }
 
-    /// Whether a secret is configured, here or in a file.
+    /// Whether a cluster secret is configured, inline or in a file.
     fn has_secret(&self) -> bool {
         self.secret.is_some() || self.secret_file.is_some()
     }

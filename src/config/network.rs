@@ -1,11 +1,11 @@
-//! Networks as operators write them: an IP address, or one with the number of leading bits that count.
+//! IP networks in CIDR notation: an address with an optional prefix length.
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 use super::address::AddressError;
 
-/// All addresses that begin with the same bits.
+/// All addresses that share a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
@@ -13,7 +13,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whether an address is in it.
+    /// Whether the network contains an address.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let same_family = address.is_ipv4() == self.address.is_ipv4();
@@ -26,7 +26,7 @@ impl Network {
     }
 }
 
-/// Bits of an address of this kind.
+/// Number of bits in an address of this family.
 fn address_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }

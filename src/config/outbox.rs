@@ -1,18 +1,18 @@
-//! Settings for a table of PostgreSQL whose rows become publications.
+//! Settings for the outbox: a PostgreSQL table whose rows become publications.
 use std::path::PathBuf;
 
 use super::SecretString;
 
-/// See the module.
+/// The `[outbox]` settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OutboxConfig {
-    /// The URL of the database, which may hold a password; `None` = there is no such table.
+    /// The database URL, which may contain a password; `None` = the outbox is disabled.
     pub database: Option<SecretString>,
-    /// A file with that URL.
+    /// A file that contains the URL.
     pub database_file: Option<PathBuf>,
     /// The name of the table.
     pub table: String,
-    /// A file with the authority of the database's certificate, or with that certificate.
+    /// A file with the CA that issued the database's certificate, or with that certificate itself.
     pub ca: Option<PathBuf>,
 }
 

@@ -1,25 +1,25 @@
-//! The rights of clients in a channel. Sessions ask [`Namespace::permits`] before they carry out a command.
-//! The options whose names end with `_for_client`, `_for_subscriber` and `_for_anonymous` mean what they mean
-//! in Centrifugo; the shorter ones, such as `allow_publish`, concern all subscribers, anonymous ones included.
+//! Channel permissions of clients. Sessions call [`Namespace::permits`] before they execute a command. Options that end
+//! in `_for_client`, `_for_subscriber` and `_for_anonymous` have the same meaning as in Centrifugo. The short options,
+//! such as `allow_publish`, apply to all subscribers, including anonymous ones.
 use serde::{Deserialize, Serialize};
 
 use super::Namespace;
 use crate::protocol::channel::Channel;
 
-/// Something that a client wants to do in a channel.
+/// An operation on a channel that a client needs permission for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission {
-    /// Subscribe to it.
+    /// Subscribe to the channel.
     Subscribe,
-    /// Publish to it.
+    /// Publish to the channel.
     Publish,
-    /// Ask who is subscribed.
+    /// Query presence.
     Presence,
-    /// Read its history.
+    /// Read history.
     History,
 }
 
-/// The clients that have one of the rights.
+/// The clients to which a permission is granted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Grantees {
@@ -27,11 +27,11 @@ pub struct Grantees {
     pub clients: bool,
     /// The clients that are subscribed to the channel.
     pub subscribers: bool,
-    /// Whether the two above concern clients without a user name, too.
+    /// Whether the two fields above also apply to anonymous clients.
     pub anonymous: bool,
 }
 
-/// The options with Centrifugo's names.
+/// The permission options that have Centrifugo's names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Permissions {
@@ -39,36 +39,36 @@ pub struct Permissions {
     pub subscribe: Grantees,
     /// The clients that may publish.
     pub publish: Grantees,
-    /// The clients that may ask for presence.
+    /// The clients that may query presence.
     pub presence: Grantees,
     /// The clients that may read history.
     pub history: Grantees,
-    /// Whether the users whom a channel's name lists may subscribe to it.
+    /// Whether the users listed in a channel's name may subscribe to it.
     pub named_users: bool,
 }
 
-/// The client that wants to do it.
+/// The client that requests an operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Requester<'a> {
     /// The user id; empty = anonymous.
     pub user: &'a str,
-    /// Whether it is subscribed to the channel.
+    /// Whether the client is subscribed to the channel.
     pub subscribed: bool,
 }
 
-/// Why a client may not do something.
+/// Why an operation is denied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Denied {
-    /// This option would allow it, and isn't set.
+    /// This option would allow it, but isn't set.
     OptionNotSet(&'static str),
-    /// No option of the channel would allow it to this client.
+    /// No channel option would allow it for this client.
     Never(&'static str),
 }
 
 const LIMITED_TO_OTHER_USERS: Denied = Denied::Never("the channel's name limits it to other users");
 
 impl Namespace {
-    /// Whether a client may do something in a channel of this namespace.
+    /// Checks whether a client may perform an operation on a channel of this namespace.
     pub fn permits(
         &self,
         permission: Permission,
@@ -99,7 +99,8 @@ impl Namespace {
         if channel.allows_user(user) { Ok(()) } else { Err(LIMITED_TO_OTHER_USERS) }
     }
 
-    /// Publishing to an inbox. Only its user is ever subscribed to it, and others may send something there.
+    /// Checks publishing to an inbox. Only its user is ever subscribed to it, but others may be allowed to publish
+    /// there.
     fn permits_inbox_publish(&self, client: Requester<'_>) -> Result<(), Denied> {
         let Grant { to_subscribers, grantees, options } = self.grant_for(Permission::Publish);
         let to_all = to_subscribers || grantees.clients;
@@ -138,7 +139,7 @@ impl Namespace {
         Err(Denied::OptionNotSet(options[usize::from(grantees.clients || grantees.subscribers)]))
     }
 
-    /// The clients that have a right.
+    /// The clients that have a permission.
     fn grant_for(&self, permission: Permission) -> Grant {
         let Permissions { subscribe, publish, presence, history, .. } = self.rights;
         let (to_subscribers, grantees, options) = match permission {
@@ -161,16 +162,16 @@ impl Namespace {
     }
 }
 
-/// The holders of a right: by the option that concerns all subscribers, and by those with Centrifugo's names.
+/// Who has a permission, according to the short option and the options with Centrifugo's names.
 struct Grant {
     to_subscribers: bool,
     grantees: Grantees,
-    /// The option that a client lacks, and the one that it lacks only because it is anonymous.
+    /// The option to name in a denial: in general, and if the client is denied only because it is anonymous.
     options: [&'static str; 2],
 }
 
 impl Grantees {
-    /// Whether it is for clients of this user; an empty name means anonymous ones.
+    /// Whether the grant applies to this user; an empty id means an anonymous client.
     fn applies_to(self, user: &str) -> bool {
         self.anonymous || !user.is_empty()
     }
@@ -193,7 +194,7 @@ mod tests {
         Requester { subscribed: true, ..client }
     }
 
-    /// A namespace in which publishing, presence and history are granted like this.
+    /// A namespace that grants publish, presence and history to these clients.
     fn granting(grantees: Grantees) -> Namespace {
         let rights = Permissions {
             publish: grantees,
@@ -284,7 +285,7 @@ mod tests {
         assert_eq!(
             namespace.permits(Permission::Publish, &bobs, ALICE),
             Ok(()),
-            "an inbox is for that"
+            "others may publish to an inbox"
         );
         assert!(namespace.permits(Permission::Publish, &bobs, ANONYMOUS).is_err());
         let own = granting(Grantees { subscribers: true, ..Grantees::default() });

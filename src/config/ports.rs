@@ -1,4 +1,4 @@
-//! Settings of the ports for an application's own processes: `[redis]`, `[workerman]` and `[processes]`.
+//! Settings of the ports for application processes: `[redis]`, `[workerman]` and `[processes]`.
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,26 +9,26 @@ use super::check::addresses_overlap;
 use super::value::{Raw, SettingValue};
 use super::{ByteSize, Config, GatewayWorkerConfig, HostPort, SecretString};
 
-/// Shortest password of a port that other machines reach. They can try very many in a second.
+/// Minimum password length for a port that other machines can reach. They can try very many passwords per second.
 const PASSWORD_BYTES_MIN: usize = 16;
 
 orbweb_cores::named_enum! {
-    /// A protocol that processes speak.
+    /// A protocol for application processes.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum PortProtocol,
-    /// Its name in logs, metrics and lists.
+    /// The protocol's name in logs, metrics and listings.
     name {
-        /// That of Redis.
+        /// The Redis protocol.
         Redis: "redis",
-        /// That of Workerman's Channel.
+        /// Workerman's Channel protocol.
         Channel: "channel",
-        /// That of Workerman's GlobalData.
+        /// Workerman's GlobalData protocol.
         GlobalData: "global_data",
     }
 }
 
 impl PortProtocol {
-    /// The setting that opens its port.
+    /// The setting that enables this protocol's port.
     pub fn listen_key(self) -> &'static str {
         match self {
             Self::Redis => "redis.listen",
@@ -38,7 +38,7 @@ impl PortProtocol {
     }
 }
 
-/// A host with a port that must be written.
+/// An advertised host and port. The port is mandatory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdvertisedAddress(pub HostPort);
 
@@ -55,19 +55,19 @@ impl SettingValue for AdvertisedAddress {
     }
 }
 
-/// Where a port listens.
+/// The listen address of a port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PortAddress {
-    /// At a TCP address.
+    /// A TCP address.
     Tcp(SocketAddr),
-    /// At a Unix socket.
+    /// A Unix socket.
     Unix(PathBuf),
 }
 
-/// See the module.
+/// The settings of all ports for application processes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PortsConfig {
-    /// The port that speaks Redis' protocol.
+    /// The Redis-compatible port.
     pub redis: RedisConfig,
     /// The ports for Workerman's Channel and GlobalData.
     pub workerman: WorkermanConfig,
@@ -75,44 +75,44 @@ pub struct PortsConfig {
     pub shared_namespace: Option<String>,
 }
 
-/// The port that speaks Redis' protocol.
+/// The settings of the Redis-compatible port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RedisConfig {
-    /// Its address; `None` = closed.
+    /// The listen address; `None` = disabled.
     pub listen: Option<PortAddress>,
-    /// How processes reach it, if not at its own address.
+    /// The address at which processes reach the port, if it differs from the listen address.
     pub advertise: Option<AdvertisedAddress>,
-    /// A password that gives all rights.
+    /// A password that grants all rights.
     pub password: Option<SecretString>,
-    /// A file with that password.
+    /// A file that contains the password.
     pub password_file: Option<PathBuf>,
-    /// Whether keys of the server API are passwords.
+    /// Whether API keys are accepted as passwords.
     pub api_keys: bool,
-    /// The name of the master that clients ask a Sentinel for.
+    /// The master name that clients query a Sentinel for.
     pub sentinel_name: String,
-    /// Limits of its connections.
+    /// Connection limits.
     pub limits: PortLimits,
 }
 
 /// The ports for Workerman's Channel and GlobalData.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkermanConfig {
-    /// The address for Channel; `None` = closed.
+    /// The listen address for Channel; `None` = disabled.
     pub channel_listen: Option<PortAddress>,
-    /// The address for GlobalData; `None` = closed.
+    /// The listen address for GlobalData; `None` = disabled.
     pub global_data_listen: Option<PortAddress>,
-    /// Whether they may be addresses that other machines reach.
+    /// Whether these may be addresses that other machines can reach.
     pub listen_anywhere: bool,
-    /// Limits of the connections at each of the two.
+    /// Connection limits for each of the two ports.
     pub limits: PortLimits,
 }
 
-/// Limits of the connections at one port.
+/// Connection limits of one port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortLimits {
     /// Maximum number of connections.
     pub connections_max: u32,
-    /// Bytes that may wait for one of them.
+    /// Maximum bytes queued for one connection.
     pub unread_max: ByteSize,
 }
 
@@ -137,7 +137,7 @@ impl Default for PortLimits {
 }
 
 impl PortAddress {
-    /// Whether other machines may reach it.
+    /// Whether other machines may be able to reach the address.
     pub fn is_public(&self) -> bool {
         matches!(self, Self::Tcp(address) if !address.ip().to_canonical().is_loopback())
     }
@@ -179,28 +179,28 @@ impl SettingValue for PortAddress {
 }
 
 impl RedisConfig {
-    /// Whether connections must log in.
+    /// Whether connections must authenticate.
     pub fn has_password(&self) -> bool {
         self.password.is_some() || self.password_file.is_some() || self.api_keys
     }
 
-    /// The problem that other machines could use the port at `listen` without a password, or guess it.
+    /// Reports that other machines could use the port at `listen` without a password, or could guess the password.
     pub fn exposure_error(&self, listen: Option<&PortAddress>) -> Option<String> {
         let listen = listen.filter(|listen| listen.is_public())?;
         if !self.has_password() {
             return Some(format!(
-                "`redis.listen` is {listen}, where everybody who reaches it could read and change all values: set `redis.password` or `redis.api_keys`, or listen on 127.0.0.1"
+                "`redis.listen` is {listen}, where anyone who can reach it could read and change all values: set `redis.password` or `redis.api_keys`, or listen on 127.0.0.1"
             ));
         }
         let is_short = self.password.as_ref()?.expose().len() < PASSWORD_BYTES_MIN;
         is_short.then(|| format!(
-            "`redis.listen` is {listen}, which others can reach, so `redis.password` needs at least {PASSWORD_BYTES_MIN} characters: make one with `orbweb secret`"
+            "`redis.listen` is {listen}, which others can reach, so `redis.password` needs at least {PASSWORD_BYTES_MIN} characters: generate one with `orbweb secret`"
         ))
     }
 }
 
 impl PortsConfig {
-    /// The addresses of the open ports.
+    /// The addresses of the enabled ports.
     pub fn enabled(&self) -> impl Iterator<Item = (PortProtocol, &PortAddress)> {
         let all = [
             (PortProtocol::Redis, &self.redis.listen),
@@ -210,7 +210,7 @@ impl PortsConfig {
         all.into_iter().filter_map(|(protocol, address)| Some((protocol, address.as_ref()?)))
     }
 
-    /// Maximum number of connections at all open ports.
+    /// Maximum number of connections across all enabled ports.
     pub fn connections_max(&self) -> u64 {
         let limits = |protocol| match protocol {
             PortProtocol::Redis => self.redis.limits,
@@ -227,13 +227,13 @@ impl Config {
             && !self.channels.namespaces.contains_key(name)
         {
             problems.push(format!(
-                "`processes.shared_namespace` is {name:?}, and there is no such namespace: add the table `[namespaces.{name}]`"
+                "`processes.shared_namespace` is {name:?}, but there is no such namespace: add the table `[namespaces.{name}]`"
             ));
         }
         problems.extend(redis.exposure_error(redis.listen.as_ref()));
         if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
             problems.push(
-                "`redis.api_keys` makes the keys of the server API passwords, and there are none: set `api.keys`"
+                "`redis.api_keys` accepts API keys as passwords, but there are none: set `api.keys`"
                     .to_owned(),
             );
         }
@@ -253,11 +253,12 @@ impl Config {
             if protocol != PortProtocol::Redis && address.is_public() && !workerman.listen_anywhere
             {
                 problems.push(format!(
-                    "`{key}` is {address}, and the protocol has no password: everybody who reaches it can make objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines reach that address"
+                    "`{key}` is {address}, and the protocol has no password: anyone who can reach it can instantiate objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines can reach that address"
                 ));
             }
             if let Some((other, _)) = taken.iter().find(|(_, other)| other.collides_with(address)) {
-                problems.push(format!("`{key}` ({address}) needs another address than `{other}`"));
+                problems
+                    .push(format!("`{key}` ({address}) needs a different address than `{other}`"));
             }
             taken.push((key, address.clone()));
         }
@@ -323,7 +324,7 @@ mod tests {
     #[test]
     fn each_port_needs_its_own_address() {
         let duplicate = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
-        assert!(conflicts(&duplicate).ends_with("another address than `redis.listen`"));
+        assert!(conflicts(&duplicate).ends_with("a different address than `redis.listen`"));
         assert!(conflicts(&[("redis.listen", "8000")]).ends_with("than `listen`"));
         assert_eq!(conflicts(&[("redis.listen", "0"), ("workerman.channel_listen", "0")]), "");
     }

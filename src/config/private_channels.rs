@@ -1,19 +1,19 @@
-//! Private channels: their names begin with a prefix, and clients need a subscription token for them.
+//! Private channels: their names have a prefix, and clients need a subscription token for them.
 use super::permissions::Permissions;
 use super::{Channels, Config, Namespace};
 
-/// The prefix that Centrifugo has unless told otherwise.
+/// Centrifugo's default prefix.
 pub(super) const DEFAULT_PREFIX: &str = "$";
 
 impl Config {
-    /// The beginning of the names of private channels, if there are any. Applications that come from Centrifugo rely on
-    /// the usual one, so it holds where nobody has chosen. Development mode opens all channels.
+    /// The name prefix of private channels, if there is one. Applications migrating from Centrifugo rely on its default
+    /// prefix, so that applies unless one is set. In development mode, there is no default prefix.
     pub fn private_prefix(&self) -> Option<&str> {
         let default = (!self.dev).then_some(DEFAULT_PREFIX);
         self.token.private_prefix.as_deref().or(default).filter(|prefix| !prefix.is_empty())
     }
 
-    /// The warning that nobody has chosen a prefix, although clients could subscribe to such channels without a token.
+    /// Warns that the default prefix applies, although the options would let clients subscribe without a token.
     pub(super) fn prefix_warning(&self) -> Option<String> {
         let Channels { without_namespace: plain, namespaces, .. } = &self.channels;
         let relevant = !self.dev
@@ -21,7 +21,7 @@ impl Config {
                 || namespaces.values().any(allows_subscribe_without_token));
         (relevant && self.token.private_prefix.is_none()).then(|| {
             format!(
-                "`token.private_prefix` isn't set, so clients need a subscription token for each channel whose name begins with {DEFAULT_PREFIX:?}: set it to {DEFAULT_PREFIX:?} if that is right, or to \"\" if the other options are to decide"
+                "`token.private_prefix` isn't set, so clients need a subscription token for each channel whose name begins with {DEFAULT_PREFIX:?}: set it to {DEFAULT_PREFIX:?} to confirm this, or to \"\" to let the other options decide"
             )
         })
     }
@@ -50,7 +50,7 @@ mod tests {
             (format!("{open}[token]\nprivate_prefix = \"\""), None, false),
             (format!("dev = true\n{open}"), None, false),
         ] {
-            let config = Config::from_toml(&text).expect("sound");
+            let config = Config::from_toml(&text).expect("valid");
             assert_eq!(config.private_prefix(), prefix, "{text}");
             assert_eq!(config.channels.private_prefix, prefix.unwrap_or_default(), "{text}");
             assert_eq!(config.prefix_warning().is_some(), warned, "{text}");

@@ -1,4 +1,4 @@
-//! Apps of Pusher, as the operator writes them. Their clients and services speak Pusher's protocol to this node.
+//! Configuration of Pusher apps. Their clients and backends use the Pusher protocol with this node.
 use toml::{Table, Value};
 
 use super::Config;
@@ -7,7 +7,7 @@ use super::hook::HookName;
 use super::secret::SecretString;
 use super::value::{Raw, SettingValue, parse_toml_lists};
 
-/// Everything that an app can have.
+/// All fields of an app.
 const FIELDS: [&str; 11] = [
     "id",
     "key",
@@ -21,33 +21,33 @@ const FIELDS: [&str; 11] = [
     "user_webhooks",
     "webman_names",
 ];
-/// Longest id, key and secret in bytes. Other servers make some of 20 to 40.
+/// Maximum length of an id, key or secret in bytes. Other servers generate 20 to 40.
 const CREDENTIAL_BYTES_MAX: usize = 128;
 
 /// One app.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PusherApp {
-    /// The id, which is a part of the addresses that services call.
+    /// The app id, which is part of the URLs that backends call.
     pub id: String,
-    /// The key, which everybody may know.
+    /// The public app key.
     pub key: String,
-    /// The secret with which the application signs.
+    /// The application's signing secret.
     pub secret: SecretString,
-    /// The namespace that has its channels.
+    /// The namespace of the app's channels.
     pub namespace: String,
     /// Whether clients may send events to each other.
     pub client_events: bool,
-    /// Web origins that may connect; none = as `client.allowed_origins` says, and all if that is empty, too.
+    /// Web origins that may connect. If empty, `client.allowed_origins` applies; if that is empty too, all may.
     pub allowed_origins: Vec<String>,
-    /// The connections that its clients may have at each node; 0 = no limit.
+    /// Maximum number of the app's connections per node; 0 = no limit.
     pub connections_max: u32,
-    /// The beginning that ids of its users have in the cluster.
+    /// The prefix of the app's user ids within the cluster.
     pub user_prefix: String,
-    /// The hook that gets its webhooks; none = it gets none.
+    /// The hook that receives the app's webhooks; none = no webhooks.
     pub webhooks: HookName,
-    /// The hook that gets those about users; none = the same.
+    /// The hook that receives webhooks about users; none = the same as `webhooks`.
     pub user_webhooks: HookName,
-    /// Whether webhooks have the names that webman gives them.
+    /// Whether webhooks use webman's event names.
     pub webman_names: bool,
 }
 
@@ -55,10 +55,10 @@ pub struct PusherApp {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PusherApps(pub Vec<PusherApp>);
 
-/// Apps of Pusher.
+/// The `[pusher]` settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PusherConfig {
-    /// The apps; none = nobody speaks Pusher to this node.
+    /// The apps; none = the Pusher protocol is disabled.
     pub apps: PusherApps,
 }
 
@@ -75,7 +75,7 @@ impl SettingValue for PusherApps {
     }
 }
 
-/// The fault of a list of apps, without a secret.
+/// A hint for a rejected list of apps. It contains no secret.
 pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
     parse_apps(raw).err()
 }
@@ -85,7 +85,7 @@ fn parse_apps(raw: Raw<'_>) -> Result<PusherApps, String> {
     let entries = match raw {
         Raw::Text(text) if text.trim().is_empty() => return Ok(PusherApps::default()),
         Raw::Text(text) => {
-            parsed = parse_toml_lists(text).ok_or("it isn't a list in TOML")?;
+            parsed = parse_toml_lists(text).ok_or("it isn't a TOML array")?;
             &parsed
         }
         Raw::Toml(Value::Array(entries)) => entries,
@@ -124,7 +124,7 @@ impl PusherApp {
         };
         let key = required_string("key")?;
         if key.contains(['/', '?', '#', '%']) {
-            return Err("`key` is a part of addresses, and can't have / ? # %".to_owned());
+            return Err("`key` is part of URLs, and can't contain / ? # %".to_owned());
         }
         Ok(Self {
             id: required_string("id")?,
@@ -161,13 +161,13 @@ impl PusherApp {
         table
     }
 
-    /// Whether somebody is told what happens in its channels.
+    /// Whether the app has a hook for its webhooks.
     pub fn has_webhooks(&self) -> bool {
         self.webhooks.get().or(self.user_webhooks.get()).is_some()
     }
 }
 
-/// A field that may be missing.
+/// Parses an optional field.
 fn field<T: SettingValue + Default>(table: &Table, name: &str) -> Result<T, String> {
     let Some(value) = table.get(name) else { return Ok(T::default()) };
     T::read(Raw::Toml(value)).ok_or_else(|| format!("`{name}` must be {}", T::ALLOWED))
@@ -180,7 +180,7 @@ impl Config {
         for PusherApp { id, namespace, .. } in apps {
             if !namespaces.contains_key(namespace) {
                 problems.push(format!(
-                    "the app {id:?} of `pusher.apps` has the namespace {namespace:?}, and there is no table `[namespaces.{namespace}]`"
+                    "the app {id:?} of `pusher.apps` has the namespace {namespace:?}, but there is no table `[namespaces.{namespace}]`"
                 ));
             }
         }
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn an_app_is_read_and_its_secret_is_never_shown() {
         let config = Config::from_toml(&format!("[[pusher.apps]]\n{ONE}[namespaces.a]"));
-        let config = config.expect("sound");
+        let config = config.expect("valid");
         let app = &config.pusher.apps.0[0];
         assert_eq!((&*app.id, app.secret.expose(), app.client_events), ("1", "s3cret", false));
         assert!(!config.to_toml().contains("s3cret"));

@@ -1,20 +1,20 @@
-//! The limits of one user or one client address.
+//! Quotas per user and per client address.
 
-/// Limits of one user or address at this node; 0 = no limit.
+/// The limits of one user or address on this node; 0 = no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quota {
-    /// Connections at the same time.
+    /// Concurrent connections.
     pub connections_max: u32,
-    /// New connections a second.
+    /// New connections per second.
     pub connects_per_second: u32,
-    /// Commands a second, of all its connections together.
+    /// Commands per second, across all connections.
     pub commands_per_second: u32,
-    /// Publications a second, of all its connections together.
+    /// Publications per second, across all connections.
     pub publications_per_second: u32,
 }
 
 impl Quota {
-    /// Whether it limits anything.
+    /// Whether any limit is set.
     pub fn has_limits(&self) -> bool {
         *self != Self::default()
     }

@@ -1,10 +1,10 @@
-//! Secret text. The configuration holds it, and it is unwrapped only to make a key from it. It is
-//! never printed, logged or serialised.
+//! Secret strings in the configuration. A secret is exposed only to derive a key from it. It is never printed, logged
+//! or serialised.
 use std::fmt;
 
 use toml::Value;
 
-/// The text that is printed in place of a secret.
+/// The placeholder that is printed instead of a secret.
 pub const MASK: &str = "********";
 
 /// A secret as the operator wrote it. `Debug` and `Display` show [`MASK`].
@@ -12,12 +12,12 @@ pub const MASK: &str = "********";
 pub struct SecretString(String);
 
 impl SecretString {
-    /// Wraps the text; white space around it is not part of it.
+    /// Wraps a secret, trimming surrounding whitespace.
     pub fn new(text: &str) -> Self {
         Self(text.trim().to_owned())
     }
 
-    /// The text itself: for making keys and comparing, never for output.
+    /// The secret itself: for deriving keys and comparing, never for output.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -35,7 +35,7 @@ impl fmt::Display for SecretString {
     }
 }
 
-/// A text for people. If it is a URL, its password and the values in its query are masked: they may be keys.
+/// Masks the password and the query values of a URL, because they may be keys. Other strings are returned unchanged.
 pub fn masked_url(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     let host_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -43,7 +43,7 @@ pub fn masked_url(text: &str) -> String {
         let port = host.rsplit_once(':').map_or("", |(_, port)| port);
         port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit())
     };
-    // A password may have characters that end it for others.
+    // A password may contain characters that a URL parser would take as the end of the host.
     let at = rest[..host_end].rfind('@');
     let at = at.or_else(|| rest.rfind('@').filter(|_| !has_port(&rest[..host_end])));
     let (user, rest) = at.map_or(("", rest), |at| rest.split_at(at));
@@ -62,7 +62,7 @@ pub fn masked_url(text: &str) -> String {
     format!("{scheme}://{user}{location}{query}")
 }
 
-/// A value for people: see [`masked_url`].
+/// Applies [`masked_url`] to every string in a value.
 pub fn masked(value: &Value) -> Value {
     match value {
         Value::String(text) => masked_url(text).into(),

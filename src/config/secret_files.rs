@@ -1,5 +1,5 @@
-//! Secrets in files: those of the cluster, the key of connect tokens, the keys of the server API, the password for
-//! Redis, the database of the outbox. The command line reads them at start.
+//! Reads secrets from files: the cluster secrets, the token secret, the API keys, the Redis password and the outbox
+//! database URL. The CLI reads them at startup.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use super::{Config, SettingOrigin};
 use crate::peers::Secret;
 use crate::reading::text::read_text;
 
-/// The shortest secret: a key of the server API.
+/// Length of the shortest kind of secret, an API key.
 const SECRET_LEN_MIN: usize = 16;
-/// The longest ending that names of files usually have.
+/// Maximum length of a typical file extension.
 const EXTENSION_LEN_MAX: usize = 5;
 
 impl Config {
-    /// Reads the secrets that are given as files, and checks those of the cluster. Afterwards `secret`,
-    /// `previous_secret`, `token.hmac_secret`, `api.keys`, `redis.password` and `outbox.database` hold them.
+    /// Reads the secrets that are configured as files, and validates the cluster secrets. Afterwards `secret`,
+    /// `previous_secret`, `token.hmac_secret`, `api.keys`, `redis.password` and `outbox.database` contain them.
     pub fn read_secrets(mut self) -> Result<Self, ConfigError> {
         let mut problems = Vec::new();
         let (secret, previous) = (&mut self.secret, &mut self.previous_secret);
@@ -37,19 +37,19 @@ impl Config {
         if problems.is_empty() { Ok(self) } else { Err(ConfigError::Invalid(problems)) }
     }
 
-    /// Reads the key of connect tokens, if it is in a file.
+    /// Reads the secret for connect tokens, if it is in a file.
     pub fn read_token_secret(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.token.hmac_secret_file else { return Ok(()) };
         let unusable = |reason: String| unusable_file("token.hmac_secret_file", path, reason);
         let secret = read_single_line(path).map_err(unusable)?;
         if !self.dev && !is_hmac_secret(secret.expose()) {
-            return Err(unusable(format!("it must hold {HMAC_SECRET_ALLOWED}")));
+            return Err(unusable(format!("it must contain {HMAC_SECRET_ALLOWED}")));
         }
         self.token.hmac_secret = Some(secret);
         Ok(())
     }
 
-    /// Reads the keys of the server API, if they are in a file.
+    /// Reads the API keys, if they are in a file.
     pub fn read_api_keys(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.api.keys_file else { return Ok(()) };
         let keys = read_text(path).and_then(|text| parse_api_keys(&text));
@@ -78,8 +78,8 @@ impl Config {
         Ok(())
     }
 
-    /// If a secret and a file for it come from different layers, only the one of the higher layer
-    /// stays. In the same layer, they exclude each other.
+    /// If a secret and its file come from different layers, keeps only the one from the higher layer. Within one layer,
+    /// they are mutually exclusive.
     pub(super) fn resolve_secret_precedence(&mut self) {
         let Self { origins, token, api, outbox, ports, .. } = self;
         let (previous, file) = (&mut self.previous_secret, &mut self.previous_secret_file);
@@ -125,7 +125,7 @@ fn unusable_file(key: &'static str, path: &Path, reason: String) -> Problem {
     mask_secret_path(Problem::UnusableFile { key, path: path.to_owned(), reason })
 }
 
-/// Hides the path in an error if it may be a secret that was given in the place of its file.
+/// Masks the path in an error if it may be a secret that was passed instead of a file name.
 fn mask_secret_path(problem: Problem) -> Problem {
     match problem {
         Problem::UnusableFile { key, path, .. } if may_be_secret(&path) => Problem::UnusableFile {
@@ -138,8 +138,8 @@ fn mask_secret_path(problem: Problem) -> Problem {
     }
 }
 
-/// Whether a path leads nowhere and has a part as long as a secret. One with a short ending or in a folder that
-/// exists is a mistyped path.
+/// Whether a path doesn't exist and has a component as long as a secret. A path with a short extension, or in an
+/// existing directory, is more likely a typo.
 fn may_be_secret(path: &Path) -> bool {
     let long = path.iter().any(|part| part.len() >= SECRET_LEN_MIN);
     let extension = path.extension().is_some_and(|extension| extension.len() <= EXTENSION_LEN_MAX);
@@ -147,7 +147,7 @@ fn may_be_secret(path: &Path) -> bool {
     long && !extension && !path.exists() && !dirs.any(Path::is_dir)
 }
 
-/// Reads the secret if it is in a file, and checks it as the links will.
+/// Reads a cluster secret if it is in a file, and validates it as the peer links will.
 fn read_cluster_secret(
     [key, file_key]: [&'static str; 2],
     secret: &mut Option<SecretString>,
@@ -165,7 +165,7 @@ fn read_cluster_secret(
     }
 }
 
-/// The only line of a file. With several lines the key would depend on the kind of their ends.
+/// Reads a file with a single line. With several lines, the key would depend on the line endings.
 fn read_single_line(path: &Path) -> Result<SecretString, String> {
     let secret = SecretString::new(&read_text(path)?);
     match secret.expose() {
@@ -177,7 +177,7 @@ fn read_single_line(path: &Path) -> Result<SecretString, String> {
     }
 }
 
-/// The keys in the text of a file, one a line. A comment begins with `#`, on its own line or after a key.
+/// Parses a file with one API key per line. `#` starts a comment, on its own line or after a key.
 fn parse_api_keys(text: &str) -> Result<Vec<SecretString>, String> {
     let mut keys = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -190,7 +190,7 @@ fn parse_api_keys(text: &str) -> Result<Vec<SecretString>, String> {
             _ => return Err(format!("line {} must be {API_KEY_ALLOWED}", index + 1)),
         }
     }
-    if keys.is_empty() { Err("it holds no key".to_owned()) } else { Ok(keys) }
+    if keys.is_empty() { Err("it contains no key".to_owned()) } else { Ok(keys) }
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! The one list of all settings. It is used to read, show and check single values, and for the
-//! documentation. Each topic has a file below this one. Checks that concern two knobs are in `check`.
+//! The registry of all settings. It drives parsing, display and validation of single values, and generates the
+//! reference tables of the manual. Each topic has a submodule. Checks that involve several settings are in `check`.
 //!
-//! To add a setting, give `Config` a field with its default, and add a knob with its check and description.
+//! To add a setting, give `Config` a field with a default, and add an entry with its check and description.
 //! `ORBWEB_WRITE_MANUAL=1 cargo test manual` then writes it into `docs/configuration.md`. If a reload can apply the
-//! setting, name it in `RELOADABLE` of `node/reload.rs`. If it must be the same on all nodes, name it in `SHARED` of
+//! setting, list it in `RELOADABLE` in `node/reload.rs`. If it must be the same on all nodes, list it in `SHARED` in
 //! `node/self_check.rs`.
 mod access;
 mod channels;
@@ -30,13 +30,13 @@ pub use channels::CHANNEL_SETTINGS;
 /// Prefix of environment variables.
 pub const ENV_PREFIX: &str = "ORBWEB_";
 
-/// A key that can be set in a `T`.
+/// The definition of one setting of a `T`: its key, its description and its accessors.
 pub struct Setting<T: 'static> {
-    /// The key in the file, with dots for tables.
+    /// The key in the file, with dots between table names.
     pub key: &'static str,
-    /// The values that it takes, as in "must be …".
+    /// The allowed values, worded to follow "must be …".
     pub allowed: &'static str,
-    /// The description: what it does, its unit, its cost, and how it relates to others.
+    /// The description: what the setting does, its unit, its cost, and how it relates to other settings.
     pub doc: &'static str,
     write: fn(&mut T, Raw<'_>) -> bool,
     read: fn(&T) -> Option<Value>,
@@ -44,29 +44,29 @@ pub struct Setting<T: 'static> {
 }
 
 impl<T> Setting<T> {
-    /// Sets the value; false if it isn't allowed, and then nothing changes.
+    /// Sets the value. Returns false and changes nothing if the value is invalid.
     pub fn set(&self, target: &mut T, raw: Raw<'_>) -> bool {
         (self.write)(target, raw)
     }
 
-    /// The value, secrets masked; `None` if nothing is set.
+    /// The value with secrets masked; `None` if it is unset.
     pub fn get(&self, target: &T) -> Option<Value> {
         (self.read)(target)
     }
 
-    /// Whether two have other values, be they secret or not.
+    /// Whether the value differs between two targets. Secrets are compared unmasked.
     pub fn differs(&self, one: &T, other: &T) -> bool {
         (self.differ)(one, other)
     }
 }
 
 impl Setting<Config> {
-    /// The environment variable that sets it.
+    /// The name of the environment variable for this setting.
     pub fn env_name(&self) -> String {
         format!("{ENV_PREFIX}{}", self.key.to_ascii_uppercase().replace('.', "_"))
     }
 
-    /// Whether its value mustn't be shown.
+    /// Whether the whole value must be masked.
     pub fn is_secret(&self) -> bool {
         let keys = [
             "secret",
@@ -81,25 +81,25 @@ impl Setting<Config> {
         keys.contains(&self.key)
     }
 
-    /// Whether a part of its value mustn't be shown.
+    /// Whether any part of the value must be masked.
     pub(super) fn has_secrets(&self) -> bool {
         self.is_secret() || matches!(self.key, "hooks" | "pusher.apps")
     }
 }
 
-/// The values that the type of a field takes, in words.
+/// Describes the values that a field's type allows.
 const fn allowed_of<T, F: SettingValue>(_: fn(&T) -> &F) -> &'static str {
     F::ALLOWED
 }
 
-/// Gives a check the type of the field that it is for.
+/// Returns the check unchanged. Lets the compiler infer the closure's parameter type from the field accessor.
 fn typed_check<T, F>(_: fn(&T) -> &F, check: fn(&F) -> bool) -> fn(&F) -> bool {
     check
 }
 
-/// Makes the knobs of a `$in`. Each begins with its key, which is also the way to its field unless another one stands
-/// behind `at`. The description follows, and then the values that it takes with their check, unless the type of the
-/// field says it all.
+/// Defines the settings of the type `$in`. Each entry starts with its key, which is also the path of its field unless
+/// `at` gives another path. The description follows. Then come the allowed values and their check, unless the field's
+/// type is the only constraint.
 macro_rules! settings_of {
     ($in:ty; $(
         $table:ident $(. $name:ident)* $(at $place:ident $(. $part:ident)*)?:
@@ -140,7 +140,7 @@ macro_rules! setting {
 }
 use setting;
 
-/// All keys except those of channels, by topic: first those outside tables, then tables.
+/// All settings except channel options, by topic: top-level keys first, then tables.
 const BY_TOPIC: [&[Setting<Config>]; 10] = [
     node::NODE,
     clients::CLIENTS,
@@ -154,7 +154,7 @@ const BY_TOPIC: [&[Setting<Config>]; 10] = [
     node::LOG,
 ];
 
-/// All keys except those of channels, in the order of `config show`.
+/// All settings except channel options, in the order of `config show`.
 pub fn settings() -> impl Iterator<Item = &'static Setting<Config>> {
     BY_TOPIC.into_iter().flatten()
 }

@@ -9,7 +9,7 @@ use super::settings::{CHANNEL_SETTINGS, settings};
 use super::{Config, Namespace};
 
 impl Config {
-    /// The configuration as a file. Except for the secrets, that file gives the same configuration again.
+    /// Formats the configuration as TOML. Loading the result gives the same configuration, except for secrets.
     pub fn to_toml(&self) -> String {
         let mut file = TomlWriter::default();
         for setting in settings() {
@@ -30,14 +30,14 @@ impl Config {
     fn write_channel_options(&self, file: &mut TomlWriter, table: &str, group: &Namespace) {
         file.table(table);
         for setting in CHANNEL_SETTINGS {
-            let value = setting.get(group).expect("options of channels always have a value");
+            let value = setting.get(group).expect("channel options always have a value");
             let origin = self.origins.get(&format!("{table}.{}", setting.key));
             file.value(setting.key, &masked(&value), origin);
         }
     }
 }
 
-/// The text of a configuration file while it is written.
+/// Builds the text of a configuration file.
 #[derive(Default)]
 pub(super) struct TomlWriter {
     pub(super) text: String,
@@ -45,7 +45,7 @@ pub(super) struct TomlWriter {
 }
 
 impl TomlWriter {
-    /// Begins the table of a key, unless that was the last one. Returns the name that the key has in it.
+    /// Starts the table that a key belongs to, unless it is the current one. Returns the key's name within the table.
     pub(super) fn enter_table_of<'a>(&mut self, key: &'a str) -> &'a str {
         let (table, name) = key.split_once('.').unwrap_or(("", key));
         if table != self.table {
@@ -59,7 +59,7 @@ impl TomlWriter {
         self.line(format_args!("\n[{}]", table_header(name)));
     }
 
-    /// Writes a value, with its origin behind it.
+    /// Writes a value, with its origin as a trailing comment.
     pub(super) fn value(&mut self, name: &str, value: &Value, origin: Option<&impl Display>) {
         match origin {
             Some(origin) => self.line(format_args!("{name} = {value} # {origin}")),

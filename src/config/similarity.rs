@@ -1,18 +1,16 @@
-//! Finds the known name that an unknown one was probably meant to be.
+//! Finds the known name that is closest to a misspelled one, by edit distance.
 
-/// Names below this likeness (0 to 1) aren't suggested for an unknown one.
+/// Names below this similarity (0 to 1) aren't suggested.
 const SIMILARITY_MIN: f64 = 0.6;
-/// Longer unknown names aren't compared with the known ones: the time for that grows with the square of
-/// their length.
+/// Longer unknown names aren't compared: the comparison takes quadratic time.
 const COMPARED_LEN_MAX: usize = 256;
 
-/// The known name that looks most like an unknown one, if any does.
+/// The known name that is most similar to an unknown one, if any is similar enough.
 pub(super) fn most_similar(unknown: &str, known: impl Iterator<Item = String>) -> Option<String> {
     if unknown.len() > COMPARED_LEN_MAX {
         return None;
     }
-    // Of two names that need as many corrections, the one that the unknown name goes on from is meant, not one that
-    // ends in another way.
+    // At equal edit distance, prefer a name that is a prefix of the unknown name.
     let is_prefix = |known: &str| unknown.starts_with(known);
     known
         .filter(|known| strsim::normalized_damerau_levenshtein(unknown, known) >= SIMILARITY_MIN)

@@ -1,4 +1,4 @@
-//! Sizes in bytes as people write them.
+//! Human-readable byte sizes, such as `2GiB`.
 use std::fmt;
 
 use toml::Value;
@@ -9,7 +9,7 @@ use super::value::{Raw, SettingValue};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ByteSize(pub u64);
 
-/// Units, the largest first; those with an `i`, and single letters, are powers of 1024.
+/// Units, largest first. Units with an `i`, and single letters, are powers of 1024.
 const UNITS: [(&str, u64); 12] = [
     ("tib", 1 << 40),
     ("gib", 1 << 30),

@@ -1,4 +1,4 @@
-//! Layering, every error, and what `config show` shows.
+//! Tests for layering, every error message, and `config show`.
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -56,12 +56,12 @@ impl Sources {
     }
 
     fn config(&self) -> Config {
-        self.load().expect("a sound configuration")
+        self.load().expect("a valid configuration")
     }
 
-    /// The error's text, without the path of the file.
+    /// The error message, with the file's path replaced by `FILE`.
     fn error(&self) -> String {
-        let error = self.load().expect_err("an unsound configuration").to_string();
+        let error = self.load().expect_err("an invalid configuration").to_string();
         match &self.file {
             Some(file) => error.replace(&file.path().display().to_string(), "FILE"),
             None => error,
@@ -137,7 +137,7 @@ fn channels_and_namespaces_are_read() {
             && config.channels.without_namespace.allow_publish
     );
     assert_eq!(config.channels.inbox.history_size, 7);
-    assert!(config.channels.inbox.recovery, "the inbox's other defaults hold");
+    assert!(config.channels.inbox.recovery, "the inbox's other defaults still apply");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn unknown_keys_are_errors_that_suggest_known_ones() {
         assert_eq!(file(text).error(), expected);
     }
     let long = format!("{} = 1", "copies_".repeat(20_000));
-    assert!(file(&long).error().ends_with("_` (file FILE)"), "it is compared with none");
+    assert!(file(&long).error().ends_with("_` (file FILE)"), "a very long key gets no suggestion");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn invalid_value_errors_name_key_value_origin_and_allowed_values() {
         ),
         (
             flag("join", "a,http://b"),
-            "`join` is \"a,http://b\" (flag --join), but must be a list of HOST:PORT or HOST (port 7400); \"http://b\" is wrong",
+            "`join` is \"a,http://b\" (flag --join), but must be a list of HOST:PORT or HOST (port 7400); \"http://b\" is invalid",
         ),
         (
             file("[log]\nformat = \"xml\""),
@@ -241,7 +241,7 @@ fn invalid_value_errors_name_key_value_origin_and_allowed_values() {
         ),
         (
             file("[channels]\nhistory_ttl = 5"),
-            "`channels.history_ttl` is 5 (file FILE), but must be a duration from 0s to 30days; a unit is missing: \"5s\" are 5 seconds",
+            "`channels.history_ttl` is 5 (file FILE), but must be a duration from 0s to 30days; a unit is missing: \"5s\" means 5 seconds",
         ),
         (file("client = 5"), "`client` is 5 (file FILE), but must be a table of keys"),
     ] {
@@ -364,7 +364,7 @@ fn conflicts_name_both_settings() {
     ] {
         let error = sources.error();
         for fragment in fragments {
-            assert!(error.contains(fragment), "{error:?} lacks {fragment:?}");
+            assert!(error.contains(fragment), "{error:?} doesn't contain {fragment:?}");
         }
     }
 }
@@ -376,7 +376,7 @@ fn all_problems_are_reported_at_once() {
     let text = "[channels]\nhistory_size = \"many\"\nhistory_ttl = \"5m\"\nrecovery = true";
     let error = file(text).error();
     assert!(error.starts_with("`channels.history_size` is"), "{error}");
-    assert_eq!(error.lines().count(), 1, "what follows from it isn't told: {error}");
+    assert_eq!(error.lines().count(), 1, "follow-up errors aren't reported: {error}");
 }
 
 #[test]
@@ -397,7 +397,7 @@ fn invalid_toml_is_reported_with_its_location() {
         let error = file(text).error();
         assert!(error.starts_with(&format!("FILE is not TOML: line {line}, column ")), "{error}");
         assert!(error.contains(hint), "{error}");
-        assert!(!error.contains("hunter2"), "it tells a secret: {error}");
+        assert!(!error.contains("hunter2"), "the error leaks a secret: {error}");
     }
 }
 

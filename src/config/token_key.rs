@@ -1,5 +1,5 @@
-//! Keys of tokens beside `token.hmac_secret`, as the operator writes them: the algorithm stands with the key.
-//! The gateway makes them into keys that verify.
+//! Token keys in addition to `token.hmac_secret`, each configured with its algorithm. The gateway turns them into
+//! verification keys.
 use std::path::PathBuf;
 
 use toml::{Table, Value};
@@ -11,15 +11,15 @@ use super::secret::{MASK, SecretString, masked_url};
 use super::value::{Raw, SettingValue};
 use crate::reading::text::read_text;
 
-/// Longest id of a key in bytes. Ids are names or hashes.
+/// Maximum length of a key id in bytes. Ids are names or hashes.
 pub const KEY_ID_BYTES_MAX: usize = 256;
 
 orbweb_cores::named_enum! {
-    /// An algorithm by which tokens are signed, as RFC 7518 and RFC 8037 name it.
+    /// A token signing algorithm, as named in RFC 7518 and RFC 8037.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    #[expect(missing_docs, reason = "the names say it all")]
+    #[expect(missing_docs, reason = "the names are self-explanatory")]
     pub enum Algorithm,
-    /// The name in the header of a token.
+    /// The name in a token's header.
     name {
         Hs256: "HS256", Hs384: "HS384", Hs512: "HS512",
         Rs256: "RS256", Rs384: "RS384", Rs512: "RS512",
@@ -30,12 +30,12 @@ orbweb_cores::named_enum! {
 }
 
 impl Algorithm {
-    /// Whether two sides share one secret, in place of a private and a public key.
+    /// Whether the algorithm uses a shared secret instead of a key pair.
     pub fn is_symmetric(self) -> bool {
         matches!(self, Self::Hs256 | Self::Hs384 | Self::Hs512)
     }
 
-    /// The algorithm of this name.
+    /// Looks up an algorithm by name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| algorithm.name() == name)
     }
@@ -44,32 +44,32 @@ impl Algorithm {
 /// One entry of `token.keys`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TokenKey {
-    /// The only algorithm that the key is for.
+    /// The only algorithm that the key is valid for.
     pub algorithm: Algorithm,
-    /// The key: text for HS256 and its like, else a public key in PEM.
+    /// The key: a secret for the HS algorithms, otherwise a public key in PEM.
     pub key: Option<SecretString>,
-    /// A file with the key.
+    /// A file that contains the key.
     pub file: Option<PathBuf>,
-    /// The `kid` of the tokens that the key signs; `None` = it may have signed any.
+    /// The `kid` of the tokens that the key verifies; `None` = any.
     pub id: Option<String>,
-    /// The only kind of tokens that the key is for; `None` = both.
+    /// The only kind of token that the key is valid for; `None` = both kinds.
     pub purpose: Option<TokenPurpose>,
 }
 
-/// The tokens that a key may sign, if it may not sign all.
+/// Restricts a key to one kind of token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenPurpose {
-    /// Subscription tokens: the service that has this key can't let anybody connect.
+    /// Subscription tokens: a backend with this key can't authorize connections.
     Subscribe,
 }
 
 impl TokenPurpose {
-    /// The word in the configuration.
+    /// The value in the configuration.
     pub const SUBSCRIBE: &str = "subscribe";
 }
 
 impl SettingValue for TokenKey {
-    const ALLOWED: &'static str = "a list of keys: each a table with `algorithm` and either `key` or `file`, `id` if tokens name it, and `purpose = \"subscribe\"` if it signs subscription tokens alone, or a text alone, which is a secret for HS256";
+    const ALLOWED: &'static str = "a list of keys: each a table with `algorithm` and either `key` or `file`, `id` if tokens name it, and `purpose = \"subscribe\"` if it signs only subscription tokens, or a plain string, which is a secret for HS256";
     const HAS_SPACES: bool = true;
 
     fn read(raw: Raw<'_>) -> Option<Self> {
@@ -124,7 +124,7 @@ impl SettingValue for TokenKey {
 }
 
 impl Config {
-    /// The warning that others could exchange the keys that the node fetches.
+    /// Warns that a man in the middle could replace the keys that the node fetches.
     pub(super) fn jwks_warning(&self) -> Option<String> {
         let url = Url::parse(self.token.jwks_url.as_ref()?).ok()?;
         let is_local = match url.host()? {
@@ -133,12 +133,12 @@ impl Config {
             Host::Ipv6(address) => address.is_loopback(),
         };
         (url.scheme() == "http" && !is_local).then(|| format!(
-            "`token.jwks_url` is {}, so everybody on the way there can put in a key of their own and be every user: use https://",
+            "`token.jwks_url` is {}, so anyone on the network path can inject their own key and act as any user: use https://",
             masked_url(url.as_str())
         ))
     }
 
-    /// Reads the keys of tokens that are in files.
+    /// Reads the token keys that are in files.
     pub fn read_token_keys(&mut self) -> Result<(), Problem> {
         for key in &mut self.token.keys {
             let Some(path) = &key.file else { continue };

@@ -1,11 +1,11 @@
-//! Settings by which publications are followed through the cluster.
+//! Settings for distributed tracing of publications.
 
-/// See the module.
+/// The `[traces]` settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TracesConfig {
-    /// The collector; `None` = nothing is followed.
+    /// The collector's URL; `None` = tracing is off.
     pub url: Option<String>,
-    /// One in so many publications is followed; 0 = only those whose publishers ask for it.
+    /// One in this many publications is traced; 0 = only those whose publishers request it.
     pub one_in: u32,
 }
 

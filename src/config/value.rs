@@ -1,4 +1,4 @@
-//! Reads one value from a file, a flag or the environment, and shows it again.
+//! Parses one setting value from a file, a flag or an environment variable, and formats it for `config show`.
 use std::net::{SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use super::{DegradedMode, LogFormat, MESH_PORT_DEFAULT, Partition, SlowConsumerP
 use crate::protocol::ids::NodeName;
 use crate::reading::text::unquoted;
 
-/// A value as it was written.
+/// An unparsed value.
 #[derive(Clone, Copy, Debug)]
 pub enum Raw<'a> {
-    /// From a flag or the environment. It is text; the parts of a list have commas or spaces between them, or
-    /// the list is written as in a file.
+    /// A string from a flag or the environment. List entries are separated by commas or spaces, or the list is written
+    /// in TOML.
     Text(&'a str),
-    /// From a file, where values have types.
+    /// A typed value from a file.
     Toml(&'a Value),
 }
 
 impl<'a> Raw<'a> {
-    /// The text, if it is text.
+    /// The string, if the value is one.
     pub(super) fn text(self) -> Option<&'a str> {
         match self {
             Self::Text(text) => Some(text.trim()),
@@ -33,7 +33,7 @@ impl<'a> Raw<'a> {
         }
     }
 
-    /// The value for error messages.
+    /// Formats the value for an error message, with credentials in URLs masked.
     pub fn for_error_message(self) -> String {
         match self {
             Self::Text(text) => format!("{:?}", masked_url(text)),
@@ -42,15 +42,15 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// A type that knobs can have.
+/// A type that the value of a setting can have.
 pub trait SettingValue: Sized {
     /// The allowed values, for error messages: "must be …".
     const ALLOWED: &'static str;
-    /// Whether a value in a list may have spaces or quotes, so that only commas separate it from the next one.
+    /// Whether a list entry may contain spaces or quotes, so that only commas separate entries.
     const HAS_SPACES: bool = false;
-    /// Reads a value; `None` if it isn't one.
+    /// Parses a value; `None` if it is invalid.
     fn read(raw: Raw<'_>) -> Option<Self>;
-    /// The value for `config show`; `None` if nothing is set.
+    /// The value for `config show`; `None` if it is unset.
     fn show(&self) -> Option<Value>;
 }
 
@@ -96,7 +96,7 @@ macro_rules! whole_numbers {
 whole_numbers!(u8, u16, u32, usize);
 
 impl SettingValue for String {
-    const ALLOWED: &'static str = "text";
+    const ALLOWED: &'static str = "a string";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         raw.text().map(str::to_owned)
@@ -108,7 +108,7 @@ impl SettingValue for String {
 }
 
 impl SettingValue for SecretString {
-    const ALLOWED: &'static str = "text";
+    const ALLOWED: &'static str = "a string";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         raw.text().map(Self::new)
@@ -120,7 +120,7 @@ impl SettingValue for SecretString {
 }
 
 impl SettingValue for PathBuf {
-    const ALLOWED: &'static str = "the path of a file";
+    const ALLOWED: &'static str = "a file path";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         raw.text().filter(|text| !text.is_empty()).map(Self::from)
@@ -143,7 +143,7 @@ impl SettingValue for Duration {
     }
 }
 
-/// Values that are written as their types parse and print them.
+/// Implements `SettingValue` through `FromStr` and `Display`.
 macro_rules! texts {
     ($($kind:ty: $allowed:literal,)+) => { $(
         impl SettingValue for $kind {
@@ -167,7 +167,7 @@ texts! {
     Network: "an IP address or a network such as 10.0.0.0/8",
 }
 
-/// Values with a word for each.
+/// Implements `SettingValue` for enums with one keyword per variant.
 macro_rules! words {
     ($($kind:ty: $allowed:literal { $($keyword:literal = $value:ident),+ })+) => { $(
         impl SettingValue for $kind {
@@ -196,7 +196,7 @@ words! {
     OnFailure: "deny or skip" { "deny" = Deny, "skip" = Skip }
 }
 
-/// The address for peers. Its port may be left out.
+/// The listen address for peers. The port is optional.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MeshListen(pub SocketAddr);
 
@@ -249,7 +249,7 @@ impl<T: SettingValue> SettingValue for Vec<T> {
     }
 }
 
-/// The entries of a list in text, with commas or spaces between them. An entry may only have commas in braces.
+/// Splits a list in a string at commas and whitespace. An entry may contain commas only inside braces.
 pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0_usize;
     let parts = text.split(move |ch: char| {
@@ -263,8 +263,8 @@ pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
     parts.map(|part| unquoted(part).unwrap_or(part)).filter(|part| !part.is_empty())
 }
 
-/// The values of a list in text, such as `["a", "b"]`. There may be several lists with commas between them,
-/// because flags that are given more than once are joined so. `[::1]:7400` isn't a list.
+/// Parses a TOML array in a string, such as `["a", "b"]`. Several comma-separated arrays are concatenated, because
+/// repeated flags are joined that way. `[::1]:7400` isn't an array.
 pub(super) fn parse_toml_lists(text: &str) -> Option<Vec<Value>> {
     let text = text.trim();
     if !text.starts_with('[') || !text.ends_with(']') {

@@ -1,11 +1,10 @@
-//! Secrets that protect nothing: those that everybody knows, because the documentation shows them, and those that
-//! are short enough to guess.
+//! Detects insecure secrets: examples copied from the documentation, and secrets that are short enough to guess.
 use super::error::Problem;
 use super::secret::MASK;
 use super::settings::{API_KEYS_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
 use super::{Config, SecretString};
 
-/// Examples of `token.hmac_secret` and `api.keys` in earlier manuals.
+/// Example values of `token.hmac_secret` and `api.keys` from earlier manuals.
 const DOC_EXAMPLES: [&str; 3] = [
     "at least 32 bytes, shared with whoever issues tokens",
     "at least 32 bytes, shared with the service that issues tokens",
@@ -13,25 +12,26 @@ const DOC_EXAMPLES: [&str; 3] = [
 ];
 
 impl Config {
-    /// A warning for each secret that is an example of the documentation. Development mode needs no secrets.
+    /// A warning for each secret that is an example from the documentation. Development mode needs no secrets.
     pub fn example_secret_warnings(&self) -> Vec<String> {
         let is_example = |secret: &SecretString| DOC_EXAMPLES.contains(&secret.expose());
         let token = self.token.hmac_secret.as_ref().is_some_and(is_example);
         let api = self.api.keys.secrets().any(is_example);
         let found = [
-            (token, "token.hmac_secret", "can make tokens for any user"),
-            (api, "api.keys", "can do everything by the server API"),
+            (token, "token.hmac_secret", "can forge tokens for any user"),
+            (api, "api.keys", "has full access to the server API"),
         ];
         let found = found.into_iter().filter(|(found, ..)| *found && !self.dev);
         let warn = |(_, key, risk)| {
             format!(
-                "`{key}` is the example of the documentation, so everybody {risk}: put in its place what `orbweb secret` prints"
+                "`{key}` is the example from the documentation, so anyone {risk}: replace it with the output of `orbweb secret`"
             )
         };
         found.map(warn).collect()
     }
 
-    /// The secrets that are too short. Development mode takes them, because the tests of SDKs bring their own.
+    /// Errors for secrets that are too short. Development mode accepts them, because the test suites of SDKs use their
+    /// own.
     pub(super) fn weak_secret_errors(&self) -> Vec<Problem> {
         let weak = self.weak_keys().into_iter().filter(|_| !self.dev);
         let problem = |(key, allowed): (&str, &str)| Problem::InvalidValue {
@@ -43,16 +43,16 @@ impl Config {
         weak.map(problem).collect()
     }
 
-    /// The same as warnings.
+    /// Warnings for secrets that are too short.
     pub(super) fn weak_secret_warnings(&self) -> impl Iterator<Item = String> {
         self.weak_keys().into_iter().map(|(key, allowed)| {
             format!(
-                "`{key}` is easy to guess, and only `dev` takes it: elsewhere it must be {allowed}"
+                "`{key}` is easy to guess, and only `dev` accepts it: otherwise it must be {allowed}"
             )
         })
     }
 
-    /// The keys whose values are too short, with what they must be.
+    /// The keys whose values are too short, each with its requirement.
     fn weak_keys(&self) -> Vec<(&'static str, &'static str)> {
         let token = self.token.hmac_secret.as_ref();
         let token = token.is_some_and(|secret| !is_hmac_secret(secret.expose()));

@@ -1,10 +1,10 @@
-//! Web origins as browsers write them (the WHATWG URL standard): letters in lower case, no default port,
-//! international names in ASCII.
+//! Matches web origins in the form that browsers send (WHATWG URL standard): lowercase, without a default port, and
+//! with international domain names in ASCII.
 use url::Url;
 
 use crate::delivery::pattern::Pattern;
 
-/// A pattern for origins that pages may come from.
+/// A pattern for allowed origins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OriginPattern {
     form: OriginForm,
@@ -13,21 +13,21 @@ pub struct OriginPattern {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum OriginForm {
-    /// As a browser would write it; one `*` in it stands for anything.
+    /// A normalized origin, with at most one `*` wildcard.
     Text(String),
-    /// A pattern such as `https://*.{shop,admin}.example.org`, in small letters.
+    /// A lowercase glob such as `https://*.{shop,admin}.example.org`.
     Glob(Box<Pattern>),
 }
 
 impl OriginPattern {
-    /// Reads an entry of `client.allowed_origins`; an error says why it can never match.
+    /// Parses an entry of `client.allowed_origins`. The error says why the entry can never match.
     pub fn parse(entry: &str) -> Result<Self, &'static str> {
         let (entry, any_port) = match entry.strip_suffix(":*") {
             Some(portless) => (portless, true),
             None => (entry, false),
         };
         let rest = match entry.split_once("://") {
-            // Behind a `*`, the scheme may be missing.
+            // The scheme is optional if the entry starts with `*`.
             None if entry.starts_with('*') => entry,
             None if entry != "null" => return Err("it has no scheme, such as https://"),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("wss") && !rest.is_empty() => {
@@ -56,7 +56,7 @@ impl OriginPattern {
         Ok(Self { form, any_port })
     }
 
-    /// Whether it matches this origin, which must be in the form that [`normalize`] gives.
+    /// Whether the pattern matches an origin, which must have been normalized by [`normalize`].
     pub fn matches(&self, origin: &str) -> bool {
         let origin = if self.any_port { without_port(origin) } else { origin };
         let text = match &self.form {
@@ -69,7 +69,7 @@ impl OriginPattern {
     }
 }
 
-/// An origin in the one form that is compared; `None` if no page can have it.
+/// Normalizes an origin for comparison; `None` if no page can have it.
 pub fn normalize(origin: &str) -> Option<String> {
     let Some((scheme, rest)) = origin.split_once("://") else {
         return (origin == "null").then(|| origin.to_owned());
@@ -84,8 +84,8 @@ pub fn normalize(origin: &str) -> Option<String> {
     (!has_extra_parts).then(|| url.origin().ascii_serialization())
 }
 
-/// Whether an origin belongs to the host that a request names. A request names no scheme, so if it
-/// names no port, the default port of the origin's scheme is meant.
+/// Whether an origin matches the `Host` of a request. `Host` has no scheme, so a missing port means the default port of
+/// the origin's scheme.
 pub fn matches_host(origin: &str, host: &str) -> bool {
     let Some((scheme, _)) = origin.split_once("://") else { return false };
     !host.is_empty() && normalize(&format!("{scheme}://{host}")).is_some_and(|own| own == origin)

@@ -1,13 +1,13 @@
-//! Counts how long something took, in classes of fixed length. Each part that measures keeps its own, so that
-//! nobody waits for anybody on the way of a message; metrics add them up.
+//! A histogram of durations with fixed buckets. Each component has its own, so the message path needs no
+//! synchronization. The metrics add them up.
 
-/// The longest duration of each class, in microseconds. The last class, which isn't here, has no end.
+/// The inclusive upper bound of each bucket, in microseconds. The last bucket is unbounded and isn't listed.
 pub const BUCKET_BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 5_000_000,
 ];
 
-/// See the module.
+/// A histogram of durations, with the buckets of [`BUCKET_BOUNDS_US`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DurationHistogram {
     counts: [u64; BUCKET_BOUNDS_US.len() + 1],
@@ -15,7 +15,7 @@ pub struct DurationHistogram {
 }
 
 impl DurationHistogram {
-    /// Counts a duration. Most are short, so the search begins with the shortest class.
+    /// Records a duration. Most are short, so the search starts at the lowest bucket.
     pub fn record(&mut self, us: u64) {
         let bucket = BUCKET_BOUNDS_US
             .iter()
@@ -25,7 +25,7 @@ impl DurationHistogram {
         self.sum_us = self.sum_us.saturating_add(us);
     }
 
-    /// Adds what another part has counted.
+    /// Adds the samples of another histogram.
     pub fn merge(&mut self, other: &Self) {
         self.counts
             .iter_mut()
@@ -34,12 +34,12 @@ impl DurationHistogram {
         self.sum_us = self.sum_us.saturating_add(other.sum_us);
     }
 
-    /// How many durations each class has; the last class has no end.
+    /// The number of samples in each bucket. The last bucket is unbounded.
     pub fn counts(&self) -> &[u64] {
         &self.counts
     }
 
-    /// All durations together, in microseconds.
+    /// The sum of all samples, in microseconds.
     pub fn sum_us(&self) -> u64 {
         self.sum_us
     }

@@ -1,17 +1,17 @@
-//! The cores of a node: they decide, and the shells around them move bytes. Each core takes an event and the
-//! time, and returns what is to be done. In [`ownership`] and [`delivery`], lints forbid clocks, random
-//! numbers without a seed, and tasks. `.clippy.toml` lists the forbidden functions.
+//! The state machines of a node. They make all decisions, and the I/O layers around them move the bytes. Each state
+//! machine takes an event and the current time, and returns actions. In [`ownership`] and [`delivery`], lints forbid
+//! clocks, unseeded random numbers and tasks. `.clippy.toml` lists the forbidden functions.
 //!
 //! The modules in reading order; each uses only those below it:
 //!
-//! - [`delivery`]: the core on the clients' side: interest, positions, retries.
-//! - [`ownership`]: the core on the slots' side: placement, claims, streams.
-//! - [`disk`]: what a node keeps while it is down.
-//! - [`mutant`]: rules of the cores that a test build can switch off.
+//! - [`delivery`]: the client-facing state machine: interest, positions, retries.
+//! - [`ownership`]: the slot state machine: placement, claims, streams.
+//! - [`disk`]: the on-disk format.
+//! - [`mutant`]: protocol rules that a test build can disable, for mutation testing.
 //! - [`protocol`]: the types that all parts share: ids, channels, client frames, peer frames, codes.
-//! - [`small_map`]: a map that is small while it has few entries.
-//! - [`histogram`]: counts how long something took.
-//! - `named_enum`: defines enums whose values have a text each.
+//! - [`small_map`]: a sorted map that uses little memory while it has few entries.
+//! - [`histogram`]: a histogram of durations.
+//! - `named_enum.rs`: a macro that defines enums with a string for each variant.
 #![forbid(unsafe_code)]
 
 pub mod delivery;

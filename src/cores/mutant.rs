@@ -1,13 +1,14 @@
-//! Rules of the cores that a test build can switch off: a simulation or a test must then fail. Only
-//! builds with `--cfg mutants` can do so; in all others [`without`] is `false` at compile time.
-//! In such a build, the environment variable `ORBWEB_WITHOUT` names the rule that is off.
+//! Mutation testing: protocol rules that a test build can disable. A simulation or a test must then fail. Only builds
+//! with `--cfg mutants` can disable a rule; in all others [`without`] is `false` at compile time. In such a build, the
+//! environment variable `ORBWEB_WITHOUT` names the disabled rule.
 //!
-//! To add a rule, name it in the list below, and ask [`without`] where the code follows it. `.ci/sim mutants`
-//! then expects that the simulations miss it; its tables list the rules that need a directed test or whole nodes.
+//! To add a rule, name it in the list below, and call [`without`] where the code enforces it. `.ci/sim mutants` then
+//! expects the simulations to fail without it. The tables in that script list the rules that need a directed test or
+//! complete nodes.
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident = $name:literal,)+) => {
-        /// A rule that can be switched off.
+        /// A protocol rule that can be disabled.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[repr(u8)]
         pub enum Rule {
@@ -15,188 +16,187 @@ macro_rules! rules {
         }
 
         impl Rule {
-            /// All of them, with the names that the simulations know them by.
+            /// All rules, with the names that the simulations use.
             pub const ALL: [(Self, &'static str); [$($name),+].len()] = [$((Self::$rule, $name)),+];
         }
     };
 }
 
 rules! {
-    /// A node refuses a promise if it has given a higher one.
+    /// A node refuses to promise an epoch if it has promised a higher one.
     Fence = "fence",
-    /// A node that lost a slot to a higher promise claims it again after a pause.
+    /// A node that lost a slot to a higher promise claims it again after a backoff.
     ClaimAgain = "claim-again",
-    /// A claimant pulls what others hold before it serves.
+    /// A claimant pulls the data of other replicas before it serves.
     PullBeforeServing = "pull-before-serving",
-    /// Gateways tell a claimant their interest before it serves, and compare it with the new owner at once.
+    /// Gateways send a claimant their interest before it serves, and compare it with the new owner immediately.
     InterestInClaims = "interest-in-claims",
-    /// A leaving node stays until others have what it holds.
+    /// A leaving node stays until its data is replicated to other nodes.
     StayUntilReplicated = "stay-until-covered",
-    /// Nothing is acknowledged before the required number of nodes holds it.
+    /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "all-copies",
-    /// A repeated operation is answered only when enough nodes hold it.
+    /// A retried operation is acknowledged only when enough replicas have stored it.
     DedupAfterReplication = "dedup-of-held",
-    /// An acknowledgement needs as many copies as are configured, even if the view is smaller. `Serving` has
-    /// the exceptions.
+    /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
+    /// exceptions.
     FixedReplicationFactor = "fixed-copies",
     /// A node claims only while it may serve.
     ClaimWhenServing = "claim-when-serving",
-    /// A node claims slots of living owners only once its view rests.
+    /// A node claims slots of live owners only once its view is stable.
     ClaimWhenStable = "claim-when-quiet",
-    /// Only nodes that matter to a former owner tell it that its epoch is over.
+    /// Only nodes that a former owner depends on notify it that its epoch is superseded.
     TargetedFencing = "few-fence",
-    /// The winner of a claim tells only nodes that the slots concern.
+    /// The winner of a claim notifies only the nodes that the slots affect.
     TargetedOwnerAnnouncement = "few-owned",
-    /// An answer to a claim names the live nodes unless the claimant sees the same ones.
+    /// A response to a claim lists the live nodes unless the claimant sees the same ones.
     ListLiveNodes = "name-other-nodes",
     /// A stream's epoch changes with the first publication after a change of owner.
     NewEpoch = "new-epoch",
-    /// An epoch names the incarnation that claimed it.
+    /// An epoch includes the incarnation that claimed it.
     IncarnationInEpoch = "incarnation-in-epoch",
-    /// A stream that is created again gets an epoch that no stream had before.
+    /// A recreated stream gets an epoch that no stream had before.
     IndexInEpoch = "index-in-epoch",
-    /// A node doesn't drop a copy because the ring has changed.
+    /// A node doesn't drop a replica because the ring has changed.
     KeepOrphans = "keep-strays",
     /// The owner acknowledges an operation, not the gateway.
     OwnerAcknowledges = "owner-acknowledges",
-    /// A claimant doesn't count a node as missing while copies arrive from it.
+    /// A claimant doesn't count a node as missing while snapshots arrive from it.
     TransferCountsAsResponse = "transfer-is-answer",
-    /// An owner shows something as current only if another node has confirmed its ownership a moment ago.
+    /// An owner serves a read as current only if another node has recently confirmed its ownership.
     ReadLease = "read-lease",
-    /// An owner answers a question only after it has committed what a follower may have shown already.
+    /// An owner responds to a query only after it has committed everything that a follower may have delivered already.
     ReadAfterDelivered = "read-behind-shown",
-    /// While a holder may be missing, the owner calls no position lost.
+    /// While a replica may be missing, the owner doesn't declare any position unrecoverable.
     NoGapWhileIncomplete = "no-verdict-while-incomplete",
-    /// A client that has seen a publication which the owner lacks doesn't resume.
+    /// A client doesn't resume if it has seen a publication that the owner doesn't have.
     ReportLoss = "loss-is-told",
-    /// A new owner commits what it took over with a slot before it answers reads.
+    /// A new owner commits the changes that it inherited with a slot before it serves reads.
     CommitInheritedFirst = "settle-first",
-    /// If a user's field was changed twice, the change with the later stamp counts.
+    /// If a field of a user's record was changed twice, the change with the later stamp wins.
     LaterStampWins = "later-stamp",
-    /// A user without connections is called offline only after a while.
+    /// A user without connections is marked offline only after a grace period.
     OfflineGracePeriod = "wait-for-return",
-    /// A publication that a stream has dropped by its bounds isn't appended again.
+    /// A publication that a stream has evicted because of its limits isn't appended again.
     EvictedStaysEvicted = "outlived",
-    /// Publications with one idempotency key are one message, even if several owners took them.
+    /// Publications with the same idempotency key are one message, even if several owners accepted them.
     OneMessagePerKey = "one-message-a-key",
-    /// An operation keeps its number when it is sent again.
+    /// An operation keeps its number when it is retried.
     RetryKeepsNumber = "retry-keeps-number",
-    /// A client learns a new epoch before or with the first publication of it.
+    /// A client learns of a new epoch no later than with the first publication of that epoch.
     ReportEpoch = "epoch-is-told",
     /// A gateway delivers only publications that continue the position that it has reached.
     ContinuesPosition = "continues-position",
-    /// A gateway tells the owner when a subscription ends.
+    /// A gateway notifies the owner when a client unsubscribes.
     ReportUnsubscribe = "end-is-told",
-    /// A stream remembers which publications the positions of a line that parted stood for.
+    /// A stream remembers which publications the positions of a diverged branch referred to.
     RememberForks = "remember-sides",
-    /// If a line that parted has dropped publications, clients that follow the other line are told of the
-    /// gap.
+    /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
     ReportGap = "gap-is-told",
-    /// A node whose own ticks come late doesn't take others for dead.
+    /// A node whose own ticks are late doesn't declare other nodes dead.
     DetectOwnStall = "self-doubt",
-    /// When two lines of a stream meet, nothing is lost: what only one has is appended to the other.
+    /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
     MergeBothBranches = "both-lines-stay",
-    /// The place of a position depends on its epoch, not on its offset alone.
+    /// A position is resolved by its epoch and its offset, not by its offset alone.
     EpochInPosition = "epoch-in-position",
-    /// If two nodes know the clients of a dead one, one of them has workers told that these are gone.
+    /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.
     OneNodeReportsLostClients = "one-node-mourns",
-    /// A line takes a word only once, however often it comes.
+    /// A reliable channel delivers a message only once, however often it arrives.
     ChannelDeliversOnce = "line-takes-once",
-    /// A line takes no word before all earlier ones have come.
+    /// A reliable channel delivers a message only after all earlier ones have arrived.
     ChannelDeliversInOrder = "line-has-no-gaps",
-    /// The bus sends again what another node hasn't confirmed.
+    /// The bus retransmits messages that another node hasn't acknowledged.
     BusRetransmits = "bus-repeats",
-    /// A subscription is answered only when the living nodes know of it.
+    /// A subscription is acknowledged only when all live nodes know of it.
     BusWaitsForAcks = "bus-waits-for-answers",
-    /// A node that hasn't told yet who listens there gets all messages.
+    /// A node that hasn't announced its subscriptions yet gets all messages.
     BusSendsToUnannounced = "bus-sends-to-untold",
-    /// A node that has just started keeps its messages for nodes that it doesn't know yet.
+    /// A node that has just started buffers its messages for nodes that it doesn't know yet.
     BusBuffersAtStartup = "bus-keeps-early",
-    /// Messages wait for a node that is missing for a moment.
+    /// Messages are buffered for a node that is briefly missing.
     BusWaitsForMissing = "bus-waits-for-missing",
-    /// If messages for a node were given up, its subscribers are cut off.
+    /// If messages for a node were dropped, its subscribers are disconnected.
     BusReportsGaps = "bus-tells-of-gaps",
-    /// A node that has forgotten the subscriptions of another one asks for them again.
+    /// A node that has discarded the subscriptions of a peer requests them again.
     BusResyncsSubscriptions = "bus-asks-again",
-    /// Subscribers on a node that is missing or doesn't answer aren't counted.
+    /// Subscribers on a missing or unresponsive node aren't counted.
     BusCountsLiveNodes = "bus-counts-the-living",
-    /// Neither publishers nor subscribers wait long for a node that is stuck.
+    /// Neither publishers nor subscribers wait long for a stalled node.
     BusSkipsStalledNodes = "bus-leaves-the-stuck",
-    /// A removal from a history covers all that is in the log before it.
+    /// A removal from a history covers everything that precedes it in the log.
     RemovalCoversLog = "removal-covers-log",
-    /// A copy doesn't bring back what was removed from a history.
+    /// A snapshot doesn't restore publications that were removed from a history.
     RemovedStaysRemoved = "removed-stays-away",
-    /// An event is kept until the operator's backend has confirmed it.
+    /// A webhook event is retained until the backend has acknowledged it.
     RetainEventsUntilAcked = "events-wait",
-    /// All nodes that hold a publication keep the event about it, too.
+    /// Every replica of a publication also stores the webhook event about it.
     FollowersKeepEvents = "followers-keep-events",
-    /// A new owner looks which connections of users have ended meanwhile.
+    /// A new owner checks which connections of users have closed in the meantime.
     NewOwnerChecksConnections = "next-owner-looks",
-    /// After all nodes were down, the next epoch of a slot is above all that there were.
+    /// After a full cluster restart, the next epoch of a slot is higher than all earlier ones.
     EpochFloor = "epoch-floor",
-    /// After all nodes were down, a node waits for the others before it uses what its disk has.
+    /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
     WaitForOthers = "wait-for-others",
-    /// Data on a disk ages by the time that its cluster has lived without it.
+    /// Data on a disk ages by the time for which its cluster has run without it.
     DiskDataAges = "disk-ages",
-    /// With `data_sync = "0s"`, a node holds only what its disk has.
+    /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
     PersistFirst = "stored-first",
-    /// The interest that a gateway tells with its promise replaces its requests from before the claim.
+    /// The interest that a gateway sends with its promise replaces its requests from before the claim.
     LatestInterest = "latest-interest",
-    /// Bytes that are cut off a file after a failed write don't come back with a power loss.
+    /// Bytes that are truncated from a file after a failed write don't reappear after a power loss.
     DurableTruncation = "cuts-last",
-    /// If a value was changed twice, the change with the later stamp counts.
+    /// If a value was changed twice, the change with the later stamp wins.
     LaterValueWins = "later-value",
-    /// An operation on values that comes again gets its first reply, and doesn't run again.
+    /// A retried operation on values gets its original reply, and doesn't run again.
     RetryGetsFirstReply = "first-reply",
-    /// An owner shows a value only once it is committed.
+    /// An owner returns a value only once it is committed.
     ValuesReadCommitted = "values-shown-committed",
-    /// An owner serves no values while all holders of some may be missing.
+    /// An owner serves no values while all replicas of some of them may be missing.
     NoValuesWhileIncomplete = "no-values-while-lacking",
-    /// A table of values replaces an earlier one, with the uncommitted changes that only that one has.
+    /// A value table replaces an earlier one, including the uncommitted changes that only the earlier one has.
     LaterHistoryWins = "later-history-wins",
-    /// A key that a table lacks, though its history has the key's change, doesn't come back.
+    /// A key isn't resurrected if a table doesn't have it although the table's history includes the key's change.
     HistoryImpliesDeletions = "history-shows-deletions",
-    /// An owner shows the values that it took over only once its replicas have them under its epoch.
+    /// An owner serves inherited values only once its replicas have them under its epoch.
     TakeOverFirst = "take-over-first",
-    /// An owner counts on a replica set only once a majority has registered it.
+    /// An owner relies on a replica set only once a majority has registered it.
     RegisterFirst = "register-first",
-    /// A change of values is committed only when all registered replicas hold it.
+    /// A change of values is committed only when all registered replicas have stored it.
     OnlyReplicasCommit = "only-replicas-commit",
-    /// Only its replicas or a majority can give an owner a lease for reading values.
+    /// Only its replicas or a majority can grant an owner a lease for reading values.
     LeaseFromReplicas = "lease-from-replicas",
-    /// A new owner serves no values while the last one may have a lease.
+    /// A new owner serves no values while the previous one may have a lease.
     WaitOutLease = "wait-out-lease",
-    /// A node that has lost its memory doesn't belong to the majority that knows the latest replica set.
+    /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
-    /// A transaction runs only if its guards hold.
+    /// A transaction runs only if its guards match.
     CheckGuards = "guards-hold",
-    /// A job stays in its queue until its taker confirms it.
+    /// A job stays in its queue until its worker acknowledges it.
     JobsAreLeased = "jobs-are-lent",
-    /// A node that joins counts at once among those of which a degraded node must see half.
+    /// A joining node immediately counts among the nodes of which a degraded node must see half.
     JoiningNodesCount = "newcomers-count",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
-    /// While members are missing, a node that has restarted doesn't count for a majority.
+    /// While members are missing, a restarted node doesn't count towards a majority.
     RestartedDontVote = "restarted-dont-vote",
-    /// A later copy of a refused operation on values doesn't run.
+    /// A later duplicate of a refused operation on values doesn't run.
     RefusedStaysRefused = "refused-stays-refused",
-    /// An owner shows a key as expired only once its replicas have deleted it.
+    /// An owner reports a key as expired only once its replicas have deleted it.
     ExpiryIsLogged = "expiry-is-logged",
-    /// A node counts for the majority of an owner only after it has joined.
+    /// A node counts towards the majority of an owner only after it has joined.
     JoinBeforeCounting = "join-before-counting",
-    /// The fingerprint of a slot says which idempotency keys it has had.
+    /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
     KeysAreCompared = "keys-are-compared",
-    /// A field that a holder lacks, though its ranges have the field's change, doesn't come back.
+    /// A field isn't resurrected if a replica doesn't have it although the replica's ranges include the field's change.
     RangesImplyDeletions = "ranges-show-deletions",
-    /// When two histories are merged, a transaction that conflicts is undone as a whole.
+    /// When two histories are merged, a conflicting transaction is rolled back as a whole.
     AtomicRollback = "whole-transactions",
-    /// A slot that has gone on without its holders keeps its tombstones for their return.
+    /// A slot that has continued without its replicas retains its tombstones until they return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
     UnknownSetWaits = "unknown-set-waits",
 }
 
-/// Whether a rule is switched off.
+/// Whether a rule is disabled.
 #[cfg(not(mutants))]
 pub const fn without(_rule: Rule) -> bool {
     false
@@ -212,14 +212,14 @@ mod switch {
 
     use super::Rule;
 
-    /// The discriminant of no rule.
+    /// The discriminant that means that no rule is disabled.
     const NONE: u8 = u8::MAX;
 
-    /// The discriminant of the rule that is switched off.
+    /// The discriminant of the disabled rule.
     static OFF: LazyLock<AtomicU8> =
         LazyLock::new(|| AtomicU8::new(from_environment().map_or(NONE, |rule| rule as u8)));
 
-    /// Whether a rule is switched off.
+    /// Whether a rule is disabled.
     ///
     /// # Panics
     /// If `ORBWEB_WITHOUT` is set to a name that no rule has.
@@ -227,7 +227,7 @@ mod switch {
         OFF.load(Ordering::Relaxed) == rule as u8
     }
 
-    /// Switches one rule off for the rest of the process, in place of the one that `ORBWEB_WITHOUT` names.
+    /// Disables one rule for the lifetime of the process. Overrides `ORBWEB_WITHOUT`.
     pub fn switch_off(rule: Rule) {
         OFF.store(rule as u8, Ordering::Relaxed);
     }
@@ -236,7 +236,7 @@ mod switch {
         let wanted = std::env::var_os("ORBWEB_WITHOUT").filter(|name| !name.is_empty())?;
         match Rule::ALL.into_iter().find(|(_, name)| wanted == *name) {
             Some((rule, _)) => Some(rule),
-            None => panic!("ORBWEB_WITHOUT names no rule: {wanted:?}; see src/cores/mutant.rs"),
+            None => panic!("unknown rule in ORBWEB_WITHOUT: {wanted:?}; see src/cores/mutant.rs"),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Enums whose values have a text each, such as a word in metrics or a reason that clients see.
+//! Enums with a string for each variant, such as a metric label or a reason that clients see.
 
-/// Defines such an enum, with a function for the text of a value and a list of all values. A value stands before its text,
-/// perhaps with its number.
+/// Defines an enum, a method that returns the string of a variant, and a list of all variants. Each variant is written
+/// as `Variant: "string"` or `Variant = number: "string"`.
 #[macro_export]
 macro_rules! named_enum {
     (
@@ -14,7 +14,7 @@ macro_rules! named_enum {
         }
 
         impl $name {
-            /// All of them.
+            /// All variants.
             $vis const ALL: [Self; [$($word),+].len()] = [$(Self::$value),+];
 
             $(#[$what])*

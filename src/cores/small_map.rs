@@ -1,6 +1,6 @@
-//! A sorted map for the many places that hold one or two entries. It is a vector while it has few entries,
-//! and a tree of the standard library once it has many. A tree has room for eleven entries from the first one
-//! on. In maps by slot, channel or connection, that would be most of the memory of an idle client.
+//! A sorted map for the common case of one or two entries. It is a vector while it has few entries, and a `BTreeMap`
+//! once it has many. A `BTreeMap` allocates space for eleven entries on the first insert. In maps keyed by slot,
+//! channel or connection, that would be most of the memory of an idle client.
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -8,16 +8,16 @@ use std::fmt;
 use std::ops::Bound;
 use std::{slice, vec};
 
-/// With this many entries the map becomes a tree, and with half of them a vector again.
+/// The map becomes a tree at this many entries, and a vector again at half as many.
 const TREE_THRESHOLD: usize = 9;
 
-/// See the module. Always ordered by the keys.
+/// A map sorted by key, stored as a vector while it is small.
 #[derive(Clone)]
 pub struct SmallMap<K, V>(Entries<K, V>);
 
 #[derive(Clone)]
 enum Entries<K, V> {
-    /// Sorted.
+    /// Sorted by key.
     Vector(Vec<(K, V)>),
     Tree(BTreeMap<K, V>),
 }
@@ -29,12 +29,12 @@ impl<K, V> Default for SmallMap<K, V> {
 }
 
 impl<K, V> SmallMap<K, V> {
-    /// An empty one.
+    /// Creates an empty map.
     pub const fn new() -> Self {
         Self(Entries::Vector(Vec::new()))
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         match &self.0 {
             Entries::Vector(vector) => vector.len(),
@@ -42,12 +42,12 @@ impl<K, V> SmallMap<K, V> {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All entries, in the order of the keys.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         match &self.0 {
             Entries::Vector(vector) => Iter::Vector(vector.iter()),
@@ -55,7 +55,7 @@ impl<K, V> SmallMap<K, V> {
         }
     }
 
-    /// All entries, in the order of the keys, to change the values.
+    /// Iterates over the entries in key order, with mutable values.
     pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
         match &mut self.0 {
             Entries::Vector(vector) => IterMut::Vector(vector.iter_mut()),
@@ -63,17 +63,17 @@ impl<K, V> SmallMap<K, V> {
         }
     }
 
-    /// All keys in order.
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// All values in the order of their keys.
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// All values in the order of their keys, to change them.
+    /// Iterates mutably over the values in key order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.iter_mut().map(|(_, value)| value)
     }
@@ -91,7 +91,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key, to change it.
+    /// The value of a key, as a mutable reference.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -102,7 +102,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The entries behind a key, in order.
+    /// Iterates in order over the entries with keys greater than `key`.
     pub fn iter_after(&self, key: &K) -> impl Iterator<Item = (&K, &V)> {
         let (vector, tree) = match &self.0 {
             Entries::Vector(vector) => {
@@ -115,7 +115,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         vector.iter().map(|(key, value)| (key, value)).chain(tree.into_iter().flatten())
     }
 
-    /// Whether there is a value.
+    /// Whether the map contains a key.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -123,7 +123,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Sets the value of a key, and returns the one before.
+    /// Sets the value of a key, and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let vector = match &mut self.0 {
             Entries::Vector(vector) => vector,
@@ -139,7 +139,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         None
     }
 
-    /// The value of a key, made if there is none.
+    /// The value of a key. Inserts a new value first if the key is absent.
     pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
         if let Entries::Vector(vector) = &self.0
             && vector.len() + 1 >= TREE_THRESHOLD
@@ -159,7 +159,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key, made by default if there is none.
+    /// The value of a key. Inserts the default value first if the key is absent.
     pub fn get_or_default(&mut self, key: K) -> &mut V
     where
         V: Default,
@@ -167,7 +167,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.get_or_insert_with(key, V::default)
     }
 
-    /// Takes a key's value out.
+    /// Removes a key and returns its value.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -189,14 +189,14 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.shrink();
     }
 
-    /// Becomes a tree.
+    /// Converts the vector into a tree.
     fn convert_to_tree(&mut self) {
         if let Entries::Vector(vector) = &mut self.0 {
             self.0 = Entries::Tree(std::mem::take(vector).into_iter().collect());
         }
     }
 
-    /// Becomes a vector if there are few; an empty one keeps no room.
+    /// Converts a small tree into a vector, and frees the allocation of an empty vector.
     fn shrink(&mut self) {
         match &mut self.0 {
             Entries::Vector(vector) if vector.is_empty() => *vector = Vec::new(),
@@ -212,7 +212,7 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(vector: &[(K, V)], key: &Q) -> Result<
     vector.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
-/// Begins with room for one entry: vectors begin with room for four, and most maps have one or two entries.
+/// Grows from a capacity of one. `Vec` would start at four, and most maps have one or two entries.
 fn insert_at<T>(vector: &mut Vec<T>, index: usize, entry: T) {
     if vector.len() == vector.capacity() {
         vector.reserve_exact(vector.len().max(1));
@@ -242,11 +242,11 @@ impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
     }
 }
 
-/// Borrowed entries in order.
+/// An iterator over borrowed entries, in key order.
 pub enum Iter<'a, K, V> {
-    /// Of a vector.
+    /// Iterates over a vector.
     Vector(slice::Iter<'a, (K, V)>),
-    /// Of a tree.
+    /// Iterates over a tree.
     Tree(btree_map::Iter<'a, K, V>),
 }
 
@@ -268,11 +268,11 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
     }
 }
 
-/// Entries in order, to change the values.
+/// An iterator over entries with mutable values, in key order.
 pub enum IterMut<'a, K, V> {
-    /// Of a vector.
+    /// Iterates over a vector.
     Vector(slice::IterMut<'a, (K, V)>),
-    /// Of a tree.
+    /// Iterates over a tree.
     Tree(btree_map::IterMut<'a, K, V>),
 }
 
@@ -294,11 +294,11 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
     }
 }
 
-/// Owned entries in order.
+/// An iterator over owned entries, in key order.
 pub enum IntoIter<K, V> {
-    /// Of a vector.
+    /// Iterates over a vector.
     Vector(vec::IntoIter<(K, V)>),
-    /// Of a tree.
+    /// Iterates over a tree.
     Tree(btree_map::IntoIter<K, V>),
 }
 
@@ -421,7 +421,7 @@ mod tests {
         let mut map: SmallMap<usize, ()> = (0..TREE_THRESHOLD).map(|key| (key, ())).collect();
         assert!(matches!(map.0, Entries::Tree(_)));
         map.retain(|key, ()| *key <= TREE_THRESHOLD / 2);
-        assert!(matches!(map.0, Entries::Tree(_)), "no to and fro at the border");
+        assert!(matches!(map.0, Entries::Tree(_)), "no flapping at the threshold");
         map.remove(&0);
         assert!(matches!(map.0, Entries::Vector(_)));
     }

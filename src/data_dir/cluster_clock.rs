@@ -1,17 +1,17 @@
-//! How long a cluster has lived, without the times when all of its nodes were down. By this, a node that comes back
-//! knows how much time its data has missed, though clocks may be wrong.
+//! Cluster time: the total uptime of a cluster, excluding periods when all of its nodes were down. From it, a restarted
+//! node learns how much its data has aged, even if wall clocks are wrong.
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tokio::time::Instant;
 
-/// No time at which it stands still.
+/// The sentinel for a clock that isn't paused.
 const NOT_PAUSED: u64 = u64::MAX;
 
-/// See the module. It counts from the start of this node, and is put forward when an older cluster is met.
+/// Measures cluster time. It counts from this node's start, and is advanced when the node joins an older cluster.
 #[derive(Debug)]
 pub struct ClusterClock {
     started_at: Instant,
-    /// The age of the cluster when this node started. Below zero if the node first waited for others.
+    /// The cluster time at which this node started. Negative if the node first waited for others.
     offset_ms: AtomicI64,
     paused_at_ms: AtomicU64,
 }
@@ -24,7 +24,7 @@ impl Default for ClusterClock {
 }
 
 impl ClusterClock {
-    /// The milliseconds until now.
+    /// The current cluster time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         match self.paused_at_ms.load(Ordering::Relaxed) {
             NOT_PAUSED => {
@@ -35,19 +35,19 @@ impl ClusterClock {
         }
     }
 
-    /// Notes that it is at least so many milliseconds. Returns how many more they are than were known.
+    /// Advances the clock to at least the given time. Returns by how many milliseconds it advanced.
     pub fn advance_to(&self, ms: u64) -> u64 {
         let offset_ms = self.offset_for(ms);
         let previous_ms = self.offset_ms.fetch_max(offset_ms, Ordering::Relaxed);
         u64::try_from(offset_ms.saturating_sub(previous_ms)).unwrap_or(0)
     }
 
-    /// Stands still at so many milliseconds, while nobody knows whether the cluster lives.
+    /// Pauses the clock at the given time, while it is unknown whether the cluster is running.
     pub fn pause_at(&self, ms: u64) {
         self.paused_at_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Goes on from where it stands, if it stands still.
+    /// Resumes the clock, if it is paused.
     pub fn resume(&self) {
         let ms = self.paused_at_ms.load(Ordering::Relaxed);
         if ms != NOT_PAUSED {
@@ -56,7 +56,7 @@ impl ClusterClock {
         }
     }
 
-    /// The age of the cluster when this node started, if it is this now.
+    /// The offset that makes the current cluster time equal to the given time.
     fn offset_for(&self, ms: u64) -> i64 {
         ms.cast_signed().saturating_sub(self.since_start_ms().cast_signed())
     }

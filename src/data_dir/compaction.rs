@@ -1,46 +1,47 @@
-//! The files of a log: what they are needed for, and what is written anew so that the oldest can go.
+//! Log compaction: tracks which slots need each segment file, and picks the slots to rewrite so that the oldest file
+//! can be deleted.
 //!
-//! A slot needs all files since the one in which its data begins. So the oldest file goes once all slots that begin there
-//! have been written anew, behind the others. That takes room before it gives any. Hence no file may have the beginnings
-//! of too many slots, and the last room of a volume is kept for this.
+//! A slot needs all files from the one in which its data starts. So the oldest file is deleted once all slots that
+//! start there have been rewritten at the end of the log. That takes space before it frees any. So not too many slots
+//! may start in one file, and the last free space of a volume is reserved for compaction.
 use std::collections::BTreeMap;
 
 use crate::ownership::replay::RecoveredState;
 use crate::protocol::ids::Slot;
 
-/// A file is followed by the next one at this length in bytes. Each is read as a whole.
+/// The size at which the log rolls over to a new file. Each file is read as a whole.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
-/// After so long, what still lives in a file is written anew, so that expired payloads go.
+/// After this long, the live data in a file is rewritten, so that expired payloads are deleted.
 const SEGMENT_AGE_MAX_MS: u64 = 3_600_000;
 
 /// A file of the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentFile {
     pub(super) bytes: u64,
-    /// The age of the cluster when it was begun.
+    /// The cluster time at which the file was created.
     pub(super) created_at_ms: u64,
 }
 
-/// See the module.
+/// The segment files of a log, and the file in which each slot starts.
 #[derive(Debug)]
 pub(super) struct SegmentIndex {
     pub(super) segments: BTreeMap<u64, SegmentFile>,
-    /// The file in which each slot's data begins. Earlier ones aren't needed for it.
+    /// The file in which each slot's data starts. The slot needs no earlier file.
     first_segments: BTreeMap<Slot, u64>,
-    /// Files of earlier starts that no slot needs.
+    /// Files of earlier runs that no slot needs.
     pub(super) unneeded: Vec<u64>,
-    /// About so many bytes live.
+    /// The approximate size of the live data.
     live_bytes: u64,
-    /// The volume had room for so many bytes when it was last looked at. Only a write may wait for that.
+    /// The volume's free space at the last check. Only a write updates it, because the check may block.
     pub(super) free_bytes: u64,
-    /// The last file when slots were last moved out of a crowded one.
+    /// The last file at the time when slots were last moved out of a file in which too many start.
     last_spread_segment: u64,
     /// [`SEGMENT_BYTES`], or less in tests.
     pub(super) segment_bytes: u64,
 }
 
 impl SegmentIndex {
-    /// The files of earlier starts, of which `kept` was read. `next` is the first file that this start writes.
+    /// Indexes the files of earlier runs, from which `on_disk` was read. `next` is the first file that this run writes.
     pub(super) fn new(files: &[u64], next: u64, on_disk: &RecoveredState) -> Self {
         let sizes = on_disk.files();
         let segment_file = |number: &u64| {
@@ -67,47 +68,48 @@ impl SegmentIndex {
         }
     }
 
-    /// The slots of which the files have something.
+    /// The slots that have data in the log.
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         self.first_segments.keys().copied()
     }
 
-    /// The length of all files in bytes.
+    /// The total size of all files.
     pub(super) fn bytes(&self) -> u64 {
         self.segments.values().map(|segment| segment.bytes).sum()
     }
 
-    /// Notes that about so many bytes live.
+    /// Sets the approximate size of the live data.
     pub(super) fn set_live_bytes(&mut self, bytes: u64) {
         self.live_bytes = bytes;
     }
 
-    /// Notes that a file has something of a slot, and whether that takes the place of all before.
+    /// Records that a file has data of a slot, and whether that is a snapshot that supersedes all earlier data.
     pub(super) fn record_slot(&mut self, slot: Slot, file: u64, is_snapshot: bool) {
         let first_segment = self.first_segments.entry(slot).or_insert(file);
         *first_segment = if is_snapshot { file } else { *first_segment };
     }
 
-    /// The files that no slot needs any more, but for the last one.
+    /// The files that no slot needs any more, except the last one.
     pub(super) fn obsolete(&self) -> Vec<u64> {
         let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
         let first = self.first_segments.values().min().map_or(last, |first| last.min(*first));
         self.segments.range(..first).map(|(number, _)| *number).collect()
     }
 
-    /// Takes the files of earlier starts that no slot needs, such as those of a start that was killed.
+    /// Takes the files of earlier runs that no slot needs, such as those of a run that was killed.
     pub(super) fn take_unneeded(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.unneeded)
     }
 
-    /// Needs all files of earlier starts until everything is written anew: a power loss may change the last one.
+    /// Retains all files of earlier runs until every slot is rewritten, because a power loss may still change the last
+    /// one.
     pub(super) fn retain_all(&mut self) {
         let first = self.segments.first_key_value().map_or(0, |(first, _)| *first);
         self.first_segments.values_mut().for_each(|first_segment| *first_segment = first);
         self.unneeded.clear();
     }
 
-    /// The slots whose data begins in the oldest file.
+    /// The slots whose data starts in the oldest file.
     pub(super) fn oldest_slots(&self) -> Vec<Slot> {
         self.slots_in_oldest().collect()
     }
@@ -120,27 +122,27 @@ impl SegmentIndex {
             .map(|(slot, _)| *slot)
     }
 
-    /// Bytes to write before the oldest file can go.
+    /// The estimated bytes to write before the oldest file can be deleted.
     fn compaction_cost(&self) -> u64 {
         self.live_bytes * self.slots_in_oldest().count() as u64
             / self.first_segments.len().max(1) as u64
     }
 
-    /// Whether so much is outdated that writing the oldest slots anew gives more room than it takes.
+    /// Whether so much is obsolete that rewriting the oldest slots frees more space than it takes.
     fn is_worth_compacting(&self) -> bool {
         let threshold = (self.live_bytes / 4).clamp(self.segment_bytes / 16, self.segment_bytes);
         self.bytes() > self.live_bytes + threshold
     }
 
-    /// How much room the volume lacks; `None` if something can be written. The last room is kept, so that the log can be
-    /// tidied when data has expired.
+    /// How much more free space a write needs; `None` if there is enough. Some space is reserved, so that the log can
+    /// be compacted when data has expired.
     pub(super) fn space_shortfall(&self) -> Option<u64> {
         let reserved = (self.compaction_cost() + self.segment_bytes / 4).min(self.bytes());
         (self.free_bytes < reserved).then(|| reserved - self.free_bytes)
     }
 
-    /// The slots to write anew when the cluster is so old: the log is more than twice as long as what lives, the volume
-    /// has little room, or the oldest file is old or crowded.
+    /// Returns the slots to rewrite at this cluster time. Compaction is due if the log is more than twice as large as
+    /// the live data, the volume is low on space, the oldest file is old, or too many slots start in it.
     pub(super) fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
         let Some((_, segment)) = self.segments.first_key_value() else { return vec![] };
         let headroom = 2 * self.segment_bytes;
@@ -154,7 +156,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Some slots of the oldest file, once for each new file, if most slots begin there.
+    /// If too many slots start in the oldest file, returns some of them, once for each new file.
     fn slots_to_spread(&mut self) -> Vec<Slot> {
         let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
         let (cost, segment) = (self.compaction_cost(), self.segment_bytes);

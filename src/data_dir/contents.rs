@@ -1,4 +1,4 @@
-//! Reads the files of an earlier start. Damage costs what stands behind it in its file, and never prevents a start.
+//! Reads the files of an earlier run. Corruption loses the rest of the affected file, but never prevents a start.
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -6,21 +6,21 @@ use super::{DataDirError, LogFiles, segment_path};
 use crate::disk::{Record, SegmentError, SegmentHeader, SegmentReader};
 use crate::ownership::replay::RecoveredState;
 
-/// The contents of a folder, and its damaged files.
+/// The contents of a data directory, and its corrupt files.
 #[derive(Debug, Default)]
 pub struct DataDirContents {
-    /// All that could be read.
+    /// The data that could be read.
     pub on_disk: RecoveredState,
-    /// The first records of the files.
+    /// The header of each file.
     pub headers: Vec<SegmentHeader>,
-    /// The numbers of damaged files. They count up to their damage.
+    /// The numbers of the corrupt files, each with its error. They are used up to the point of corruption.
     pub corrupt: Vec<(u64, SegmentError)>,
-    /// The length of all files in bytes.
+    /// The total size of all files.
     pub bytes: u64,
 }
 
 impl DataDirContents {
-    /// Reads all files, and changes nothing. Fails if a file belongs to somebody else: it may be sound.
+    /// Reads all files, and changes nothing. Fails if permission to read a file is denied: that file may be valid.
     pub fn read(files: &impl LogFiles) -> io::Result<Self> {
         let mut contents = Self::default();
         for number in files.list()? {
@@ -38,7 +38,7 @@ impl DataDirContents {
         Ok(contents)
     }
 
-    /// Reads the files in a folder. Fails only if a later version wrote one of them.
+    /// Like [`Self::read`], but also fails if a newer version wrote one of the files.
     pub fn load(files: &impl LogFiles, dir: &Path) -> Result<Self, DataDirError> {
         let io_error = |cause| DataDirError::Io { path: dir.to_owned(), cause };
         let contents = Self::read(files).map_err(io_error)?;
@@ -55,7 +55,7 @@ impl DataDirContents {
         }
     }
 
-    /// Fails also if the files are of another cluster than this.
+    /// Fails if the files belong to a different cluster.
     pub fn check_cluster(
         self,
         dir: &Path,

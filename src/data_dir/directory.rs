@@ -1,4 +1,4 @@
-//! The folder on the disk: its lock, and the files of the log.
+//! The data directory on disk: its lock, and the segment files of the log.
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -10,30 +10,31 @@ use rustix::io::Errno;
 use super::{DataDirError, LogFiles};
 use crate::reading::open_file;
 
-/// Name of the file that keeps a second node out.
+/// The name of the lock file, which keeps a second node out.
 const LOCK_FILE: &str = "lock";
 const EXTENSION: &str = "orbweb";
 
-/// The path of a file in a folder.
+/// The path of a segment file in a directory.
 pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:010}.{EXTENSION}"))
 }
 
-/// A folder with the files of one node.
+/// A directory with the files of one node.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     active_file: Option<File>,
-    /// Whether the name of the open file may not outlive a power loss yet.
+    /// Whether the directory entry of the open file has not been synced yet.
     needs_dir_sync: bool,
-    /// Whether the file system can sync folders.
+    /// Whether the file system supports fsync on directories.
     supports_dir_sync: bool,
-    /// While this is open, no other node can use the folder. `None` if the folder is only looked at, or can't be written.
+    /// While this is open, no other node can use the directory. `None` if the directory is only read, or can't be
+    /// written.
     lock: Option<File>,
 }
 
 impl DataDir {
-    /// The folder at a path, to look at it.
+    /// Returns a handle for reading a directory, without creating or locking it.
     pub(super) fn read_only(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
@@ -44,8 +45,8 @@ impl DataDir {
         }
     }
 
-    /// Opens a folder for a node, and makes it if there is none. Only its owner can read it. If the disk has failed since
-    /// an earlier start, the folder can still be read.
+    /// Opens a directory for a node, and creates it if it is missing. Only its owner can read it. If the disk has
+    /// failed since an earlier run, the directory can still be read.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let mut dir = Self::read_only(path);
         match dir.create_dir().and_then(|()| dir.lock()) {
@@ -58,14 +59,14 @@ impl DataDir {
         }
     }
 
-    /// Makes the folder, and those above it, so that they outlive a power loss.
+    /// Creates the directory and its ancestors durably.
     fn create_dir(&mut self) -> io::Result<()> {
         let path = std::path::absolute(&self.path)?;
         let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.exists()).collect();
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         for parent in missing.into_iter().filter_map(Path::parent) {
             match self.sync_dir(parent) {
-                // A folder may take new names from a user who can't read it.
+                // A user may be allowed to write to a directory but not to read it.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 synced => synced?,
             }
@@ -73,7 +74,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Keeps other nodes out.
+    /// Takes the lock, which keeps other nodes out.
     fn lock(&mut self) -> io::Result<()> {
         let path = self.path.join(LOCK_FILE);
         let lock = match open_file(OpenOptions::new().create(true).append(true).mode(0o600), &path)
@@ -88,8 +89,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whether a node uses the folder though it can't be written for this reason: the disk has failed, and the folder has
-    /// data. With any other reason, or without data, the folder never worked, and only the operator can mend that.
+    /// Whether a node still uses the directory after this write error: the disk has failed, and the directory has data.
+    /// With any other error, or without data, the directory never worked, and only the operator can fix that.
     pub(super) fn is_usable_read_only(&self, error: &io::Error) -> bool {
         let kinds =
             [ErrorKind::ReadOnlyFilesystem, ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
@@ -97,7 +98,7 @@ impl DataDir {
         disk_failed && self.list().is_ok_and(|files| !files.is_empty())
     }
 
-    /// Fails if a node couldn't open the lock: it may belong to another user. Changes nothing.
+    /// Fails if a node couldn't open the lock file, which may belong to another user. Changes nothing.
     pub(super) fn check_lock(&self) -> io::Result<()> {
         match open_file(OpenOptions::new().append(true), &self.path.join(LOCK_FILE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -105,8 +106,8 @@ impl DataDir {
         }
     }
 
-    /// Makes sure that the new names in a folder, and deletions, outlive a power loss. Some file systems can't, such as
-    /// folders that a virtual machine shares with its host.
+    /// Syncs a directory, which makes new entries and deletions durable. Some file systems don't support that, such as
+    /// directories that a virtual machine shares with its host.
     fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
         if !self.supports_dir_sync {
             return Ok(());
@@ -185,14 +186,14 @@ impl LogFiles for DataDir {
 
     fn delete(&mut self, number: u64) -> io::Result<()> {
         match fs::remove_file(segment_path(&self.path, number)) {
-            // Somebody else did it.
+            // It was already deleted.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             deleted => deleted,
         }
     }
 
     fn free_bytes(&self) -> u64 {
-        // Some file systems don't know their size.
+        // Some file systems don't report their size.
         let stats = statvfs(&self.path).ok().filter(|volume| volume.f_blocks > 0);
         stats.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
     }
@@ -209,10 +210,12 @@ mod tests {
     #[test]
     fn a_directory_that_does_not_support_fsync_is_still_used() {
         let proc = Path::new("/proc/self");
-        let error = File::open(proc).and_then(|it| it.sync_all()).expect_err("it has no disk");
+        let error = File::open(proc)
+            .and_then(|it| it.sync_all())
+            .expect_err("procfs doesn't support fsync");
         assert!(has_errno(&error, Errno::INVAL), "{error}");
         let mut dir = DataDir::read_only(proc);
-        dir.sync_dir(proc).expect("the node goes on");
-        assert!(!dir.supports_dir_sync, "it is told once");
+        dir.sync_dir(proc).expect("the node continues");
+        assert!(!dir.supports_dir_sync, "the warning is logged only once");
     }
 }

@@ -1,5 +1,5 @@
-//! The folder of a node that starts only to see whether it would. It reads what the folder holds, and leaves everything as
-//! it is: the folder may belong to another user, or to a node that runs.
+//! Storage for a dry run, in which a node starts only to check that it can. It reads the directory and changes nothing:
+//! the directory may belong to another user, or to a running node.
 use std::io;
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::secret_fingerprints::SecretFingerprints;
 use super::storage::{BoxedLogFiles, DiskFuture, DiskJob, FsStorage, Storage};
 use super::{DataDir, DataDirError, LogFiles};
 
-/// See the module.
+/// Storage that reads the data directory and discards all writes.
 #[derive(Clone, Copy, Debug)]
 pub struct DryRunStorage;
 
@@ -17,7 +17,7 @@ impl Storage for DryRunStorage {
     fn open(&self, dir: &Path) -> Result<BoxedLogFiles, DataDirError> {
         let io_error = |cause| DataDirError::Io { path: dir.to_owned(), cause };
         let absolute = std::path::absolute(dir).map_err(io_error)?;
-        // A node makes the folders that are missing.
+        // A real start creates the missing directories.
         let nearest = absolute.ancestors().find(|path| path.exists()).unwrap_or(&absolute);
         if !nearest.is_dir() {
             return Err(io_error(io::ErrorKind::NotADirectory.into()));
@@ -43,7 +43,7 @@ impl Storage for DryRunStorage {
     }
 }
 
-/// The files of a folder, if there is one. Whatever is written goes nowhere.
+/// The files of a directory, if it exists. All writes are discarded.
 struct DryRunFiles(Option<DataDir>);
 
 impl LogFiles for DryRunFiles {

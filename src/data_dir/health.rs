@@ -1,4 +1,4 @@
-//! How the disk keeps up, for the status, for Prometheus, and for the node, which may need it.
+//! The health of disk writes, for the status, for Prometheus, and for the readiness of a node that depends on its disk.
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,26 +25,27 @@ enum LastWrite {
     Failed(String),
 }
 
-/// See the module.
+/// The state and statistics of a node's disk writes.
 #[derive(Debug)]
 pub struct DiskHealth {
-    /// The age of the cluster.
+    /// The cluster clock.
     pub clock: Arc<ClusterClock>,
-    /// The name of the node that wrote it before, if that isn't this node's.
+    /// The name of the node that wrote the directory before, if it differs from this node's.
     pub former_name: Option<NodeName>,
-    /// How often it is written. Zero: the node acknowledges only what is there.
+    /// The sync interval. If it is zero, the node acknowledges only what is on disk.
     sync_interval: Duration,
     last_write: watch::Sender<LastWrite>,
-    /// The age at which the disk last had everything.
+    /// The cluster time at which the disk was last up to date.
     synced_ms: AtomicU64,
     written_bytes: AtomicU64,
     failures: AtomicU64,
-    /// Why the data isn't used yet.
+    /// Why the data of an earlier run isn't restored yet.
     restore_blocker: Mutex<Option<String>>,
 }
 
 impl DiskHealth {
-    /// Of a disk to which nothing was written yet, but will be so often; zero: the node acknowledges only what is there.
+    /// Creates the state for a disk that hasn't been written yet. If the sync interval is zero, the node acknowledges
+    /// only what is on disk.
     pub fn new(
         clock: Arc<ClusterClock>,
         sync_interval: Duration,
@@ -64,39 +65,39 @@ impl DiskHealth {
         }
     }
 
-    /// Notes that the disk had everything when the cluster was so old, and how many bytes were written since the start.
+    /// Records the cluster time at which the disk was up to date, and the bytes written since the start.
     pub fn record_sync(&self, cluster_time_ms: u64, written_bytes: u64) {
         self.synced_ms.fetch_max(cluster_time_ms, Ordering::Relaxed);
         self.written_bytes.store(written_bytes, Ordering::Relaxed);
     }
 
-    /// Notes that a write is done. Returns whether the one before it had failed.
+    /// Records a successful write. Returns whether the previous one had failed.
     pub fn record_success(&self) -> bool {
         matches!(self.last_write.send_replace(LastWrite::Done), LastWrite::Failed(_))
     }
 
-    /// Notes that a write has failed.
+    /// Records a failed write.
     pub fn record_failure(&self, cause: &dyn fmt::Display) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.last_write.send_replace(LastWrite::Failed(cause.to_string()));
     }
 
-    /// Notes that a write hangs. It may still be done.
+    /// Records that a write hangs. It may still complete.
     pub fn record_hang(&self) {
-        self.last_write.send_replace(LastWrite::Failed("a write doesn't return".to_owned()));
+        self.last_write.send_replace(LastWrite::Failed("a write hangs".to_owned()));
     }
 
-    /// The disk has everything that was held so many seconds ago.
+    /// How many seconds the disk lags behind memory.
     pub fn lag_s(&self) -> u64 {
         self.clock.now_ms().saturating_sub(self.synced_ms.load(Ordering::Relaxed)) / 1_000
     }
 
-    /// How many seconds more it is behind than it may be.
+    /// By how many seconds the lag exceeds the sync interval.
     pub fn excess_lag_s(&self) -> u64 {
         self.lag_s().saturating_sub(self.sync_interval.as_secs())
     }
 
-    /// Why the node can't acknowledge anything new, if that is the disk's fault.
+    /// Returns the disk error, if it prevents the node from acknowledging new data.
     pub fn blocking_error(&self) -> Option<String> {
         match &*self.last_write.borrow() {
             LastWrite::Failed(cause) if self.sync_interval.is_zero() => {
@@ -106,27 +107,27 @@ impl DiskHealth {
         }
     }
 
-    /// Notes why the data of an earlier start isn't used yet; `None` = it is.
+    /// Records why the data of an earlier run isn't restored yet; `None` once it is.
     pub fn set_restore_blocker(&self, reason: Option<String>) {
         *lock(&self.restore_blocker) = reason;
     }
 
-    /// Says for which nodes this one waits before it uses the data of an earlier start.
+    /// Describes which nodes this one waits for before it restores the data of an earlier run.
     pub fn restore_blocker(&self) -> Option<String> {
         lock(&self.restore_blocker).clone()
     }
 
-    /// Waits until the disk was written, if the node needs it.
+    /// Waits for a successful write, if the node acknowledges only what is on disk.
     pub async fn wait_until_writable(&self) {
         if self.sync_interval.is_zero() {
             let mut last = self.last_write.subscribe();
-            // This holds the sender, so the wait ends only then.
+            // `self` holds the sender, so this returns only after a successful write.
             let _written = last.wait_for(|last| *last == LastWrite::Done).await;
         }
     }
 }
 
-/// Tells Prometheus of a node's disk.
+/// Exports a node's disk metrics to Prometheus.
 #[derive(Debug)]
 pub struct HealthMetrics(pub Arc<DiskHealth>);
 
@@ -152,7 +153,7 @@ impl Collector for HealthMetrics {
         let lag = ConstGauge::new(i64::try_from(self.0.lag_s()).unwrap_or(i64::MAX));
         let (name, help) = (
             "orbweb_data_behind_seconds",
-            "seconds since data_dir last had everything; over 10: the node can't write",
+            "seconds since data_dir was last up to date; over 10: the node can't write",
         );
         lag.encode(encoder.encode_descriptor(name, help, None, lag.metric_type())?)
     }

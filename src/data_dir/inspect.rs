@@ -1,4 +1,4 @@
-//! Describes the contents of a data folder to people.
+//! A human-readable summary of a data directory.
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use humantime_serde::re::humantime::format_duration;
 
 use super::{DataDir, DataDirContents, DataDirError, segment_path};
 
-/// Describes a folder, and changes nothing in it.
+/// Describes a directory, and changes nothing in it.
 pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     let DataDirContents { mut on_disk, headers, corrupt, bytes } =
         DataDirContents::load(&DataDir::read_only(dir), dir)?;
@@ -17,7 +17,7 @@ pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     });
     let corrupt_lines: String = corrupt_lines.collect();
     let Some(header) = headers.last() else {
-        return Ok(format!("{} holds nothing that can be read\n{corrupt_lines}", dir.display()));
+        return Ok(format!("{} contains no readable data\n{corrupt_lines}", dir.display()));
     };
     let non_empty_slots = || on_disk.slot_data().filter(|(_, slot_data)| !slot_data.is_empty());
     let streams: usize = non_empty_slots().map(|(_, slot_data)| slot_data.stream_count()).sum();
@@ -43,7 +43,11 @@ pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     line("bytes", &bytes);
     line(
         "complete",
-        &if on_disk.stopped_cleanly { "yes" } else { "no: the node was killed, or still runs" },
+        &if on_disk.stopped_cleanly {
+            "yes"
+        } else {
+            "no: the node was killed, or is still running"
+        },
     );
     Ok(text + &corrupt_lines)
 }

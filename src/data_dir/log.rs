@@ -1,5 +1,6 @@
-//! The log of what a node holds, as a row of files. It decides what goes into which file, and which files can go. It
-//! never changes a file behind its last sync, so a power loss anywhere leaves something that can be read.
+//! The append-only log of a node's data, as a sequence of segment files. It decides what is written to which file, and
+//! which files can be deleted. It never changes bytes that were synced, so a power loss at any point leaves a readable
+//! log.
 use std::io::{self, ErrorKind};
 
 use super::LogFiles;
@@ -9,36 +10,36 @@ use crate::mutant::{Rule, without};
 use crate::ownership::replay::RecoveredState;
 use crate::protocol::ids::Slot;
 
-/// Bytes that are handed to the system at once.
+/// The buffer size at which records are handed to the OS.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
-/// A write that failed. What it was to write isn't on the disk, or not all of it.
+/// A failed write. Its records are not on disk, or only in part.
 #[derive(Debug)]
 pub struct WriteError {
-    /// The slots that must be written anew.
+    /// The slots that must be rewritten.
     pub slots: Vec<Slot>,
-    /// The system's reason.
+    /// The I/O error.
     pub cause: io::Error,
 }
 
-/// See the module.
+/// A node's segmented on-disk log.
 #[derive(Debug)]
 pub struct DiskLog<F> {
     files: F,
     header: SegmentHeader,
-    /// As the last file names them.
+    /// The members as recorded in the last file.
     members: Option<Members>,
     index: SegmentIndex,
-    /// Whether the last file can be continued.
+    /// Whether the last file can be appended to.
     appendable: bool,
-    /// The last file of an earlier start, which may have been killed before it synced that.
+    /// The last file of an earlier run, which may have been killed before it synced that file.
     unsynced: Option<u64>,
     next_number: u64,
     written_bytes: u64,
 }
 
 impl<F: LogFiles> DiskLog<F> {
-    /// Goes on behind the files that are there, of which `kept` was read. What they have must be written anew: see
+    /// Continues the log after the existing files, from which `on_disk` was read. Their slots must be rewritten: see
     /// [`DiskLog::slots`].
     pub fn new(files: F, header: SegmentHeader, on_disk: &RecoveredState) -> io::Result<Self> {
         let existing = files.list()?;
@@ -50,34 +51,34 @@ impl<F: LogFiles> DiskLog<F> {
         Ok(Self { files, header, members, index, appendable, unsynced, next_number, written_bytes })
     }
 
-    /// The same with shorter files.
+    /// Sets a smaller segment size.
     #[cfg(test)]
     pub(super) fn with_segment_bytes(mut self, bytes: u64) -> Self {
         self.index.segment_bytes = bytes;
         self
     }
 
-    /// The slots of which the files have something.
+    /// The slots that have data in the log.
     pub fn slots(&self) -> Vec<Slot> {
         self.index.slots().collect()
     }
 
-    /// All bytes that were written since the start.
+    /// The bytes written since the start.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    /// The length of all files in bytes.
+    /// The total size of all files.
     pub fn bytes(&self) -> u64 {
         self.index.bytes()
     }
 
-    /// Notes that the node holds about so many bytes.
+    /// Sets the approximate size of the node's live data.
     pub fn set_live_bytes(&mut self, bytes: u64) {
         self.index.set_live_bytes(bytes);
     }
 
-    /// Writes and syncs records. The cluster has lived for `cluster_time_ms`, and has these members.
+    /// Writes and syncs records, together with the cluster time `cluster_time_ms` and the members.
     pub fn write(
         &mut self,
         records: Vec<Record>,
@@ -89,8 +90,8 @@ impl<F: LogFiles> DiskLog<F> {
         }
         let unneeded = self.index.take_unneeded();
         if !unneeded.is_empty() {
-            // The members and the age of the cluster must outlive these files. A full disk has room for that only once they
-            // are gone.
+            // The members and the cluster time must outlive these files. A full disk has space for them only after the
+            // files are deleted.
             match self.write_or_roll_back(vec![], cluster_time_ms, members) {
                 Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
                     self.index.unneeded = unneeded
@@ -111,7 +112,7 @@ impl<F: LogFiles> DiskLog<F> {
         let mut slots: Vec<Slot> = slots.collect();
         self.try_write(records, cluster_time_ms, members).map_err(|cause| {
             if self.abandon_file().is_err() {
-                // Nothing can continue what may be damaged.
+                // Start a new run, because nothing may continue a file that is possibly corrupt.
                 self.header.run = self.next_number;
                 slots.extend(self.slots());
             }
@@ -119,15 +120,16 @@ impl<F: LogFiles> DiskLog<F> {
         })
     }
 
-    /// Leaves the last file as it was when it was last synced. A failed sync is never tried again on the same file,
-    /// because the system may have forgotten what it couldn't write.
+    /// Abandons the last file, and truncates it to its last synced length. A failed sync is never retried on the same
+    /// file, because the OS may have discarded the pages that it couldn't write.
     fn abandon_file(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.appendable)
             && let Some((&last, &SegmentFile { bytes, .. })) = self.index.segments.last_key_value()
         {
             if bytes > 0 {
                 self.files.truncate(last, bytes)?;
-                // The next file continues this one. Should the rest come back, nothing behind it would count.
+                // The next file continues this one. If the truncated bytes reappeared, everything after them would be
+                // ignored.
                 return if without(Rule::DurableTruncation) {
                     Ok(())
                 } else {
@@ -149,7 +151,7 @@ impl<F: LogFiles> DiskLog<F> {
         self.index.free_bytes = self.files.free_bytes();
         if let Some(shortfall) = self.index.space_shortfall() {
             let cause =
-                format!("the volume is full: it lacks {} MB", shortfall.div_ceil(1_000_000));
+                format!("the volume is full: {} MB more are needed", shortfall.div_ceil(1_000_000));
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
         }
         let mut bytes = Vec::new();
@@ -194,7 +196,7 @@ impl<F: LogFiles> DiskLog<F> {
         Ok(())
     }
 
-    /// Notes what was synced, and deletes files that nothing needs any more.
+    /// Records what was synced, and deletes obsolete files.
     fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, bool)>, members: &Members) {
         self.members = Some(members.clone());
         self.written_bytes += length;
@@ -209,32 +211,33 @@ impl<F: LogFiles> DiskLog<F> {
 
     fn delete(&mut self, file: u64) {
         if let Err(error) = self.files.delete(file) {
-            // The next start reads it again, which does no harm: later files have the same slots anew.
+            // The next start reads it again, which is harmless: later files have newer snapshots of the same slots.
             tracing::warn!(file, %error, "data.file_stays");
         }
         self.index.segments.remove(&file);
     }
 
-    /// The slots to write anew, so that the oldest file can go. The cluster has lived for `cluster_time_ms`.
+    /// Returns the slots to rewrite so that the oldest file can be deleted, if compaction is due at the cluster time
+    /// `cluster_time_ms`.
     pub fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
         let slots = self.index.slots_to_compact(cluster_time_ms);
         self.roll_over_for(&slots);
         slots
     }
 
-    /// The slots to write anew, so that the oldest file can go, whatever its length and age.
+    /// Returns the slots to rewrite so that the oldest file can be deleted, whatever its size and age.
     pub fn force_compaction(&mut self) -> Vec<Slot> {
         let slots = self.index.oldest_slots();
         self.roll_over_for(&slots);
         slots
     }
 
-    /// The slots that come first if many are written anew: they give room soonest.
+    /// The slots to rewrite first if there are many: they free space soonest.
     pub fn priority_slots(&self) -> Vec<Slot> {
         self.index.oldest_slots()
     }
 
-    /// A file can't go if these slots are written into it again.
+    /// Rolls over to a new file if necessary: a file can't be deleted if these slots are rewritten into it.
     fn roll_over_for(&mut self, slots: &[Slot]) {
         self.appendable &= slots.is_empty() || self.index.segments.len() > 1;
     }
@@ -244,7 +247,7 @@ fn is_disk_full(cause: &io::Error) -> bool {
     [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&cause.kind())
 }
 
-/// The slot of a record, and whether the record begins a new copy of all of it.
+/// Returns the slot of a record, and whether the record starts a full snapshot of it.
 fn slot_of(record: &Record) -> Option<(Slot, bool)> {
     match record {
         Record::Slot { part, snapshot, .. } => Some((snapshot.slot, *part == 0)),

@@ -1,19 +1,19 @@
-//! The folder in which a node keeps what it holds, in case all nodes of its cluster are down at once. [`crate::disk`]
-//! says what stands in its files.
+//! The data directory, in which a node persists its data in case all nodes of its cluster are down at once.
+//! [`crate::disk`] defines the file format.
 //!
-//! The cores note what the disk must be told. From time to time the node writes and syncs that, behind the
-//! acknowledgements. At its next start it reads the folder, and later writes everything anew.
+//! The state machines journal their changes. The node periodically writes and syncs the journal, after the changes were
+//! acknowledged. At its next start it reads the directory, and later rewrites everything.
 //!
-//! - `directory`: the files on the disk, and the lock.
-//! - [`log`]: what goes into which file, and which files can go.
-//! - `compaction`: what each file is needed for, and what is written anew so that files can go.
-//! - `found`: reads the files of an earlier start.
-//! - [`secret_fingerprints`]: whose data it is.
-//! - [`storage`]: where a node waits for its disk.
-//! - [`dry_run`]: a folder that stays as it is.
-//! - [`health`]: how the disk keeps up.
-//! - [`inspect`]: what a folder holds, for people.
-//! - [`cluster_clock`]: the age of the cluster, by which data ages while a node is away.
+//! - `directory`: the files on disk, and the lock.
+//! - [`log`]: the segmented log: what is written to which file, and which files can be deleted.
+//! - `compaction`: which slots need each file, and which are rewritten so that files can be deleted.
+//! - `contents`: reads the files of an earlier run.
+//! - [`secret_fingerprints`]: checks which cluster the data belongs to.
+//! - [`storage`]: the abstraction over disks and blocking I/O.
+//! - [`dry_run`]: storage for a dry run, which changes nothing.
+//! - [`health`]: the status and metrics of disk writes.
+//! - [`inspect`]: a human-readable summary of a directory.
+//! - [`cluster_clock`]: the cluster time, by which data ages while a node is down.
 pub mod cluster_clock;
 mod compaction;
 mod contents;
@@ -36,25 +36,25 @@ use crate::disk::SegmentError;
 pub use contents::DataDirContents;
 pub use directory::{DataDir, segment_path};
 
-/// Numbered files, of which only the last is written. The simulations have disks of their own.
+/// Numbered segment files, of which only the last is written. The simulations supply their own implementation.
 pub trait LogFiles {
-    /// The numbers of all files, in order.
+    /// Returns the numbers of all files, in ascending order.
     fn list(&self) -> io::Result<Vec<u64>>;
-    /// The bytes of a file.
+    /// Reads a whole file.
     fn read(&self, number: u64) -> io::Result<Vec<u8>>;
-    /// Begins a file with a new, higher number.
+    /// Creates a file with a new, higher number.
     fn create(&mut self, number: u64) -> io::Result<()>;
-    /// Writes at the end of the last file. A power loss can undo that.
+    /// Appends to the last file. A power loss can undo that.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Waits until a power loss can't undo what was written.
+    /// Blocks until everything that was appended is durable.
     fn sync(&mut self) -> io::Result<()>;
-    /// Cuts a file off after so many bytes. A power loss can undo that.
+    /// Truncates a file to `bytes`. A power loss can undo that.
     fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()>;
-    /// Waits until a power loss can't change an earlier file: neither its bytes, nor where it was cut off.
+    /// Blocks until an earlier file is durable: both its bytes and its length.
     fn sync_file(&mut self, number: u64) -> io::Result<()>;
     /// Deletes a file. A power loss can undo that.
     fn delete(&mut self, number: u64) -> io::Result<()>;
-    /// How many more bytes there is room for, as far as anybody knows.
+    /// The free space in bytes, or `u64::MAX` if it is unknown.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
@@ -98,26 +98,26 @@ impl<F: LogFiles + ?Sized> LogFiles for Box<F> {
     }
 }
 
-/// Why a folder can't be used.
+/// Why a data directory can't be used.
 #[derive(Debug, Error)]
 pub enum DataDirError {
     /// It can't be read or written.
     #[error("`data_dir` {}: {cause}", .path.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         cause: io::Error,
     },
-    /// Another process uses it.
-    #[error("`data_dir` {} is in use by another node: give each node a folder of its own", .0.display())]
+    /// Another process holds its lock.
+    #[error("`data_dir` {} is in use by another node: give each node its own directory", .0.display())]
     Locked(PathBuf),
     /// It has the data of another cluster.
     #[error(
-        "`data_dir` {} belongs to the cluster {cluster:?} with {slots} slots: name another folder, or delete it", .path.display()
+        "`data_dir` {} belongs to the cluster {cluster:?} with {slots} slots: use another directory, or delete it", .path.display()
     )]
     OtherCluster {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The name of that cluster.
         cluster: String,
@@ -126,36 +126,36 @@ pub enum DataDirError {
     },
     /// It has the data of a cluster with another secret.
     #[error(
-        "`data_dir` {} has the data of a cluster with another secret: name another folder, or delete it; if this cluster had that secret before, start once with it as `previous_secret`", .0.display()
+        "`data_dir` {} has the data of a cluster with another secret: use another directory, or delete it; if this cluster had that secret before, start once with it as `previous_secret`", .0.display()
     )]
     OtherSecret(PathBuf),
     /// The node has stopped, and its last write has failed.
-    #[error("`data_dir` {} lacks what came last, because a write failed: {cause}", .path.display())]
+    #[error("`data_dir` {} is missing the latest changes, because a write failed: {cause}", .path.display())]
     Incomplete {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         cause: io::Error,
     },
-    /// A later version wrote it.
+    /// A newer version wrote it.
     #[error("`data_dir` {}: {error}", .path.display())]
     UnsupportedFormat {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The error, which names the format version.
         error: SegmentError,
     },
 }
 
 impl DataDirError {
-    /// Whether only the operator can mend it.
+    /// Whether the error is permanent: only the operator can fix it.
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { cause, .. } => {
                 use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
                 [PermissionDenied, ReadOnlyFilesystem].contains(&cause.kind())
             }
-            // The process before this one may still be there.
+            // The previous process may still be running.
             Self::Locked(_) | Self::Incomplete { .. } => false,
             Self::OtherCluster { .. } | Self::OtherSecret(_) | Self::UnsupportedFormat { .. } => {
                 true

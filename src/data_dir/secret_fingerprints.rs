@@ -1,6 +1,6 @@
-//! Keeps the data of one cluster from another, which may have the same name: a file beside the log has marks of the
-//! secrets that its cluster accepts. A mark doesn't tell the secret. Earlier versions wrote none, and a node without a
-//! secret has none, so a folder without marks opens with any secret.
+//! Keeps one cluster from using the data of another, which may have the same name. A file next to the log stores
+//! fingerprints of the secrets that its cluster accepts. A fingerprint doesn't reveal the secret. Earlier versions
+//! wrote none, and a node without a secret has none, so a directory without fingerprints opens with any secret.
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
@@ -11,15 +11,15 @@ use super::{DataDir, DataDirError, LogFiles as _};
 use crate::reading::open_file;
 
 const FILE: &str = "cluster";
-/// Bytes of a mark, of 32.
+/// The size of a fingerprint: an HMAC-SHA256 tag, truncated from 32 bytes.
 const FINGERPRINT_BYTES: usize = 16;
 
-/// The marks of a node's secrets.
+/// The fingerprints of a node's secrets.
 #[derive(Debug)]
 pub struct SecretFingerprints(Vec<String>);
 
 impl SecretFingerprints {
-    /// Of these secrets: the cluster's own, and the previous one while it is replaced.
+    /// Computes the fingerprints of the cluster's secret, and of the previous one during a rotation.
     pub fn new(secrets: impl IntoIterator<Item = String>) -> Self {
         let fingerprint = |secret: String| {
             let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
@@ -29,7 +29,7 @@ impl SecretFingerprints {
         Self(secrets.into_iter().map(fingerprint).collect())
     }
 
-    /// Fails if a folder has the data of a cluster with another secret.
+    /// Fails if a directory has the data of a cluster with another secret.
     pub fn check(&self, dir: &Path) -> Result<(), DataDirError> {
         let fingerprints = read(&dir.join(FILE)).unwrap_or_default();
         let is_known = |fingerprint: &str| self.0.iter().any(|own| own == fingerprint);
@@ -44,7 +44,7 @@ impl SecretFingerprints {
         }
     }
 
-    /// Marks a folder.
+    /// Writes the fingerprints to a directory.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let (path, fingerprints) = (dir.join(FILE), self.0.join("\n"));
         if fingerprints.is_empty() || read(&path).is_ok_and(|stored| stored == fingerprints) {

@@ -1,5 +1,5 @@
-//! How a node reaches its disk. On a machine, that is a folder, and threads that may wait for it. A simulation brings
-//! disks that lose their power.
+//! The storage abstraction. In production it is a directory, and threads for blocking I/O. A simulation supplies disks
+//! that can lose power.
 use std::fmt;
 use std::path::Path;
 use std::pin::Pin;
@@ -11,16 +11,16 @@ use super::{DataDir, DataDirError, LogFiles};
 
 /// The files of one node.
 pub type BoxedLogFiles = Box<dyn LogFiles + Send>;
-/// Something that may wait for the disk.
+/// A job that may block on the disk.
 pub type DiskJob = Box<dyn FnOnce() + Send>;
-/// Ends when the work is done, or never will be.
+/// Resolves when the job has finished, or never will.
 pub type DiskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// See the module.
+/// Opens a node's files and runs blocking disk I/O.
 pub trait Storage: fmt::Debug + Send + Sync {
-    /// Opens the files in a folder for one node.
+    /// Opens the files in a directory for one node.
     fn open(&self, dir: &Path) -> Result<BoxedLogFiles, DataDirError>;
-    /// Fails if the data in a folder is of a cluster with another secret. Otherwise marks it as this cluster's.
+    /// Fails if the data in a directory belongs to a cluster with another secret. Otherwise marks it as this cluster's.
     fn check_and_mark(
         &self,
         _dir: &Path,
@@ -28,11 +28,11 @@ pub trait Storage: fmt::Debug + Send + Sync {
     ) -> Result<(), DataDirError> {
         Ok(())
     }
-    /// Does something where it may wait for the disk.
+    /// Runs a job on a thread that may block.
     fn run(&self, job: DiskJob) -> DiskFuture;
 }
 
-/// The folders of this machine.
+/// Storage in the local file system.
 #[derive(Clone, Copy, Debug)]
 pub struct FsStorage;
 
@@ -48,7 +48,7 @@ impl Storage for FsStorage {
     ) -> Result<(), DataDirError> {
         fingerprints.check(dir)?;
         if let Err(error) = fingerprints.write(dir) {
-            // The disk has failed, and is only read.
+            // The disk has failed, and is used read-only.
             tracing::debug!(%error, "data.not_marked");
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Lets clients in that come by a protocol of another module, by the same rules as the gateway's own clients: the origins
-//! of their pages, the places of the node, and the limits of client addresses.
+//! Admission control for clients of protocols that other modules implement. The rules are the same as for the gateway's
+//! own clients: allowed origins, the node's connection limit, and the limits of client addresses.
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use super::rules::{Origins, Rules};
 use super::socket::Listener;
 use crate::hooks::{Backend, ClientHeaders};
 
-/// The place of a client. The client keeps it until it is gone.
+/// A client's admission. The client holds it until it disconnects.
 #[derive(Debug, Default)]
 pub struct AdmissionPermit {
     _permit: Option<(ConnectionPermit, ConnectionQuota)>,
 }
 
-/// A client that may not come in, and the answer to it.
+/// The refusal of a client, as an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionError {
-    /// The status of the answer.
+    /// The response status.
     pub status: StatusCode,
     /// The reason, for the client's developer.
     pub message: String,
 }
 
-/// The backend that is asked about a client, and the client's headers that it gets.
+/// The backend that authorizes a client, and the client's headers that are forwarded to it.
 type ConnectHook = (Arc<Backend>, Option<Box<ClientHeaders>>);
 
-/// See the module.
+/// Admits clients of other protocols under the gateway's limits.
 #[derive(Clone)]
 pub struct AdmissionControl {
     admit: Arc<AdmitFn>,
@@ -79,7 +79,7 @@ impl AdmissionControl {
         Self { admit, address, connect_hook: Arc::new(connect_hook), refusals }
     }
 
-    /// Lets everybody in, for tests of other modules.
+    /// Admits every client, for tests of other modules.
     #[cfg(test)]
     pub(crate) fn allow_all() -> Self {
         Self {
@@ -90,12 +90,12 @@ impl AdmissionControl {
         }
     }
 
-    /// The client's own address: that of its socket, or what a trusted proxy says.
+    /// The client's address: the socket's peer address, or the one that a trusted proxy reports.
     pub fn address(&self, from: IpAddr, headers: &HeaderMap) -> IpAddr {
         (self.address)(from, headers)
     }
 
-    /// Takes a place for the client whose socket has this address and whose request has these headers.
+    /// Admits the client with this peer address and these request headers.
     pub fn admit(
         &self,
         from: IpAddr,
@@ -104,19 +104,19 @@ impl AdmissionControl {
         (self.admit)(from, headers)
     }
 
-    /// The backend that must be asked before a client with this address and these headers comes in, if there is one.
+    /// The backend that must authorize a client with this address and these headers, if one is configured.
     pub fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook> {
         (self.connect_hook)(address, headers)
     }
 
-    /// Counts a client that was refused something, and logs why.
+    /// Counts a refusal, and logs why.
     pub fn record_refusal(&self, cause: Cause, detail: impl FnOnce() -> String) {
         self.refusals.record(cause, detail);
     }
 }
 
-/// Whether the page of a client may connect. Unless the operator lists some, pages of all origins may: the applications
-/// have always been reached at a port of their own, which is another origin than that of their pages.
+/// Checks a client's origin. All origins are allowed unless the operator lists some: these applications conventionally
+/// listen on a separate port, so their pages are always cross-origin.
 fn check_listed_origin(rules: &Rules, headers: &HeaderMap) -> Result<(), RefusedRequest> {
     match &rules.origins {
         Origins::SameHost => Ok(()),
@@ -126,6 +126,6 @@ fn check_listed_origin(rules: &Rules, headers: &HeaderMap) -> Result<(), Refused
 
 impl fmt::Debug for AdmissionControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Turnstile")
+        f.write_str("AdmissionControl")
     }
 }

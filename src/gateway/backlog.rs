@@ -1,5 +1,5 @@
-//! A backlog: frames that wait for one connection, bounded in bytes. The connection's shard fills it and
-//! writes its frames to the socket; the backlog never writes itself.
+//! The send backlog of one connection: a queue of frames, bounded in bytes. The connection's shard fills it and writes
+//! the frames to the socket; the backlog does no I/O.
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -10,45 +10,45 @@ use thiserror::Error;
 use crate::ownership::stream::READ_BYTES_MAX;
 use crate::protocol::message::DATA_BYTES_MAX;
 
-/// Bytes that may wait for one client, unless the configuration says less. With more, the client reads too slowly to be
-/// kept.
+/// Maximum bytes queued for one client, unless the configuration sets a lower limit. A client that exceeds it is a slow
+/// consumer.
 pub const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
-// A publication of the greatest length must have room.
+// A publication of the maximum size must fit.
 const _: () = assert!(BACKLOG_BYTES_MAX > 2 * DATA_BYTES_MAX);
-/// Bytes of answers that may wait in addition. A client that continues many streams at once gets more than
-/// the limit in one go, through no fault of its own.
+/// Maximum bytes of replies that may be queued in addition. A client that recovers many streams at once exceeds the
+/// regular limit in one burst, without being slow.
 pub const REPLY_BYTES_MAX: usize = 32 * 1024 * 1024;
-const _: () = assert!(REPLY_BYTES_MAX > READ_BYTES_MAX, "one stream's answer has room");
-/// Frames that leave in one vectored write. Linux takes up to 1024, but more than this are seldom worth it.
+const _: () = assert!(REPLY_BYTES_MAX > READ_BYTES_MAX, "the reply for one stream must fit");
+/// Maximum frames in one vectored write. Linux accepts up to 1024, but more than this rarely pays off.
 pub const WRITE_SLICES_MAX: usize = 64;
-/// Most bytes that leave in one write: other connections wait for it.
+/// Maximum bytes in one write, because other connections wait for it to finish.
 pub const WRITE_BYTES_MAX: usize = 256 * 1024;
-/// An idle backlog keeps room for this many frames.
+/// An idle backlog keeps capacity for this many frames.
 const IDLE_CAPACITY: usize = 8;
-/// The part of a backlog that is freed beyond the need when publications are dropped to make room. Otherwise each new
-/// publication would search the backlog for one to drop.
+/// When publications are dropped to free space, the limit divided by this is freed as extra headroom. Otherwise each
+/// new publication would scan the backlog for one to drop.
 const HEADROOM_DIVISOR: usize = 16;
 
-/// The backlog can't take the frame, and doesn't hold it.
+/// The backlog is full, and the frame wasn't queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("too many bytes wait for the client")]
+#[error("the client's backlog is full")]
 pub struct Full;
 
-/// Whether a frame may be dropped while it waits.
+/// Whether a queued frame may be dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DropPolicy(u64);
 
 impl DropPolicy {
-    /// It reaches the client, or the connection ends.
+    /// The frame reaches the client, or the connection closes.
     pub const KEEP: Self = Self(0);
-    /// A publication that may be dropped when there is no room.
+    /// A publication that may be dropped when the backlog is full.
     pub const DROP_OLDEST: Self = Self(1);
-    /// An answer to this client alone. It is kept.
+    /// A reply to this client only. It is never dropped.
     const REPLY: Self = Self(2);
-    /// A further part of the answer before it. Other clients get the same part, too.
+    /// A continuation of the preceding reply. Its bytes are shared with other clients.
     const REPLY_TAIL: Self = Self(3);
 
-    /// A publication that the next one of its topic replaces; `topic` is a hash of the channel's name.
+    /// A publication that the next one of its topic supersedes; `topic` is a hash of the channel name.
     pub fn keep_latest(topic: u64) -> Self {
         Self(topic | 4)
     }
@@ -57,7 +57,7 @@ impl DropPolicy {
         matches!(self, Self::REPLY | Self::REPLY_TAIL)
     }
 
-    /// Whether the next publication of its topic replaces it.
+    /// Whether the next publication of its topic supersedes the frame.
     pub fn is_keep_latest(self) -> bool {
         self.0 >= 4
     }
@@ -70,28 +70,28 @@ struct QueuedFrame {
     policy: DropPolicy,
 }
 
-/// Frames in order.
+/// A FIFO queue of frames.
 #[derive(Debug)]
 pub struct Backlog {
-    /// Bytes that may wait, without answers.
+    /// Maximum queued bytes, excluding replies.
     limit: usize,
-    /// Kept apart: most frames leave before the next one comes, and need no queue.
+    /// Stored inline: most frames are written before the next one arrives, and need no queue.
     first: Option<QueuedFrame>,
-    /// The frames behind the first; empty if there is no first.
+    /// The frames after the first; empty if `first` is `None`.
     rest: VecDeque<QueuedFrame>,
     bytes: usize,
-    /// Bytes beyond the limit that may wait. Each answer brings its own room. Publications that come while
-    /// the client reads the answer may use that room.
+    /// Bytes that may be queued above the limit. Each reply adds its own size. Publications that arrive while the
+    /// client reads the reply may use this capacity.
     extra_capacity: usize,
-    /// Bytes of answers.
+    /// Bytes of queued replies.
     reply_bytes: usize,
-    /// Bytes of answers that no other backlog holds.
+    /// Bytes of replies that aren't shared with another backlog.
     exclusive: usize,
-    /// Bytes of such an answer that are written already. They take memory until its last byte is.
+    /// Bytes of such a reply that are already written. They use memory until its last byte is written.
     exclusive_written: u32,
     /// Whether a part of the first frame has been written.
     partially_written: bool,
-    /// Bytes that the memory budget counts for it; see [`Unsent`](super::unsent::Unsent).
+    /// Bytes charged to the memory budget for this backlog; see [`Unsent`](super::unsent::Unsent).
     pub(super) accounted: usize,
 }
 
@@ -102,7 +102,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// A backlog in which `limit` bytes may wait, beside answers.
+    /// Creates a backlog with a limit in bytes, which excludes replies.
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -118,7 +118,7 @@ impl Backlog {
         }
     }
 
-    /// Adds an answer to the client behind the other frames.
+    /// Appends a reply to the client.
     pub fn try_push_reply(&mut self, frame: Bytes) -> Result<(), Full> {
         self.reserve_for_reply(frame.len())?;
         self.exclusive += frame.len();
@@ -126,7 +126,7 @@ impl Backlog {
         Ok(())
     }
 
-    /// Adds an answer in parts. Other clients get the same `tail`, too. `trailer` may be empty.
+    /// Appends a reply in three parts. The second is shared with other clients, and the third may be empty.
     pub fn try_push_shared_reply(
         &mut self,
         head: Bytes,
@@ -152,7 +152,7 @@ impl Backlog {
         Ok(())
     }
 
-    /// Adds a frame that the client didn't ask for behind the other frames.
+    /// Appends a frame that isn't a reply.
     pub fn try_push(&mut self, frame: Bytes, policy: DropPolicy) -> Result<(), Full> {
         if self.bytes + frame.len() > self.limit + self.extra_capacity {
             return Err(Full);
@@ -170,8 +170,8 @@ impl Backlog {
         }
     }
 
-    /// Drops the oldest of the publications that may be dropped, until a frame of this length has room and
-    /// some bytes are spare. Returns how many were dropped.
+    /// Drops the oldest droppable publications until a frame of this length fits with some headroom. Returns the number
+    /// dropped.
     pub fn drop_oldest(&mut self, bytes: usize) -> usize {
         let headroom = self.limit / HEADROOM_DIVISOR;
         let mut to_free =
@@ -185,13 +185,13 @@ impl Backlog {
         })
     }
 
-    /// Drops the publications that a new one with this mark replaces. Returns how many were dropped.
+    /// Drops the publications that a new one with this policy supersedes. Returns the number dropped.
     pub fn drop_superseded(&mut self, policy: DropPolicy) -> usize {
         self.drop_if(|queued| policy.is_keep_latest() && queued.policy == policy)
     }
 
-    /// Drops the frames for which `goes` is true, except one that is partly written. Only for frames that
-    /// aren't a part of an answer.
+    /// Drops the frames that match the predicate, except a partially written one. The predicate must not match parts of
+    /// replies.
     fn drop_if(&mut self, mut should_drop: impl FnMut(&QueuedFrame) -> bool) -> usize {
         let (mut count, mut bytes) = (0, 0);
         let mut should_keep = |queued: &QueuedFrame| {
@@ -211,10 +211,10 @@ impl Backlog {
         count
     }
 
-    /// Drops all frames except the rest of one that is partly written, and adds `last` regardless of the
-    /// limit. This is what a connection is told when it is closed because it reads too slowly.
+    /// Drops all frames except the rest of a partially written one, and appends `last` regardless of the limit. This is
+    /// how a slow consumer gets its close frame.
     pub fn replace_with_final(&mut self, last: Bytes) {
-        // A TLS socket may have sent a frame of one byte, which is a ping, before it calls it written.
+        // A TLS socket may have sent a one-byte frame (a ping) without yet reporting it as written.
         self.first.take_if(|first| !self.partially_written && first.bytes.len() > 1);
         let tail_parts =
             self.rest.iter().take_while(|next| next.policy == DropPolicy::REPLY_TAIL).count();
@@ -233,35 +233,35 @@ impl Backlog {
         self.first.iter().chain(&self.rest)
     }
 
-    /// Whether nothing waits.
+    /// Whether no frame is queued.
     pub fn is_empty(&self) -> bool {
         self.first.is_none()
     }
 
-    /// Bytes that wait.
+    /// The queued bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes of answers that wait.
+    /// The queued bytes of replies.
     pub fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
 
-    /// Bytes of memory that would be free without this backlog. Frames that others hold, too, don't count.
+    /// The memory that dropping this backlog would free, in bytes. Shared frames don't count.
     pub fn exclusive_bytes(&self) -> usize {
         self.exclusive
             + self.exclusive_written as usize
             + self.rest.capacity() * size_of::<QueuedFrame>()
     }
 
-    /// The frames that other backlogs may hold, too, without parts of answers.
+    /// The frames that may be shared with other backlogs, excluding parts of replies.
     pub fn deliveries(&self) -> impl Iterator<Item = &Bytes> {
         let deliveries = self.frames().filter(|queued| !queued.policy.is_reply());
         deliveries.map(|queued| &queued.bytes)
     }
 
-    /// Calls `write` with what to write next.
+    /// Calls `write` with the next slices to write.
     pub fn write_with<T>(&self, write: impl FnOnce(&[IoSlice<'_>]) -> T) -> T {
         match &self.first {
             Some(only) if self.rest.is_empty() => {
@@ -282,7 +282,7 @@ impl Backlog {
     /// Removes the bytes that were written.
     pub fn advance(&mut self, mut written: usize) {
         if written == self.bytes && self.rest.is_empty() {
-            // Nearly every write ends here.
+            // Fast path: nearly every write empties the backlog.
             (self.first, self.partially_written, self.exclusive_written) = (None, false, 0);
             (self.bytes, self.extra_capacity, self.reply_bytes, self.exclusive) = (0, 0, 0, 0);
             return;
@@ -312,7 +312,7 @@ impl Backlog {
         self.rest.shrink_to(IDLE_CAPACITY);
     }
 
-    /// Moves the frames of another backlog behind those of this one.
+    /// Appends the frames of another backlog.
     pub fn append(&mut self, other: Self) {
         self.extra_capacity += other.extra_capacity;
         self.reply_bytes += other.reply_bytes;

@@ -1,11 +1,11 @@
-//! Bodies of requests and answers that tell when they have ended.
+//! An HTTP body wrapper that reports the end of a request or response body.
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
-/// A body that calls `end` once: behind its last part, or when nobody wants more of it.
+/// A body that calls a callback once: after its last frame, or when it is dropped.
 pub(super) struct NotifyOnEnd<B, F: FnOnce()> {
     body: B,
     on_end: Option<F>,

@@ -1,5 +1,5 @@
-//! One connection as its shard holds it: session, socket, messages that wait in either direction, and the
-//! ticks at which something is due. Its methods reach nothing but the connection and the facts that they are given.
+//! The state of one connection in its shard: session, socket, queued input and output, and deadlines. Its methods use
+//! only the connection and their arguments.
 use std::rc::Rc;
 
 use tokio::task::AbortHandle;
@@ -26,14 +26,14 @@ pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use deadlines::Deadlines;
 pub(super) use writing::WriteOutcome;
 
-/// Identifies a connection of a shard. A later connection in the same place has another generation.
+/// Identifies a connection within a shard. A later connection that reuses the index has a different generation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ConnectionKey {
     pub(super) index: usize,
     pub(super) generation: u32,
 }
 
-/// A connection.
+/// A client connection.
 #[derive(Debug)]
 pub(super) struct Connection<S> {
     pub(super) key: ConnectionKey,
@@ -42,42 +42,44 @@ pub(super) struct Connection<S> {
     pub(super) session: Session,
     pub(super) decoder: Decoder,
     pub(super) backlog: Backlog,
-    /// Its requests for long answers; `None` before the first.
+    /// Its requests that have large replies; `None` before the first.
     pub(super) large_reads: Option<Box<LargeReads>>,
     /// Commands and deliveries that wait for the connect reply.
     pub(super) pre_connect: Option<Box<PreConnectBuffer>>,
-    /// Commands that wait for answers to earlier ones.
+    /// Commands that wait for the replies to earlier ones.
     pub(super) deferred: DeferredCommands,
     bucket: TokenBucket,
     pub(super) queue_flags: QueueFlags,
     pub(super) closing: bool,
-    /// Set when a draining node has chosen the connection to leave. It may stay a little for its answers.
+    /// Set when a draining node has selected the connection for closing. It may stay open briefly for outstanding
+    /// replies.
     pub(super) draining: Option<Box<DrainDeadlines>>,
-    /// Whether the shard discards what the client sends over this socket, because the client broke the framing,
-    /// or has a feed. The shard still reads it: closing a socket with unread bytes would destroy the last frame.
+    /// Whether the shard discards input from this socket, because the client violated the framing or uses a streaming
+    /// response. The shard still reads it: closing a socket with unread bytes resets the connection, and the last frame
+    /// would be lost.
     pub(super) discard_input: bool,
-    /// The task that reads from the socket. `None` while the client is held back; see
+    /// The task that reads from the socket. `None` while reading is paused for backpressure; see
     /// [`Connection::must_pause`].
     pub(super) reader: Option<AbortHandle>,
     /// The task that writes to the socket. Set while the socket is full.
     pub(super) writer: Option<AbortHandle>,
-    /// Whether the socket was full at the last ping and has taken nothing since.
+    /// Whether the socket was full at the last ping and has accepted no bytes since.
     pub(super) stalled: bool,
     pub(super) deadlines: Deadlines,
     _permit: ConnectionPermit,
 }
 
-/// The ticks of a connection that leaves a draining node.
+/// The deadlines, in ticks, of a connection that a draining node is closing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DrainDeadlines {
-    /// From this tick on, the shard takes no command. Otherwise a client that always has one open would never
-    /// leave.
+    /// From this tick on, the shard accepts no commands. Otherwise a client that always has one in flight would never
+    /// be closed.
     pub(super) stop_commands_at: u64,
-    /// At this tick, the connection is closed even if answers are missing.
+    /// At this tick, the connection is closed even if replies are outstanding.
     pub(super) close_at: u64,
 }
 
-/// Commands and deliveries that came before the connect reply.
+/// Commands and deliveries that arrived before the connect reply.
 #[derive(Debug, Default)]
 pub(super) struct PreConnectBuffer {
     pub(super) commands: Vec<u8>,
@@ -94,7 +96,7 @@ impl<S: Socket> Connection<S> {
     ) -> Self {
         let wire = setup.wire;
         if !wire.sends_pongs() {
-            // The client's machine confirms what it gets, as long as it is there.
+            // Without pongs, missing TCP acknowledgements reveal a dead client.
             socket.set_user_timeout(rules.timeouts.ping_interval + rules.timeouts.pong_timeout);
         }
         let mut session = Session::new(ClientId(rand::random()), setup.query_user);
@@ -133,24 +135,23 @@ impl<S: Socket> Connection<S> {
 }
 
 impl<S> Connection<S> {
-    /// Whether the client still has to read what was sent before, or the node what the client has sent. Its pongs may be
-    /// late then.
+    /// Whether output or input is backed up. The client's pongs may then be late.
     pub(super) fn is_backlogged(&self) -> bool {
         self.writer.is_some() || self.reader.is_none() || !self.deferred.is_empty()
     }
 
-    /// Whether the client waits for no answer.
+    /// Whether the client has no outstanding command.
     pub(super) fn is_idle(&self) -> bool {
         !self.session.has_pending_requests() && self.deferred.is_empty()
     }
 
-    /// Whether the client is connected, waits for nothing, and has sent nothing since this tick.
+    /// Whether the client is connected, has nothing outstanding, and has sent nothing since this tick.
     pub(super) fn is_inactive_since(&self, tick: u64) -> bool {
         let is_busy = self.closing || self.session.has_pending_requests() || self.is_backlogged();
         self.session.is_connected() && !is_busy && self.bucket.last_used_at < tick
     }
 
-    /// Whether requests for long answers wait until the client has read earlier ones.
+    /// Whether requests for large replies are delayed until the client has read earlier ones.
     pub(super) fn has_delayed_reads(&self) -> bool {
         self.large_reads.as_ref().is_some_and(|reads| reads.has_queued())
     }
@@ -160,7 +161,7 @@ impl<S> Connection<S> {
 mod tests {
     use super::*;
 
-    /// Each idle client takes these bytes. A field that most connections leave empty belongs into a box.
+    /// Every idle client costs this many bytes. A field that is empty for most connections should be boxed.
     #[test]
     fn a_connection_stays_small() {
         let (session, total) =

@@ -1,25 +1,26 @@
-//! Commands of one client that wait: it must read its answers first, or it has sent many at once, perhaps behind one
-//! about which a backend is asked. Meanwhile the node reads no more from its socket, so a client of WebSocket has no more
-//! waiting than one read brings. Commands by post come all the same.
+//! The deferred commands of one client. Commands are deferred if the client must read its replies first, or has sent
+//! many at once, possibly after one that waits for a backend hook. Meanwhile the node stops reading from the socket, so
+//! a WebSocket client has at most one read's worth deferred. Commands from the emulation endpoint still arrive.
 use crate::protocol::client::{Commands, Format};
 
-/// Bytes of commands that may wait for one client. One read brings 5 MiB at most, unpacked. All of them count as
-/// memory, and when that is scarce, the node parts with the client that has made others wait for longest.
+/// Maximum bytes of deferred commands for one client. One read yields at most 5 MiB after decompression. All of it is
+/// charged to the memory budget; when that runs out, the node disconnects the client whose input has been buffered
+/// longest.
 pub(super) const DEFERRED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Bytes of commands that a session keeps behind one that waits for a backend. Each answer moves them, so further ones
-/// stay in [`DeferredCommands`] meanwhile.
+/// Bytes of commands that a session queues behind one that waits for a backend. Each hook response moves them in
+/// memory, so the rest stays in [`DeferredCommands`].
 pub(super) const HOOK_QUEUE_BYTES: usize = 64 * 1024;
 
-/// See the module.
+/// A queue of encoded commands. It allocates nothing while it is empty.
 #[derive(Debug, Default)]
 pub(super) struct DeferredCommands(Option<Box<CommandBuffer>>);
 
-/// At least one command.
+/// Has at least one command.
 #[derive(Debug, Default)]
 struct CommandBuffer {
     commands: Vec<u8>,
-    /// Bytes that are carried out.
+    /// Bytes that have been processed.
     consumed: usize,
 }
 
@@ -28,21 +29,21 @@ impl DeferredCommands {
         self.0.is_none()
     }
 
-    /// Bytes of memory.
+    /// The allocated memory in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |it| it.commands.capacity())
     }
 
-    /// The commands that wait, in their order.
+    /// The pending commands, in order.
     pub(super) fn pending(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |it| &it.commands[it.consumed..])
     }
 
-    /// Adds one or more commands behind the others; false = there are too many.
+    /// Appends one or more commands. Returns false if the queue is over its limit.
     pub(super) fn push(&mut self, commands: &[u8], format: Format) -> bool {
         let it = self.0.get_or_insert_default();
         if it.consumed > it.commands.len() / 2 {
-            // A client that sends by post may always have some that wait.
+            // Compact, because the queue of a client that uses the emulation endpoint may never become empty.
             it.commands.drain(..it.consumed);
             it.consumed = 0;
         }
@@ -50,7 +51,7 @@ impl DeferredCommands {
         it.commands.len() - it.consumed <= DEFERRED_BYTES_MAX
     }
 
-    /// Adds commands before the others.
+    /// Inserts commands at the front.
     pub(super) fn push_front(&mut self, commands: &[u8], format: Format) -> bool {
         let others = std::mem::take(self);
         let all = &mut self.0.get_or_insert_default().commands;
@@ -59,7 +60,7 @@ impl DeferredCommands {
         all.len() <= DEFERRED_BYTES_MAX
     }
 
-    /// Notes that so many bytes more are carried out.
+    /// Marks this many more bytes as processed.
     pub(super) fn consume(&mut self, bytes: usize) {
         self.0.take_if(|it| {
             it.consumed += bytes;
@@ -68,7 +69,7 @@ impl DeferredCommands {
     }
 }
 
-/// Adds commands to others, so that they can be told apart.
+/// Appends commands to a buffer, with a delimiter if the format needs one.
 pub(super) fn append(buffer: &mut Vec<u8>, commands: &[u8], format: Format) {
     buffer.extend_from_slice(commands);
     if format == Format::Json && !commands.ends_with(b"\n") {
@@ -76,8 +77,8 @@ pub(super) fn append(buffer: &mut Vec<u8>, commands: &[u8], format: Format) {
     }
 }
 
-/// The end of the commands of a frame that a session keeps at once: whole ones from `start` on, and at least one.
-/// `stream` has read the first.
+/// The end offset of the commands in a frame that a session queues in one batch: only complete commands from the given
+/// start offset, and at least one. `stream` has already read the first.
 pub(super) fn batch_end(frame: &[u8], start: usize, mut stream: Commands<'_>) -> usize {
     if frame.len() - start <= HOOK_QUEUE_BYTES {
         return frame.len();

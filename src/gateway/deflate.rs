@@ -1,5 +1,5 @@
-//! `permessage-deflate` (RFC 7692): smaller messages over WebSocket. Each message is packed on its own, so that a
-//! connection keeps no window, and all clients that take packed messages get the same frame.
+//! WebSocket compression: `permessage-deflate` (RFC 7692). Each message is compressed independently (no context
+//! takeover), so a connection keeps no sliding window, and all clients that use compression get the same frame.
 use std::cell::RefCell;
 
 use bytes::Bytes;
@@ -17,28 +17,28 @@ use super::ws::{self, WsError};
 
 /// The extension's name.
 const NAME: &str = "permessage-deflate";
-/// Both sides forget a message when the next one begins.
+/// Both sides reset their compression context after each message.
 const RESPONSE: &str = "permessage-deflate; server_no_context_takeover; client_no_context_takeover";
-/// How far back a packed message may refer: 2 to this power. Others would need a packed message of their own.
+/// The base-2 logarithm of the window size. Clients with another window size would need separately compressed messages.
 const WINDOW_BITS: &str = "15";
-/// Every packed message ends with these bytes, so they aren't sent.
+/// Every compressed message ends with these bytes, so they aren't sent.
 const SYNC_FLUSH_TRAILER: [u8; 4] = [0, 0, 0xff, 0xff];
-/// From 0 to 10. More takes several times as long, and makes short messages hardly smaller.
+/// The compression level, from 0 to 10. Higher levels take several times as long and barely shrink short messages.
 const LEVEL: i32 = 1;
-/// A raw stream, without a header.
+/// Selects raw DEFLATE, without a zlib header.
 const RAW_WINDOW_BITS: i32 = -15;
-/// Bytes that a message may need beside its payload if it can't be made smaller.
+/// The most by which incompressible input may grow, in bytes.
 const OVERHEAD_BYTES: usize = 64;
-/// The whole message is in one buffer, and its parts come one after the other.
+/// The output for the whole message is in one buffer, and the input arrives in parts.
 const INFLATE_FLAGS: u32 = TINFL_FLAG_HAS_MORE_INPUT
     | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY
     | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
-/// Blocks that a packed message may have, beside one for each `BLOCK_BYTES` that come out. A block takes some
-/// microseconds even if it is empty, and 200,000 of those fit into a message.
+/// Maximum blocks in a compressed message, plus one for each `BLOCK_BYTES` of output. A block costs a few microseconds
+/// even if it is empty, and 200,000 empty blocks fit into a message.
 const BLOCKS_MAX: usize = 64;
-/// Packers put at least twice as much into a block.
+/// Real compressors put at least twice this much into a block.
 const BLOCK_BYTES: usize = 64;
-/// Room for an unpacked message at first, for each byte of the packed one.
+/// The initial size of the output buffer, as a multiple of the compressed size.
 const EXPECTED_RATIO: usize = 4;
 
 thread_local! {
@@ -48,7 +48,7 @@ thread_local! {
     };
 }
 
-/// The answer to a client's list of extensions; `None` if it offers no packing that this node can do.
+/// Returns the response to a client's extension offers; `None` if this node supports none of them.
 pub(super) fn negotiate(offers: &str) -> Option<String> {
     offers.split(',').find_map(|offer| {
         let mut parts = offer.split(';').map(str::trim);
@@ -84,9 +84,9 @@ fn is_valid_window_bits(bits: &str) -> bool {
     matches!(bits, "8" | "9" | "10" | "11" | "12" | "13" | "14" | "15")
 }
 
-/// Unpacks a message, unless it has more than `bytes_max` bytes: then it stops there.
+/// Decompresses a message. Stops with an error as soon as the output exceeds `bytes_max` bytes.
 pub(super) fn decompress_message(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, WsError> {
-    // With room for one byte too many, a message that just fits is never taken for a longer one.
+    // One extra byte of capacity distinguishes a message of exactly the maximum size from a longer one.
     let capacity_max = bytes_max + 1;
     let mut out =
         vec![0; (compressed.len() * EXPECTED_RATIO).max(OVERHEAD_BYTES).min(capacity_max)];
@@ -101,17 +101,17 @@ pub(super) fn decompress_message(compressed: &[u8], bytes_max: usize) -> Result<
                 match status {
                     _ if filled > bytes_max => return Err(WsError::TooBig),
                     _ if blocks > BLOCKS_MAX + filled / BLOCK_BYTES => {
-                        return Err(WsError::Framing("a packed message has too many blocks"));
+                        return Err(WsError::Framing("a compressed message has too many blocks"));
                     }
                     TINFLStatus::NeedsMoreInput => break,
                     TINFLStatus::HasMoreOutput => out.resize((2 * out.len()).min(capacity_max), 0),
                     TINFLStatus::BlockBoundary => blocks += 1,
-                    // A stream may end within the message, and another begins.
+                    // A DEFLATE stream may end within the message, followed by another one.
                     TINFLStatus::Done => {
                         blocks += 1;
                         decompressor.init();
                     }
-                    _ => return Err(WsError::Framing("a packed message can't be unpacked")),
+                    _ => return Err(WsError::Framing("a message can't be decompressed")),
                 }
             }
         }
@@ -121,12 +121,12 @@ pub(super) fn decompress_message(compressed: &[u8], bytes_max: usize) -> Result<
     Ok(out)
 }
 
-/// From now on, this thread packs only messages of at least so many bytes.
+/// Sets the minimum size of the messages that this thread compresses.
 pub(super) fn set_compression_threshold(bytes: u32) {
     DEFLATER.with_borrow_mut(|deflater| deflater.threshold = bytes as usize);
 }
 
-/// A frame with a packed message; `None` if the message is short, or wouldn't become shorter.
+/// Returns a frame with the compressed message; `None` if the message is below the threshold or wouldn't shrink.
 pub(super) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
     DEFLATER.with_borrow_mut(|Deflater { threshold, compressor, out }| {
         if payload.len() < *threshold {
@@ -134,7 +134,7 @@ pub(super) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
         }
         let compressor = compressor.get_or_insert_with(new_compressor);
         compressor.reset();
-        // With so much room, the compressor never stops in between.
+        // With a buffer of this size, the compressor finishes in one call.
         out.resize(payload.len() + payload.len() / 8 + OVERHEAD_BYTES, 0);
         let (status, read, written) = compress(compressor, payload, out, TDEFLFlush::Sync);
         let is_complete = status == TDEFLStatus::Okay && read == payload.len();
@@ -144,11 +144,11 @@ pub(super) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
     })
 }
 
-/// Packs the messages of a thread.
+/// The compression state of a thread.
 struct Deflater {
-    /// The shortest message that is packed.
+    /// The minimum size of a message to compress.
     threshold: usize,
-    /// A quarter of a megabyte, from the first message on.
+    /// About 256 KiB, allocated for the first message.
     compressor: Option<Box<CompressorOxide>>,
     out: Vec<u8>,
 }

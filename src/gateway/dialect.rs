@@ -1,5 +1,6 @@
-//! Protocols of other servers that clients may speak to this gateway. It has their connections, subscriptions and limits as
-//! for its own clients. A [`Dialect`] only translates: it knows no connections, and never waits.
+//! Dialects: adapters for the client protocols of other servers, such as Pusher. The gateway manages connections,
+//! subscriptions and limits as it does for native clients. A [`Dialect`] only translates messages: it has no connection
+//! state, and never blocks.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -17,45 +18,46 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
-/// Receives the clients that speak a dialect.
+/// Accepts the clients that use a dialect.
 pub trait DialectAcceptor: fmt::Debug + Send + Sync {
-    /// The path to which they connect, as routes have it.
+    /// The path to which they connect, in route syntax.
     fn path(&self) -> &'static str;
 
-    /// Finds out by the address of a handshake who comes.
+    /// Identifies a client by the URI of its handshake.
     fn accept(&self, uri: &Uri) -> DialectHandshake;
 
-    /// The dialect with this [`Dialect::id`], if there still is one. It may go by other settings than before.
+    /// The dialect with this [`Dialect::id`], if it still exists. Its settings may have been reloaded.
     fn dialect(&self, id: &str) -> Option<Arc<dyn Dialect>>;
 }
 
-/// A client that comes.
+/// The result of a dialect client's handshake.
 #[derive(Debug)]
 pub struct DialectHandshake {
-    /// The client's words for what sessions do.
+    /// Translates between the client's protocol and the session.
     pub dialect: Arc<dyn Dialect>,
-    /// The name that the client's library gives itself.
+    /// The name that the client library reports.
     pub app_name: Box<str>,
-    /// The version that it gives itself.
+    /// The version that the client library reports.
     pub app_version: Box<str>,
-    /// The pages that may connect.
+    /// The allowed origins.
     pub origins: Origins,
-    /// The connections that clients with this [`Dialect::id`] may have at this node; 0 = no limit.
+    /// Maximum connections on this node for clients with this [`Dialect::id`]; 0 = no limit.
     pub connections_max: u32,
-    /// Set if the client may not stay. It is told so over its connection: after another answer it would come again.
+    /// Set if the client is rejected. The rejection is sent over the WebSocket, because after an HTTP error the client
+    /// would reconnect.
     pub rejection: Option<Rejection>,
 }
 
-/// The end of a connection that a client has to blame itself for.
+/// The closing of a connection because of a client error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
     /// The cause under which it is logged and counted.
     pub cause: Cause,
-    /// The end. The operator gets the reason, too.
+    /// The close code and reason. The reason is also logged.
     pub close: CloseReason,
 }
 
-/// The end of a connection.
+/// Why a connection is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CloseReason {
     /// The close code.
@@ -64,79 +66,81 @@ pub struct CloseReason {
     pub reason: String,
 }
 
-/// A protocol in the words of its own clients. Each message is JSON on one line, and goes out in a text frame. All dialects
-/// of a gateway have the same words for a push, so that its frame is made once.
+/// Encodes and decodes another server's client protocol. Each message is one line of JSON, sent in a text frame. All
+/// dialects of a gateway encode a push identically, so that its frame is built only once.
 pub trait Dialect: fmt::Debug + Send + Sync {
     /// The protocol's name.
     fn name(&self) -> &'static str;
 
-    /// The word by which a [`DialectAcceptor`] finds it again.
+    /// The id by which a [`DialectAcceptor`] looks it up.
     fn id(&self) -> &str;
 
-    /// Tells a client that it is connected.
+    /// Encodes the confirmation of a connection.
     fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
 
-    /// Understands a message of a client.
+    /// Decodes a client message.
     fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction;
 
-    /// Tells a client that its subscription has begun. `last`: the publications that follow at once; `None` = the client has
-    /// had the subscription before. Empty = that is told with the channel's [members](Self::encode_members).
+    /// Encodes the confirmation of a subscription. `last` has the publications that follow immediately, or is `None` if
+    /// the client was already subscribed. An empty result means that the confirmation is sent with the channel's
+    /// [members](Self::encode_members).
     fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8>;
 
-    /// Tells a client that something was refused. `channel`: the one to which it wanted to subscribe, if it did.
+    /// Encodes an error. `channel` is set if the client tried to subscribe to it.
     fn encode_error(&self, channel: Option<&Channel>, code: ErrorCode, detail: &str) -> Vec<u8>;
 
-    /// The words for a push. Empty = clients aren't told.
+    /// Encodes a push. An empty result means that clients don't receive it.
     fn encode_push(&self, push: &Push<'_>) -> Vec<u8>;
 
-    /// Hears what a client publishes, once that is allowed.
+    /// Called for each publication of a client, once it is authorized.
     fn on_publish(&self, channel: &Channel, message: &Message);
 
-    /// The connection that doesn't get a publication.
+    /// The connection that is excluded from a publication.
     fn excluded_client(&self, message: &Message) -> Option<ClientId>;
 
-    /// Whether new subscribers of a channel are told who is there, and then of each user who comes or has left.
+    /// Whether new subscribers of a channel receive its member list, and then an event for each user who joins or
+    /// leaves.
     fn has_members(&self, channel: &Channel) -> bool;
 
-    /// Tells a new subscriber who is there. `users` has one client of each user.
+    /// Encodes the member list for a new subscriber. `users` yields one client per user.
     fn encode_members(
         &self,
         channel: &Channel,
         users: &mut dyn Iterator<Item = &ClientInfo>,
     ) -> Vec<u8>;
 
-    /// The last message before the end of a connection, and the code to close it with. The message may be empty.
+    /// Encodes the last message of a connection, which may be empty, and returns it with the close code.
     fn encode_close(&self, close: &CloseReason) -> (Vec<u8>, u16);
 }
 
-/// A client's wish.
+/// The action that a client message requests.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientAction {
-    /// It only needs this answer.
+    /// Only send this reply.
     Reply(Vec<u8>),
-    /// Subscribe it.
+    /// Subscribe the client.
     Subscribe(GrantedChannel),
-    /// End its subscription.
+    /// Unsubscribe the client.
     Unsubscribe(Channel),
-    /// Publish to the other subscribers of a channel. Nothing is kept.
+    /// Publish to the other subscribers of a channel. Nothing is stored.
     Publish(ClientPublication),
-    /// It has proved who its user is, and gets this answer.
+    /// The client has authenticated as a user, and gets this reply.
     SignIn {
         /// The user.
         user: Arc<str>,
-        /// The answer.
+        /// The reply.
         reply: Vec<u8>,
     },
-    /// Refuse it with this answer. The cause and the details are for the operator.
+    /// Refuse the request with this reply. The cause and the detail are for the operator.
     Refuse {
         /// The cause.
         cause: Cause,
-        /// The details.
+        /// The detail for the log.
         detail: String,
-        /// The answer.
+        /// The reply.
         reply: Vec<u8>,
     },
-    /// End its connection.
+    /// Close the connection.
     Close(Rejection),
 }
 
@@ -145,15 +149,15 @@ pub enum ClientAction {
 pub struct GrantedChannel {
     /// The channel.
     pub channel: Channel,
-    /// All that the client has there beside the subscription.
+    /// What the client is granted in the channel, besides the subscription.
     pub grant: Grant,
-    /// Whether it wants the last publication before it came.
+    /// Whether the client wants the last publication from before it subscribed.
     pub wants_last_publication: bool,
-    /// Whether its application has signed that it may have the channel. Then no backend is asked.
+    /// Whether its application has signed the subscription. If so, no backend is called.
     pub is_signed: bool,
 }
 
-/// A publication of a client.
+/// A publication from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientPublication {
     /// The channel.

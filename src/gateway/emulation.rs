@@ -1,5 +1,6 @@
-//! Post: commands that come in requests of their own, because their client receives by a feed. Such a request may
-//! reach any node. The node that holds the client's connection gets the commands.
+//! The emulation endpoint of the Centrifuge protocol. A client that receives through a streaming response sends its
+//! commands here, in separate POST requests. A request may reach any node, which forwards the commands to the node that
+//! has the connection.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -24,42 +25,42 @@ use crate::request_body::{self, BodyError};
 
 /// The path to which SDKs send commands.
 const PATH: &str = "/emulation";
-/// The name of the commands in a request of JSON, and the byte before them in one of Protobuf.
+/// The key of the commands in a JSON request, and their field tag in a Protobuf request.
 const DATA_KEY: &[u8] = b"\"data\"";
 const DATA_TAG: u8 = 3 << 3 | 2;
 
-/// Commands for a connection.
+/// Commands on their way to a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardedCommands {
     /// The connection.
     pub client: ClientId,
-    /// The secret that its connect reply told the client. Its last 16 bits name the shard.
+    /// The secret that the client received in its connect reply. Its low 16 bits identify the shard.
     pub session: ClientId,
-    /// The commands, as the client sent them. Empty if they were too long: the connection is closed then, as one
-    /// over WebSocket is.
+    /// The commands, as the client sent them. Empty if they were too long: the connection is then closed, as a
+    /// WebSocket would be.
     pub commands: Bytes,
 }
 
-/// Hears whether a connection has taken its commands.
+/// Called with whether the connection has accepted the commands.
 pub type AckCallback = Box<dyn FnOnce(bool) + Send>;
 
-/// Takes letters for the connections of a node.
+/// Receives forwarded commands for the connections of a node.
 pub type CommandSink = Arc<dyn Fn(ForwardedCommands, AckCallback) + Send + Sync>;
 
-/// Brings letters to other nodes.
+/// Forwards commands to other nodes.
 #[async_trait]
 pub trait CommandForwarder: Send + Sync {
-    /// This node. Connect replies name it, so that letters find their way back.
+    /// This node. Connect replies include it, so that commands can be routed back.
     fn local_node(&self) -> Incarnation;
-    /// Returns whether the connection took the commands; `None` if the node didn't answer in time.
+    /// Returns whether the connection accepted the commands; `None` if the node didn't respond in time.
     async fn forward(&self, to: Incarnation, forwarded: ForwardedCommands) -> Option<bool>;
 }
 
-/// The address of a connection for commands by post. A connect reply tells it, and the client repeats it in each
-/// request.
+/// The address of a connection for emulation requests. The client receives it in the connect reply, and repeats it in
+/// each request.
 #[derive(Debug)]
 pub(super) struct EmulationAddress {
-    /// Node and connection.
+    /// Identifies the node and the connection.
     pub(super) node: String,
     /// See [`ForwardedCommands::session`].
     pub(super) session: ClientId,
@@ -71,19 +72,19 @@ impl EmulationAddress {
         client: ClientId,
         session: ClientId,
     ) -> Self {
-        // The name is for people.
+        // The name is only for human readers.
         Self { node: format!("{name}:{incarnation}:{client}"), session }
     }
 }
 
-/// Reads the `node` of an [`EmulationAddress`].
+/// Parses the `node` of an [`EmulationAddress`].
 fn parse_node(node: &str) -> Option<(Incarnation, ClientId)> {
     let mut parts = node.rsplitn(3, ':');
     let client = parts.next()?.parse().ok()?;
     Some((parts.next()?.parse().ok()?, client))
 }
 
-/// A request as SDKs send it.
+/// A JSON request, as SDKs send it.
 #[derive(Debug, Deserialize)]
 struct JsonRequest<'a> {
     #[serde(borrow)]
@@ -94,10 +95,10 @@ struct JsonRequest<'a> {
     data: Cow<'a, str>,
 }
 
-/// A request: node and session of the [`EmulationAddress`], and the commands.
+/// The node and session of the [`EmulationAddress`], and the commands.
 type ParsedRequest = (String, String, Bytes);
 
-/// Reads a request.
+/// Parses a request.
 fn parse_request(protobuf: bool, body: &[u8]) -> Result<ParsedRequest, RefusedRequest> {
     if protobuf {
         let EmulationRequest { node, session, data } =
@@ -109,8 +110,7 @@ fn parse_request(protobuf: bool, body: &[u8]) -> Result<ParsedRequest, RefusedRe
     Ok((node.into(), session.into(), data.into_owned().into()))
 }
 
-/// Reads a request of which only the beginning is there, as one without commands. SDKs write the address before
-/// the commands.
+/// Parses a truncated request as one without commands. SDKs write the address before the commands.
 fn parse_truncated_request(protobuf: bool, prefix: &[u8]) -> Option<ParsedRequest> {
     if !protobuf {
         let end = prefix.windows(DATA_KEY.len()).position(|window| window == DATA_KEY)?;
@@ -123,7 +123,7 @@ fn parse_truncated_request(protobuf: bool, prefix: &[u8]) -> Option<ParsedReques
     parse_request(protobuf, &prefix[..end]).ok()
 }
 
-/// The route for letters.
+/// The route of the emulation endpoint.
 pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
     let handler = post(handle::<L>).options(preflight::<L, ()>);
     Router::new().route(PATH, handler.with_state((frontend.clone(), ())))
@@ -162,7 +162,7 @@ async fn deliver<L: Listener>(
     }
     let refused =
         |status, message: &str| RefusedRequest { status, cause: None, message: message.to_owned() };
-    let gone = || refused(StatusCode::NOT_FOUND, "this connection is gone: connect again");
+    let gone = || refused(StatusCode::NOT_FOUND, "this connection is closed: reconnect");
     let (node, client) = parse_node(&node).ok_or_else(gone)?;
     let session = session.parse().map_err(|_| gone())?;
     let forwarded = ForwardedCommands { client, session, commands };
@@ -170,7 +170,7 @@ async fn deliver<L: Listener>(
         true => {
             let (ack, accepted) = oneshot::channel();
             let ack = Box::new(|accepted| {
-                // An error means that the request has ended.
+                // An error means that the request was cancelled.
                 let _cancelled = ack.send(accepted);
             });
             (frontend.command_sink)(forwarded, ack);
@@ -180,10 +180,10 @@ async fn deliver<L: Listener>(
     };
     match accepted {
         Some(true) if is_complete => Ok(()),
-        // SDKs ignore this answer. The connection's end tells them.
+        // SDKs ignore this response. They notice when the connection closes.
         Some(true) => Err(too_long()),
         Some(false) => Err(gone()),
-        None => Err(refused(StatusCode::GATEWAY_TIMEOUT, "the node of this connection is silent")),
+        None => Err(refused(StatusCode::GATEWAY_TIMEOUT, "the connection's node didn't respond")),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The door: lets clients in on whichever way they come, and hands their streams to shards. It tells the others
-//! why they may not enter.
+//! The client frontend: admits clients on all transports, and dispatches their connections to shards. Refused clients
+//! get a response with the reason.
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -26,22 +26,22 @@ use super::socket::Listener;
 use super::stats::GatewayStats;
 use super::{emulation, handshake, streaming};
 
-/// Bytes that a client may send right behind its request, before the answer.
+/// Maximum bytes that a client may send after its request, before the response.
 const EARLY_BYTES_MAX: usize = TYPICAL_HEAD_BYTES;
 
-/// The state that all requests of clients share.
+/// The state that all client requests share.
 pub(super) struct Frontend<L: Listener> {
     pub(super) rules: ArcSwap<Rules>,
     pub(super) stats: Arc<GatewayStats>,
-    /// Places for clients.
+    /// Permits for client connections.
     pub(super) permits: ConnectionPermits,
-    /// Hands a connection to a shard. False = the queues of all shards are full.
+    /// Dispatches a connection to a shard. Returns false if the queues of all shards are full.
     pub(super) dispatch: Dispatch<L>,
-    /// Whether the node is behind with the clients that it has let in.
+    /// Whether the node is overloaded with clients that it has already admitted.
     pub(super) is_overloaded: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Takes commands for connections of this node.
+    /// Receives commands for connections on this node.
     pub(super) command_sink: CommandSink,
-    /// Brings commands to other nodes.
+    /// Forwards commands to other nodes.
     pub(super) forwarder: Arc<dyn CommandForwarder>,
 }
 
@@ -49,11 +49,11 @@ type Dispatch<L> = Box<dyn Fn(Accepted<<L as Listener>::Transport>) -> bool + Se
 
 impl<L: Listener> std::fmt::Debug for Frontend<L> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Door").field("rules", &self.rules).finish_non_exhaustive()
+        f.debug_struct("Frontend").field("rules", &self.rules).finish_non_exhaustive()
     }
 }
 
-/// The parameters that clients add to the URL.
+/// The query parameters of a client's URL.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct UrlParameters {
@@ -61,11 +61,11 @@ pub(super) struct UrlParameters {
     pub(super) cf_protocol: Option<String>,
     /// The same parameter under the name that older SDKs use.
     pub(super) format: Option<String>,
-    /// `true` = pings are frames of WebSocket, which tools for developers answer by themselves.
+    /// If `true`, pings are WebSocket ping frames, which developer tools answer automatically.
     pub(super) cf_ws_frame_ping_pong: Option<String>,
-    /// The client's connect command, if it can't send it in another way.
+    /// The client's connect command, if it has no other way to send it.
     pub(super) cf_connect: Option<String>,
-    /// The id of the last event that a new `EventSource` had before.
+    /// The id of the last event that the predecessor of a new `EventSource` received.
     pub(super) last_event_id: Option<String>,
 }
 
@@ -75,11 +75,11 @@ impl UrlParameters {
     }
 }
 
-/// A client that may not enter.
+/// The refusal of a client's request.
 #[derive(Debug)]
 pub(super) struct RefusedRequest {
     pub(super) status: StatusCode,
-    /// `None` if the refusal is counted and logged already, or isn't worth it.
+    /// `None` if the refusal is already counted and logged, or isn't worth logging.
     pub(super) cause: Option<Cause>,
     pub(super) message: String,
 }
@@ -93,7 +93,7 @@ impl RefusedRequest {
         self.respond_to(false, refusals)
     }
 
-    /// `events`: the client is an `EventSource`, which would never come back after another status than 200.
+    /// An `EventSource` needs a special response, because it never reconnects after a status other than 200.
     fn respond_to(self, is_event_source: bool, refusals: &Refusals) -> Response {
         if let Some(cause) = self.cause {
             refusals.record(cause, || self.message.clone());
@@ -101,7 +101,7 @@ impl RefusedRequest {
         match self.status {
             StatusCode::SERVICE_UNAVAILABLE => retry_later(self.message, is_event_source),
             StatusCode::UPGRADE_REQUIRED => {
-                // Such an answer names what would be right (RFC 9110, 15.5.22 and RFC 6455, 4.2.2).
+                // A 426 response must name the required protocol (RFC 9110, 15.5.22 and RFC 6455, 4.2.2).
                 let required = [
                     (header::UPGRADE, "websocket"),
                     (header::CONNECTION, "upgrade"),
@@ -114,7 +114,7 @@ impl RefusedRequest {
     }
 }
 
-/// The routes for clients, beside others.
+/// Adds the client routes to `routes`.
 pub(super) fn with_client_routes<L: Listener>(
     routes: Router,
     frontend: &Arc<Frontend<L>>,
@@ -125,7 +125,7 @@ pub(super) fn with_client_routes<L: Listener>(
         .merge(emulation::routes(frontend))
 }
 
-/// Tells a browser whether a page of another origin may send its request.
+/// Handles a CORS preflight request.
 pub(super) async fn preflight<L: Listener, K>(
     State((frontend, _)): State<(Arc<Frontend<L>>, K)>,
     headers: HeaderMap,
@@ -144,14 +144,14 @@ pub(super) async fn preflight<L: Listener, K>(
 }
 
 impl<L: Listener> Frontend<L> {
-    /// Whether a page may send this request. Programs may, if they reach the node by one of its names.
+    /// Checks the `Host` and `Origin` headers. Clients other than browsers only need an allowed host.
     pub(super) fn check_host_and_origin(&self, headers: &HeaderMap) -> Result<(), RefusedRequest> {
         let rules = self.rules.load();
         rules.hosts.check(&rules.origins, headers)?;
         check_origin(&rules.origins, rules.channels.dev, headers)
     }
 
-    /// Takes a place for a client, if the node has room and the limits of the client's address allow it.
+    /// Admits a client if the node has capacity and the client's address is within its limits.
     pub(super) fn admit(
         &self,
         from: IpAddr,
@@ -160,7 +160,7 @@ impl<L: Listener> Frontend<L> {
         Ok((permit, self.acquire_quota(from)?))
     }
 
-    /// Counts a client that comes from this address, if the limits of the address allow it.
+    /// Counts a connection against the limits of its address, or refuses it.
     pub(super) fn acquire_quota(&self, from: IpAddr) -> Result<ConnectionQuota, RefusedRequest> {
         self.rules.load().quota_tracker.admit(from).map_err(|exceeded| RefusedRequest {
             status: StatusCode::SERVICE_UNAVAILABLE,
@@ -169,18 +169,18 @@ impl<L: Listener> Frontend<L> {
         })
     }
 
-    /// Takes a place for a client, if the node has room.
+    /// Acquires a connection permit, if the node has capacity.
     pub(super) fn acquire_permit(&self) -> Result<ConnectionPermit, RefusedRequest> {
         let unavailable = |cause, message: String| {
             RefusedRequest::new(StatusCode::SERVICE_UNAVAILABLE, cause, message)
         };
         if (self.is_overloaded)() {
-            let message = "this node is busy with clients that connect: try again in some seconds";
+            let message = "this node is busy with new connections: try again in a few seconds";
             return Err(unavailable(Cause::Busy, message.into()));
         }
         let rules = self.rules.load();
         if !rules.memory.has_client_capacity(0) {
-            let message = "this node is near `memory_max` and takes no more clients";
+            let message = "this node is near `memory_max` and accepts no more clients";
             return Err(unavailable(Cause::Memory, message.into()));
         }
         let limits = rules.limits;
@@ -188,32 +188,33 @@ impl<L: Listener> Frontend<L> {
             false => unavailable(
                 Cause::Connections,
                 format!(
-                    "this node has {} connections, all that `client.connections_max` allows",
+                    "this node has {} connections, the maximum that `client.connections_max` allows",
                     limits.connections_max
                 ),
             ),
             true => unavailable(
                 Cause::Files,
                 format!(
-                    "this node has {} connections, all that its limit of open files allows",
+                    "this node has {} connections, the maximum that its open file limit allows",
                     limits.connections_max
                 ),
             ),
         })
     }
 
-    /// Answers a client that may not enter.
+    /// Counts a refused handshake, and builds the response.
     pub(super) fn refuse(&self, refused: RefusedRequest) -> Response {
         self.refuse_client(false, refused)
     }
 
-    /// The same for a client that may be an `EventSource`.
+    /// Like [`Self::refuse`], for a client that may be an `EventSource`.
     pub(super) fn refuse_client(&self, is_event_source: bool, refused: RefusedRequest) -> Response {
         self.stats.handshakes_refused.add(1);
         refused.respond_to(is_event_source, &self.stats.refusals)
     }
 
-    /// Lets a client in: its stream goes to a shard behind the head of `answer`. The request ends here.
+    /// Sends the response head, then dispatches the connection to a shard. Never returns: the request's future is
+    /// dropped.
     pub(super) async fn hijack_and_dispatch(
         self: Arc<Self>,
         hijack: Hijack<L::Io>,
@@ -231,27 +232,27 @@ impl<L: Listener> Frontend<L> {
         let (Ok(transport), true) = (L::detach(io), early_data.len() <= EARLY_BYTES_MAX) else {
             return;
         };
-        // Copied, because the library's whole read buffer lives as long as a part of it.
+        // Copied, because a slice would keep hyper's whole read buffer alive.
         let accepted = Accepted { transport, early_data: early_data.to_vec(), setup };
         if !(self.dispatch)(accepted) {
             self.stats.handshakes_refused.add(1);
-            self.stats.refusals.record(Cause::Busy, || "the threads of clients are behind".into());
+            self.stats.refusals.record(Cause::Busy, || "all client threads are overloaded".into());
         }
     }
 }
 
-/// The address of the client that a request comes from.
+/// The client address of a request.
 pub(super) fn request_address(extensions: &Extensions) -> IpAddr {
     let from = extensions.get::<ClientAddress>();
-    from.expect("the entrance names the address of every request").0
+    from.expect("the server adds it to every request").0
 }
 
-/// The way out of HTTP for a request to this listener.
+/// The handle with which a route takes over the connection of its request.
 pub(super) fn hijack_handle<L: Listener>(extensions: &Extensions) -> Hijack<L::Io> {
-    extensions.get::<Hijack<L::Io>>().cloned().expect("the entrance adds it to every request")
+    extensions.get::<Hijack<L::Io>>().cloned().expect("the server adds it to every request")
 }
 
-/// The text of a header; empty if there is none.
+/// A header value as a string; empty if it is missing.
 pub(super) fn header_str(headers: &HeaderMap, name: header::HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Handshakes of WebSocket: decides whether a request becomes one, and writes the answer. It never reads a frame.
+//! The WebSocket handshake: decides whether a request is upgraded, and builds the response. It never reads a frame.
 use std::sync::Arc;
 
 use axum::Router;
@@ -23,7 +23,7 @@ use crate::protocol::codes::DisconnectCode;
 
 /// The path to which clients connect.
 pub const PATH: &str = "/connection/websocket";
-/// The same for clients that only receive.
+/// The path for unidirectional clients, which only receive.
 const UNI_PATH: &str = "/connection/uni_websocket";
 const PROTOCOL_JSON: &str = "centrifuge-json";
 const PROTOCOL_PROTOBUF: &str = "centrifuge-protobuf";
@@ -40,7 +40,7 @@ pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
     }
 }
 
-/// Answers a request for a WebSocket.
+/// Handles a WebSocket upgrade request.
 async fn handle<L: Listener>(
     State((frontend, wire)): State<(Arc<Frontend<L>>, WireFormat)>,
     request: Request,
@@ -49,7 +49,7 @@ async fn handle<L: Listener>(
     finish(frontend, accepted, request).await
 }
 
-/// The same for a client that speaks another protocol.
+/// Handles the upgrade request of a client that uses a dialect.
 async fn handle_dialect<L: Listener>(
     State(frontend): State<Arc<Frontend<L>>>,
     request: Request,
@@ -115,7 +115,7 @@ fn accept<L: Listener>(
     if let Some((_, extensions)) = compression {
         response = response.header(header::SEC_WEBSOCKET_EXTENSIONS, extensions);
     }
-    Ok((response.body(Body::empty()).expect("every header is sound"), setup))
+    Ok((response.body(Body::empty()).expect("every header is valid"), setup))
 }
 
 fn accept_dialect<L: Listener>(
@@ -141,10 +141,10 @@ fn accept_dialect<L: Listener>(
         dialect_handshake: handshake,
         ..ClientSetup::new(WireFormat::Dialect, permit, quota)
     };
-    Ok((switching_protocols(key).body(Body::empty()).expect("every header is sound"), setup))
+    Ok((switching_protocols(key).body(Body::empty()).expect("every header is valid"), setup))
 }
 
-/// The answer to a handshake with this key.
+/// The 101 response to a handshake with this key.
 fn switching_protocols(key: &str) -> Builder {
     Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
@@ -154,7 +154,7 @@ fn switching_protocols(key: &str) -> Builder {
 }
 
 impl<L: Listener> Frontend<L> {
-    /// The wire and the answer for a client that offers to pack messages, if this node does so, too.
+    /// The wire format and the extensions header for a client that offers compression, if this node has it enabled.
     fn negotiate_compression(
         &self,
         wire: WireFormat,
@@ -174,7 +174,7 @@ fn handshake_key(headers: &HeaderMap) -> Result<&str, RefusedRequest> {
         .map_err(|error| RefusedRequest::new(error.status, Cause::Handshake, error.message))
 }
 
-/// The subprotocol to name in the answer, and the format that the client wants.
+/// The subprotocol for the response, and the format that the client requests.
 fn negotiate_format(
     headers: &HeaderMap,
     parameters: &UrlParameters,

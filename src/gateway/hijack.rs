@@ -1,4 +1,4 @@
-//! The way out of HTTP: a route takes the stream over for something else.
+//! Connection hijacking: a route takes the connection over from the HTTP server, for WebSocket or a streaming response.
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,17 +11,17 @@ use tokio::time::timeout;
 
 use crate::tasks::lock;
 
-/// How long a client may take to read the head of the last answer.
+/// How long a client may take to read the head of the final response.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The end of HTTP on a stream. Each request has it among its extensions.
+/// A handle to take over a connection. Each request has one in its extensions.
 pub(super) struct Hijack<Io>(Arc<Mutex<Option<oneshot::Sender<Handoff<Io>>>>>);
 
-/// The work that is left when HTTP ends.
+/// The steps that remain after a route has hijacked a connection.
 pub(super) struct Handoff<Io> {
-    /// The head of the last answer.
+    /// The head of the final response.
     head: Vec<u8>,
-    /// Takes the stream, with the bytes that came behind the request.
+    /// Receives the connection, and the bytes that were read after the request.
     on_hijacked: Box<dyn FnOnce(Io, Bytes) + Send>,
 }
 
@@ -32,14 +32,14 @@ impl<Io> Clone for Hijack<Io> {
 }
 
 impl<Io> Hijack<Io> {
-    /// A way out, and where to hear that a route has taken it.
+    /// Creates a handle, and the receiver that is notified when a route uses it.
     pub(super) fn new() -> (Self, oneshot::Receiver<Handoff<Io>>) {
         let (tx, rx) = oneshot::channel();
         (Self(Arc::new(Mutex::new(Some(tx)))), rx)
     }
 
-    /// Sends the head of `answer`, and then hands the stream to `on_hijacked`, with the bytes that came behind the
-    /// request. The caller ends here: its stream's task drops it.
+    /// Sends the head of the response, then passes the connection and the bytes that were read after the request to the
+    /// callback. Never returns: the connection's task drops the calling future.
     pub(super) async fn take_over(
         &self,
         response: Response,
@@ -47,7 +47,7 @@ impl<Io> Hijack<Io> {
     ) -> Infallible {
         let tx = lock(&self.0).take();
         if let Some(tx) = tx {
-            // An error means that the stream has ended.
+            // An error means that the connection is closed.
             let _closed = tx
                 .send(Handoff { head: encode_head(&response), on_hijacked: Box::new(on_hijacked) });
         }
@@ -55,7 +55,7 @@ impl<Io> Hijack<Io> {
     }
 }
 
-/// The status and headers of an answer, as they are sent.
+/// Serializes the status line and the headers of a response.
 fn encode_head(response: &Response) -> Vec<u8> {
     let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
     for (name, value) in response.headers() {
@@ -67,7 +67,7 @@ fn encode_head(response: &Response) -> Vec<u8> {
 }
 
 impl<Io: AsyncWrite + Unpin> Handoff<Io> {
-    /// Ends HTTP on a stream, and hands it over.
+    /// Writes the response head, and hands the connection over.
     pub(super) async fn complete(self, mut io: Io, early_data: Bytes) {
         let write_head = async {
             io.write_all(&self.head).await?;
@@ -87,7 +87,7 @@ mod tests {
     fn a_head_has_the_status_line_and_one_line_per_header() {
         let response = Response::builder().status(101).header("upgrade", "websocket");
         let response = response.header("connection", "upgrade").body(axum::body::Body::empty());
-        let written = encode_head(&response.expect("an answer"));
+        let written = encode_head(&response.expect("a response"));
         let lines =
             "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\n";
         assert_eq!(String::from_utf8(written).as_deref(), Ok(lines));

@@ -1,6 +1,6 @@
-//! Decides in development mode by which names clients may reach the node. Everybody can be every user there. A page of
-//! another site whose name leads to this machine is of the node's own origin for a browser, so only the name gives it
-//! away.
+//! Checks the `Host` header in development mode, where any client can act as any user. This prevents DNS rebinding: if
+//! another site's name resolves to this machine, a browser treats that site's pages as same-origin, and only the host
+//! name reveals the attack.
 use std::net::IpAddr;
 
 use axum::http::uri::Authority;
@@ -11,24 +11,24 @@ use super::refusals::Cause;
 use super::rules::Origins;
 use crate::config::web_origin::normalize;
 
-/// Ends of names that no site in the internet has.
+/// Domain suffixes that no public site has.
 const PRIVATE_SUFFIXES: [&str; 6] =
     [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
-/// The names by which clients may reach a node.
+/// The host names under which clients may reach a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AllowedHosts {
-    /// All.
+    /// Any name.
     #[default]
     Any,
-    /// Those of this machine alone.
+    /// Only loopback names and addresses.
     Loopback,
-    /// Those that no site in the internet can have: addresses, and names of a private network.
+    /// Names that no public site can have: IP addresses and private domain names.
     Private,
 }
 
 impl AllowedHosts {
-    /// Refuses a request that names another host, unless `origins` list its pages. Browsers always name one.
+    /// Refuses a request for any other host, unless `origins` lists that host's origin. Browsers always send a host.
     pub(super) fn check(
         self,
         origins: &Origins,
@@ -39,7 +39,7 @@ impl AllowedHosts {
             return Ok(());
         }
         let message = format!(
-            "in development mode, everybody can be every user, so clients may not reach this node as {host:?}: use \
+            "in development mode, any client can act as any user, so clients may not reach this node as {host:?}: use \
              its IP address, or list the origin of that host in `client.allowed_origins`"
         );
         Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
@@ -62,7 +62,7 @@ impl AllowedHosts {
     }
 }
 
-/// Whether this name or address always leads to the machine on which it is asked for.
+/// Whether this name or address always resolves to the local machine.
 pub(super) fn is_loopback(name: &str) -> bool {
     let address = name.parse::<IpAddr>();
     name == "localhost"
@@ -70,7 +70,7 @@ pub(super) fn is_loopback(name: &str) -> bool {
         || address.is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Whether the pages of this host may connect.
+/// Whether the origin of this host is allowed.
 fn is_listed(origins: &Origins, host: &str) -> bool {
     let candidates = ["http", "https"].map(|scheme| normalize(&format!("{scheme}://{host}")));
     match origins {
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_operator_may_list_a_host() {
-        let pattern = OriginPattern::parse("https://*.tunnel.org").expect("it can match");
+        let pattern = OriginPattern::parse("https://*.tunnel.org").expect("a valid pattern");
         let listed = &Origins::Listed(vec![pattern]);
         assert!(is_allowed(AllowedHosts::Loopback, listed, "a.tunnel.org"));
         assert!(!is_allowed(AllowedHosts::Loopback, listed, "a.tunnel.org.evil.org"));

@@ -1,6 +1,6 @@
-//! Accepts streams and speaks HTTP/1 on them, with the caller's routes. Through an [`Hijack`], a route takes the
-//! stream over for something else. A stream for which there is no room gets an answer that says so. Each
-//! listener has an [`HttpServer`] with places of its own, so that a crowd at one keeps nobody from the other.
+//! The HTTP/1 server: accepts connections and serves the caller's routes. A route can take a connection over with an
+//! [`Hijack`]. At capacity, a new connection gets an overload response. Each listener has its own [`HttpServer`] with
+//! separate permits, so that overload on one doesn't block the other.
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
@@ -38,42 +38,42 @@ use crate::tasks;
 
 /// How long a client may take to send the head of its first request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stream may take to send its first request after the entrance has closed. The request is on its way
-/// then, because callers connect when they have one.
+/// How long a connection may take to send its first request after shutdown has started. The request is already in
+/// flight then, because callers connect when they have one to send.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// Pause after a failed accept. Trying again at once would only take processor time from the connections that
-/// could close some files.
+/// The backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free
+/// file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The state that all streams of a listener share.
+/// The state that all connections of a listener share.
 #[derive(Debug)]
 pub(super) struct HttpServer {
     routes: ArcSwap<Router>,
     stats: Arc<GatewayStats>,
-    /// The streams that speak HTTP.
+    /// The open HTTP connections.
     connections: Arc<HttpConnections>,
-    /// Proxies that are trusted to name a client's address.
+    /// Proxies that are trusted to report a client's address.
     proxies: ArcSwap<Vec<Network>>,
-    /// Places for streams that are turned away.
+    /// Permits for connections that are being rejected.
     rejection_permits: ConnectionPermits,
-    /// How long a stream is kept for its next request.
+    /// How long an idle connection is kept open for its next request.
     keep_alive: Duration,
-    /// Counts long heads of requests.
+    /// The budget to which large request heads are charged.
     memory: MemoryBudget,
     stop: CancellationToken,
 }
 
-/// The address of the client that a request comes from, as trusted proxies name it. The caller's routes find it
-/// among the request's extensions.
+/// The client address of a request, as reported by trusted proxies. The caller's routes find it in the request's
+/// extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientAddress(pub IpAddr);
 
-/// Accepts streams until the entrance is closed. Requests that have begun still get their answers.
+/// Accepts connections until the server is closed. Requests in progress still get their responses.
 pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>) {
     let mut reserved = reserve_fd();
     loop {
         let accepted = tokio::select! {
-            // Callers believe that they are connected as soon as they wait here.
+            // Accept first: clients in the listen backlog already consider themselves connected.
             biased;
             accepted = listener.accept() => accepted,
             () = server.stop.cancelled() => return,
@@ -93,7 +93,7 @@ pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>)
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 server.record_accept_error(&error);
-                // This frees a file, so that the gateway can accept the next client and tell it.
+                // Free a file descriptor, so that the gateway can accept the next client and send it a rejection.
                 drop(reserved.take());
                 match timeout(ACCEPT_BACKOFF, listener.accept()).await {
                     Ok(Ok((io, _))) => reject_overloaded(io, false).await,
@@ -105,19 +105,19 @@ pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>)
     }
 }
 
-/// A file that the gateway can close when no others are left.
+/// Reserves a file descriptor that the gateway can release when it runs out.
 fn reserve_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
-/// Whether accepting failed because the client is gone already.
+/// Whether accepting failed because the client has already disconnected.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, InvalidInput, NotConnected};
     [ConnectionAborted, ConnectionReset, InvalidInput, NotConnected].contains(&error.kind())
 }
 
 impl HttpServer {
-    /// An entrance without routes, with so many places for streams and for those that are turned away.
+    /// Creates a server without routes, with limits for open connections and for concurrent rejections.
     pub(super) fn new(
         (connections_max, rejections_max): (usize, usize),
         keep_alive: Duration,
@@ -136,28 +136,29 @@ impl HttpServer {
         }
     }
 
-    /// Accepts only the streams that wait already, and ends all behind their answers.
+    /// Starts a graceful shutdown: accepts only connections that are already queued, and closes each after its
+    /// response.
     pub(super) fn close(&self) {
         self.stop.cancel();
     }
 
-    /// Whether streams are there that haven't asked anything yet.
+    /// Whether any connection has yet to send its first request.
     pub(super) fn has_new_connections(&self) -> bool {
         self.connections.has_new_connections()
     }
 
-    /// Answers by other routes from the next request on.
+    /// Replaces the routes, starting with the next request.
     pub(super) fn set_routes(&self, routes: Router) {
         self.routes.store(Arc::new(routes));
     }
 
-    /// Believes these proxies from the next request on.
+    /// Replaces the trusted proxies, starting with the next request.
     pub(super) fn set_proxies(&self, proxies: Vec<Network>) {
         self.proxies.store(Arc::new(proxies));
     }
 
-    /// How long a new stream is kept for its next request. When places are scarce, that is a short time, so
-    /// that idle streams keep nobody out.
+    /// The keep-alive timeout for a new connection. It is short when permits are scarce, so that idle connections don't
+    /// lock others out.
     fn idle_timeout(&self) -> Duration {
         match self.connections.permits().are_scarce() {
             true => self.keep_alive.min(HEADER_TIMEOUT),
@@ -165,12 +166,12 @@ impl HttpServer {
         }
     }
 
-    /// `asked`: the head of its request is read already.
+    /// Rejects a connection for lack of capacity. The flag says whether its request head has already been read.
     fn reject(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, request_read: bool) {
         self.stats.handshakes_refused.add(1);
         self.stats.refusals.record(Cause::Requests, || {
             format!(
-                "{} HTTP requests are open, which is all that there is room for",
+                "{} HTTP requests are open, which is the maximum",
                 self.connections.permits().max()
             )
         });
@@ -188,14 +189,14 @@ impl HttpServer {
         match fd_exhausted.contains(&error.raw_os_error()) {
             true => self.stats.refusals.record(Cause::Files, || {
                 format!(
-                    "{error}: raise the limit of open files, such as LimitNOFILE of the service"
+                    "{error}: raise the open file limit, such as LimitNOFILE in the systemd unit"
                 )
             }),
             false => self.stats.refusals.record(Cause::Accept, || error.to_string()),
         }
     }
 
-    /// Notes a request that HTTP itself has refused.
+    /// Records a request that hyper has refused.
     fn record_parse_error(&self, error: &hyper::Error) {
         let is_out_of_memory = |source: &io::Error| source.kind() == io::ErrorKind::OutOfMemory;
         let source = std::error::Error::source(error).and_then(|it| it.downcast_ref());
@@ -203,13 +204,13 @@ impl HttpServer {
         if error.is_parse_too_large() {
             refusals.record(Cause::Head, || {
                 format!(
-                    "{error}: the first line and the headers may have {} KiB together, the address 64 KiB, and \
-                    there may be 100 headers",
+                    "{error}: the request line and headers are limited to {} KiB in total, the URL to 64 KiB, and \
+                    the number of headers to 100",
                     HEAD_BYTES_MAX / 1024
                 )
             });
         } else if source.is_some_and(is_out_of_memory) {
-            refusals.record(Cause::Memory, || "the headers of a request are long".to_owned());
+            refusals.record(Cause::Memory, || "no memory for large request headers".to_owned());
         } else {
             return;
         }
@@ -250,7 +251,7 @@ async fn serve_connection<Io>(
     });
     let mut shutdown = std::pin::pin!(async {
         server.stop.cancelled().await;
-        // A stream that asked something before may end now.
+        // A connection that has already sent a request can shut down immediately.
         let _received = timeout(SHUTDOWN_GRACE, first_request.cancelled()).await;
     });
     let mut shutting_down = false;
@@ -271,7 +272,7 @@ async fn serve_connection<Io>(
                     let io = connection.into_parts().io.into_inner().into_inner();
                     return server.reject(io, true);
                 }
-                // It has got the rest of the request meanwhile.
+                // The rest of the request has arrived in the meantime.
                 HttpPhase::Processing => {}
                 HttpPhase::New | HttpPhase::WritingResponse | HttpPhase::Closing => break Ok(()),
             },
@@ -293,7 +294,7 @@ async fn serve_connection<Io>(
     }
 }
 
-/// Answers a request by these routes. Meanwhile, others see for whom its stream waits.
+/// Handles a request with these routes, and keeps the connection's phase up to date.
 fn handle_request(
     tracked: &HttpConnection,
     routes: Router,
@@ -313,7 +314,7 @@ fn handle_request(
     let response = TowerToHyperService::new(routes).call(request);
     async move {
         let response = response.await?;
-        // An answer of unknown length goes on as long as the node has something to tell.
+        // A response of unknown length lasts as long as the node has data to send.
         if response.body().size_hint().exact().is_some() {
             state.set_phase(HttpPhase::WritingResponse);
         }

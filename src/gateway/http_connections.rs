@@ -1,6 +1,6 @@
-//! The streams that speak HTTP at one listener, by the addresses of their clients. When all places are taken, a stream
-//! that waits for its client makes room for a new one: an idle one, or else one of the address that has most. So nobody
-//! keeps others out with requests that have no end. A stream whose client waits for the node always stays.
+//! Tracks the HTTP connections of one listener by client address. At capacity, a connection that is waiting for its
+//! client is evicted for a new one: an idle one first, otherwise one from the address with the most connections. This
+//! defends against slow-request (Slowloris) attacks. A connection whose request is being processed is never evicted.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -14,35 +14,35 @@ use crate::tasks::lock;
 use super::limits::client_network;
 use super::permits::{ConnectionPermit, ConnectionPermits};
 
-/// How often a new stream without a place asks another one to make room, and how long it waits each time. Most requests
-/// take milliseconds.
+/// How often a new connection without a permit tries to evict another one, and how long it waits each time. Most
+/// requests take milliseconds.
 const EVICTION_ATTEMPTS: usize = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
-/// For so long after a stream has waited in vain, further ones are turned away at once if no other one can make room.
-/// Otherwise those behind them would wait for all of them.
+/// For this long after a connection has timed out waiting for a permit, new ones are rejected immediately if none can
+/// be evicted. Otherwise their waits would add up for the connections behind them in the listen backlog.
 const FAIL_FAST_PERIOD: Duration = Duration::from_secs(1);
-/// How long a stream may wait for its client though others need its place, unless its address has more places than
-/// theirs.
+/// How long a connection may wait for its client before it can be evicted. This doesn't protect an incomplete request
+/// from an address that has more connections than the new client's.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
-/// What a stream does.
+/// The phase of an HTTP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HttpPhase {
-    /// It waits for its first request.
+    /// Waiting for the first request.
     New,
-    /// It waits for the rest of a request.
+    /// Waiting for the rest of a request.
     ReadingRequest,
-    /// Its client waits for the answer.
+    /// The client is waiting for the response.
     Processing,
-    /// It waits for the client to read an answer.
+    /// Waiting for the client to read a response.
     WritingResponse,
-    /// It waits for another request.
+    /// Waiting for another request.
     Idle,
-    /// It was idle, and ends.
+    /// Evicted while idle, and shutting down.
     Closing,
 }
 
-/// See the module.
+/// The HTTP connections of one listener.
 #[derive(Debug)]
 pub(super) struct HttpConnections {
     permits: ConnectionPermits,
@@ -51,29 +51,29 @@ pub(super) struct HttpConnections {
 
 #[derive(Debug, Default)]
 struct Registry {
-    /// The streams of each address, the oldest first.
+    /// The connections of each address, oldest first.
     by_address: BTreeMap<IpAddr, BTreeMap<u64, Arc<HttpState>>>,
-    /// The number of the last stream.
+    /// The id of the newest connection.
     last_id: u64,
-    /// When a stream last waited for a place in vain.
+    /// When a connection last timed out waiting for a permit.
     last_timeout: Option<Instant>,
 }
 
-/// What others know of a stream.
+/// The state of a connection that is shared with other tasks.
 #[derive(Debug)]
 pub(super) struct HttpState {
-    /// What it does, and since when.
+    /// The phase, and when it started.
     phase: Mutex<(HttpPhase, Instant)>,
-    /// Told when others need its place.
+    /// Notified when the connection is to be evicted.
     evict: Notify,
 }
 
-/// A stream that has a place. Dropping it gives the place back.
+/// An admitted HTTP connection. Dropping it releases its permit.
 #[derive(Debug)]
 pub(super) struct HttpConnection {
     connections: Arc<HttpConnections>,
     id: u64,
-    /// The address for which it counts.
+    /// The address against which it counts.
     address: Mutex<IpAddr>,
     state: Arc<HttpState>,
     _permit: ConnectionPermit,
@@ -88,7 +88,7 @@ impl HttpConnections {
         &self.permits
     }
 
-    /// Lets a stream in that comes from this address, if there is room or another stream can make some.
+    /// Admits a connection from this address, if there is capacity or another connection can be evicted.
     pub(super) async fn admit(self: &Arc<Self>, from: IpAddr) -> Option<HttpConnection> {
         let address = client_network(from);
         let permit = match self.permits.try_acquire() {
@@ -111,7 +111,7 @@ impl HttpConnections {
         })
     }
 
-    /// Whether streams are there that haven't asked anything yet.
+    /// Whether any connection has yet to send its first request.
     pub(super) fn has_new_connections(&self) -> bool {
         let registry = lock(&self.registry);
         let mut all = registry.by_address.values().flat_map(BTreeMap::values);
@@ -131,12 +131,12 @@ impl HttpConnections {
         None
     }
 
-    /// Whether a stream has waited for a place in vain lately.
+    /// Whether a connection has recently timed out waiting for a permit.
     fn timed_out_recently(&self) -> bool {
         lock(&self.registry).last_timeout.is_some_and(|at| at.elapsed() < FAIL_FAST_PERIOD)
     }
 
-    /// Asks the stream to leave that others can do without most easily; false = there is none.
+    /// Signals the best eviction candidate to close. Returns false if there is none.
     fn evict_one(&self, new_address: IpAddr) -> bool {
         let registry = lock(&self.registry);
         let own_count = registry.by_address.get(&new_address).map_or(0, BTreeMap::len);
@@ -168,19 +168,19 @@ impl HttpState {
         lock(&self.phase).0
     }
 
-    /// Since when the stream has waited for the head of a request; `None` if it doesn't.
+    /// Since when the connection has been waiting for a request head; `None` if it isn't waiting for one.
     pub(super) fn awaiting_head_since(&self) -> Option<Instant> {
         let (phase, since) = *lock(&self.phase);
         matches!(phase, HttpPhase::New | HttpPhase::Idle).then_some(since)
     }
 
-    /// Notes what the stream does from here on.
+    /// Enters a new phase.
     pub(super) fn set_phase(&self, phase: HttpPhase) {
         let mut current = lock(&self.phase);
         *current = (phase, Instant::now());
     }
 
-    /// Whether it is idle, and how long it has waited for its client; `None` if it may stay.
+    /// Whether the connection is idle, and how long it has waited for its client; `None` if it can't be evicted.
     fn eviction_rank(&self, has_excess: bool) -> Option<(bool, Duration)> {
         let (phase, since) = *lock(&self.phase);
         let waited = since.elapsed();
@@ -188,7 +188,7 @@ impl HttpState {
             HttpPhase::Processing => false,
             HttpPhase::Idle => true,
             HttpPhase::New | HttpPhase::ReadingRequest => has_excess || waited >= EVICTION_GRACE,
-            // What was asked is done, so the answer matters.
+            // The request has taken effect, so its response matters.
             HttpPhase::WritingResponse | HttpPhase::Closing => waited >= EVICTION_GRACE,
         };
         is_evictable.then_some((phase == HttpPhase::Idle, waited))
@@ -200,12 +200,12 @@ impl HttpConnection {
         &self.state
     }
 
-    /// Waits until others need the place. Cancel-safe.
+    /// Waits until the connection is selected for eviction. Cancel-safe.
     pub(super) async fn evicted(&self) {
         self.state.evict.notified().await;
     }
 
-    /// Counts the stream for another address from here on: a proxy has said whose request it brings.
+    /// Counts the connection against the client address that a proxy has reported.
     pub(super) fn set_client_address(&self, client: IpAddr) {
         let client = client_network(client);
         let mut address = lock(&self.address);
@@ -241,14 +241,14 @@ mod tests {
     ) -> (Arc<HttpConnections>, Vec<Option<HttpConnection>>) {
         let (connections, mut all) = (HttpConnections::new(initial.len()), Vec::new());
         for (from, phase) in initial {
-            let connection = connections.admit((*from).into()).await.expect("a place");
+            let connection = connections.admit((*from).into()).await.expect("a permit");
             connection.state().set_phase(*phase);
             all.push(Some(connection));
         }
         (connections, all)
     }
 
-    /// Lets one more stream in, and returns which one has left for it.
+    /// Admits one more connection, and returns the index of the one that was evicted for it.
     async fn admit_by_eviction(
         connections: &Arc<HttpConnections>,
         all: &mut Vec<Option<HttpConnection>>,
@@ -274,18 +274,22 @@ mod tests {
         let reading = (GREEDY, HttpPhase::ReadingRequest);
         let (connections, mut all) =
             at_capacity(&[(OTHER, HttpPhase::ReadingRequest), reading, reading, reading]).await;
-        assert_eq!(admit_by_eviction(&connections, &mut all, GREEDY).await, None, "not for itself");
+        assert_eq!(
+            admit_by_eviction(&connections, &mut all, GREEDY).await,
+            None,
+            "not for the same address"
+        );
         assert_eq!(admit_by_eviction(&connections, &mut all, [10, 0, 0, 3]).await, Some(1));
         assert_eq!(admit_by_eviction(&connections, &mut all, [10, 0, 0, 4]).await, Some(2));
         assert_eq!(
             admit_by_eviction(&connections, &mut all, [10, 0, 0, 5]).await,
             None,
-            "all have the same"
+            "no address has an excess"
         );
         tokio::time::advance(EVICTION_GRACE).await;
         assert!(
             admit_by_eviction(&connections, &mut all, GREEDY).await.is_some(),
-            "they have had their time"
+            "the grace period is over"
         );
     }
 
@@ -301,9 +305,9 @@ mod tests {
         .await;
         for evicted in [3, 2] {
             assert_eq!(admit_by_eviction(&connections, &mut all, OTHER).await, Some(evicted));
-            let admitted = all.last().expect("it came").as_ref().expect("it came");
+            let admitted = all.last().expect("it was admitted").as_ref().expect("it was admitted");
             admitted.state().set_phase(HttpPhase::Processing);
-            // The answer isn't read.
+            // The client doesn't read the response.
             tokio::time::advance(EVICTION_GRACE).await;
         }
         let start = Instant::now();
@@ -311,7 +315,7 @@ mod tests {
         let waited = start.elapsed();
         assert!(waited >= ATTEMPT_TIMEOUT);
         assert_eq!(admit_by_eviction(&connections, &mut all, OTHER).await, None);
-        assert_eq!(start.elapsed(), waited, "further ones don't wait in vain");
+        assert_eq!(start.elapsed(), waited, "later connections fail fast");
     }
 
     #[tokio::test(start_paused = true)]
@@ -319,12 +323,15 @@ mod tests {
         let reading = (GREEDY, HttpPhase::ReadingRequest);
         let (connections, mut all) = at_capacity(&[reading, reading, reading]).await;
         for (client, connection) in (0..).zip(&all) {
-            connection.as_ref().expect("it is there").set_client_address([10, 1, 0, client].into());
+            connection
+                .as_ref()
+                .expect("it was admitted")
+                .set_client_address([10, 1, 0, client].into());
         }
         assert_eq!(
             admit_by_eviction(&connections, &mut all, OTHER).await,
             None,
-            "all have the same"
+            "no address has an excess"
         );
         all.clear();
         assert!(

@@ -1,12 +1,12 @@
-//! The hub: local subscribers by channel. A shard of the gateway keeps one for its connections;
-//! it knows nothing of what a subscriber is.
+//! The hub: local subscribers by channel. Each shard has one for its connections. It is generic over the subscriber
+//! type.
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// Channels with fewer subscribers are searched one by one: that is faster than an index, and smaller.
+/// Channels with fewer subscribers use a linear search, which is faster and smaller than an index.
 const INDEX_THRESHOLD: usize = 32;
 
-/// Subscribers by channel. `K` names a subscriber, `V` is what a delivery must know of it.
+/// Subscribers by channel. `K` identifies a subscriber, and `V` is the data that delivery needs about it.
 #[derive(Debug)]
 pub(super) struct Hub<C, K, V> {
     channels: HashMap<C, Subscribers<K, V>>,
@@ -19,7 +19,7 @@ struct Subscribers<K, V> {
     index: Option<Box<SubscriberIndex<K>>>,
 }
 
-/// Each subscriber's place in the list.
+/// Each subscriber's position in the list.
 #[derive(Debug)]
 struct SubscriberIndex<K>(HashMap<K, usize>);
 
@@ -30,13 +30,13 @@ impl<C, K, V> Default for Hub<C, K, V> {
 }
 
 impl<C: Eq + Hash, K: Copy + Eq + Hash, V> Hub<C, K, V> {
-    /// Adds a subscriber, or replaces what is known of it. Returns what was known before.
+    /// Adds a subscriber, or replaces its value. Returns the previous value.
     pub(super) fn subscribe(&mut self, channel: C, key: K, value: V) -> Option<V> {
         let empty = || Subscribers { list: Vec::with_capacity(1), index: None };
         self.channels.entry(channel).or_insert_with(empty).insert(key, value)
     }
 
-    /// Removes a subscriber, and returns what was known of it.
+    /// Removes a subscriber, and returns its value.
     pub(super) fn unsubscribe(&mut self, channel: &C, key: K) -> Option<V> {
         let subscribers = self.channels.get_mut(channel)?;
         let found = subscribers.remove(key);
@@ -87,7 +87,7 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
                 index.0.insert(moved.0, position);
             }
         }
-        // Half of the threshold, so that a channel at the threshold doesn't build its index again and again.
+        // Hysteresis: a channel near the threshold must not rebuild its index repeatedly.
         if self.list.len() < INDEX_THRESHOLD / 2 {
             self.index = None;
         }

@@ -1,25 +1,25 @@
-//! Requests of one connection for long answers: history and presence. Only so many are under way that their
-//! answers fit into what may wait for a client. The others wait here until the client has read more.
+//! Flow control for a connection's requests that have large replies: history and presence. Only as many are in flight
+//! as have replies that fit into the client's backlog. The others are queued here until the client has read more.
 use std::collections::VecDeque;
 
 use super::rules::HISTORY_BYTES_MAX;
 use super::session::{ExpectedReply, OutboundRequest};
 
-/// Bytes of answers that may wait for a client while the gateway still reads its commands.
+/// The gateway stops reading a client's commands while more bytes of replies than this are queued for it.
 pub const UNREAD_REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// With fewer bytes of answers waiting or under way, the gateway asks for the next long answer. So one is on
-/// its way while the client reads another.
+/// The gateway starts the next request while fewer bytes of replies than this are queued or in flight. So one reply is
+/// being fetched while the client reads another.
 const READ_AHEAD_BYTES: usize = HISTORY_BYTES_MAX / 4 * 5;
-/// The least that is expected of an answer, because a long one can follow many short ones.
+/// The minimum estimate for a reply, because a large one can follow many small ones.
 const EXPECTED_BYTES_MIN: usize = READ_AHEAD_BYTES / 10;
 
-/// See the module.
+/// The queued and in-flight large reads of one connection.
 #[derive(Debug)]
 pub(super) struct LargeReads {
     in_flight: usize,
     queue: VecDeque<OutboundRequest>,
-    /// Bytes expected of the next answer, estimated from earlier ones. Most answers are far shorter than the
-    /// longest, so after each short one more can be under way.
+    /// The size of the next reply, estimated from earlier ones. Most replies are far below the maximum, so each small
+    /// one allows more requests in flight.
     expected_bytes: usize,
 }
 
@@ -30,17 +30,18 @@ impl Default for LargeReads {
 }
 
 impl LargeReads {
-    /// Whether the answer to such a request can be long.
+    /// Whether the reply to such a request can be large.
     pub(super) fn applies_to(expected: &ExpectedReply) -> bool {
         matches!(expected, ExpectedReply::Large(_))
     }
 
-    /// Adds a request behind those that wait.
+    /// Queues a request.
     pub(super) fn push(&mut self, request: OutboundRequest) {
         self.queue.push_back(request);
     }
 
-    /// The next request that may go to the cores, while `unsent` bytes of answers wait for the client.
+    /// The next request that may be sent to the state machines, given `unsent` bytes of replies in the client's
+    /// backlog.
     pub(super) fn start_next(&mut self, unsent: usize) -> Option<OutboundRequest> {
         if unsent + self.in_flight * self.expected_bytes >= READ_AHEAD_BYTES {
             return None;
@@ -50,12 +51,12 @@ impl LargeReads {
         Some(request)
     }
 
-    /// Whether any requests wait.
+    /// Whether any requests are queued.
     pub(super) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Notes an answer of so many bytes to a request that was under way.
+    /// Records the size of the reply to an in-flight request.
     pub(super) fn on_reply(&mut self, bytes: usize) {
         self.in_flight -= 1;
         self.expected_bytes = bytes.max(self.expected_bytes / 2).max(EXPECTED_BYTES_MIN);

@@ -1,19 +1,19 @@
-//! Limits of users, client addresses and namespaces, however many sockets clients use. They bound the
-//! connections of a user or address, and the commands and publications a second of a user, address or
-//! namespace. Each node counts only what comes to itself.
+//! Quotas for users, client addresses and namespaces, across all their sockets. They limit the connections of a user or
+//! address, and the commands and publications per second of a user, address or namespace. Each node counts only its own
+//! traffic.
 //!
-//! Each connection has an [`ConnectionQuota`]. The handshake makes it ([`QuotaTracker::admit`]), and the connection's
-//! session keeps it until it ends. The gateway asks it three times:
+//! Each connection has an [`ConnectionQuota`]. The handshake creates it ([`QuotaTracker::admit`]), and the session keeps it until
+//! the connection closes. The gateway checks it at three points:
 //!
-//! - [`ConnectionQuota::sign_in`] when a connect command has named the user. If the user has too many connections,
-//!   this one is closed with 3504, after which SDKs stay away. If the user connects too often, it is closed
-//!   with 3013, after which they come back later.
-//! - [`ConnectionQuota::count_command`] for each command, beside the connection's own bucket. If it is [`LimitExceeded`], the
+//! - [`ConnectionQuota::sign_in`], when a connect command has identified the user. If the user has too many connections, this
+//!   one is closed with 3504, and SDKs don't reconnect. If the user connects too often, it is closed with 3013, and
+//!   SDKs reconnect later.
+//! - [`ConnectionQuota::count_command`], for each command, in addition to the connection's own token bucket. On [`LimitExceeded`], the
 //!   connection is closed with 3013.
-//! - [`ConnectionQuota::count_request`] before a command is carried out. It counts publications, and requests that
-//!   concern a namespace. If it is [`LimitExceeded`], the answer is error 111, after which SDKs may try again.
+//! - [`ConnectionQuota::count_request`], before a command is executed. It counts publications, and requests that concern a
+//!   namespace. On [`LimitExceeded`], the reply is error 111, and SDKs may retry.
 //!
-//! An [`LimitExceeded`] is counted and logged before it is returned. Its text is for the client.
+//! An [`LimitExceeded`] is counted and logged before it is returned. Its message is for the client.
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -39,21 +39,21 @@ use exceeded::{LimitKind, LimitScope};
 use namespaces::NamespaceLimits;
 use rate::{RateLimiter, TrafficLimiters};
 
-/// With fewer meters, the gateway doesn't look for idle ones.
+/// Idle entries aren't swept while the table is smaller than this.
 const SWEEP_LEN_MIN: usize = 1024;
 
-/// The limits of users and addresses. Namespaces have limits of their own among their options.
+/// The limits of users and addresses. The limits of namespaces are in their own options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Quotas {
     /// The limits of one user.
     pub user: Quota,
-    /// The limits of one client address. An IPv6 network of 64 bits counts as one address.
+    /// The limits of one client address. An IPv6 /64 network counts as one address.
     pub address: Quota,
-    /// New connections of the node a second; 0 = no limit.
+    /// New connections per second on the node; 0 = no limit.
     pub connects_per_second: u32,
 }
 
-/// Counts what each user and address sends to this node, and what each namespace gets.
+/// Tracks the usage of each user, address and namespace on this node.
 #[derive(Debug)]
 pub struct QuotaTracker {
     limits: ArcSwap<ActiveLimits>,
@@ -63,23 +63,23 @@ pub struct QuotaTracker {
     subjects: Mutex<UsageTable>,
 }
 
-/// The limits that hold now.
+/// The limits that currently apply.
 #[derive(Debug)]
 struct ActiveLimits {
     quotas: Quotas,
     namespaces: NamespaceLimits,
 }
 
-/// The meters of users and addresses. There are no more than there were connections in the last seconds, and
-/// as many again that are idle.
+/// The usage of users and addresses. It has at most one entry per connection of the last few seconds, plus as many idle
+/// ones.
 #[derive(Debug, Default)]
 struct UsageTable {
     entries: HashMap<Subject, Arc<Usage>>,
     sweep_len: usize,
 }
 
-/// Counts the connections of one user or address, and what they send. It outlives them until its rates have
-/// recovered: otherwise, connecting again would reset them.
+/// The connection count and the rates of one user or address. It outlives the connections until its rate limiters have
+/// refilled; otherwise reconnecting would reset them.
 #[derive(Debug)]
 struct Usage {
     subject: Subject,
@@ -92,11 +92,11 @@ struct Usage {
 enum Subject {
     User(Arc<str>),
     Address(IpAddr),
-    /// An app whose clients speak another protocol.
+    /// An app whose clients use a dialect.
     App(Arc<str>),
 }
 
-/// The limits of one connection, by its address and its user; see the module. Empty if nothing is limited.
+/// One connection's share in the quotas of its address and its user. Empty if no limits are configured.
 #[derive(Debug, Default)]
 pub struct ConnectionQuota(Option<Box<UsageHandles>>);
 
@@ -120,14 +120,14 @@ impl QuotaTracker {
         }
     }
 
-    /// Sets other limits. Connections and commands of users and addresses still count. A connection that came
-    /// when nothing was limited isn't counted.
+    /// Replaces the limits. The current usage of users and addresses still counts. A connection that was opened while
+    /// there were no limits isn't counted.
     pub(super) fn set_limits(&self, quotas: Quotas, channels: &Channels) {
         self.limits
             .store(Arc::new(ActiveLimits { quotas, namespaces: NamespaceLimits::new(channels) }));
     }
 
-    /// Lets a connection in from an address.
+    /// Admits a connection from an address.
     pub fn admit(self: &Arc<Self>, from: IpAddr) -> Result<ConnectionQuota, LimitExceeded> {
         let limits = self.limits.load();
         let Quotas { user, address, connects_per_second: max } = &limits.quotas;
@@ -151,7 +151,7 @@ impl QuotaTracker {
         }))))
     }
 
-    /// Counts a connection as one of an app that may have `connections_max`; 0 = no limit.
+    /// Counts a connection against an app's `connections_max`; 0 = no limit.
     pub(super) fn acquire_for_app(
         self: &Arc<Self>,
         allowance: &mut ConnectionQuota,
@@ -189,7 +189,7 @@ impl QuotaTracker {
         }
     }
 
-    /// Counts the end of a connection.
+    /// Releases a closed connection.
     fn release(&self, usage: Arc<Usage>) {
         usage.connections.fetch_sub(1, Ordering::Relaxed);
         let subject = usage.subject.clone();
@@ -225,7 +225,7 @@ impl QuotaTracker {
         exceeded
     }
 
-    /// Nanoseconds since the start: 64 bits have room for centuries.
+    /// Nanoseconds since the start; 64 bits last for centuries.
     fn now(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
@@ -249,8 +249,8 @@ impl UsageTable {
     }
 }
 
-/// The address that counts for a client. In an IPv6 network, a client has as many addresses as it likes, so
-/// only the network counts.
+/// The address to which a client's limits apply. An IPv6 client can use any address in its /64 network, so only the
+/// network counts.
 pub fn client_network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => {
@@ -261,7 +261,7 @@ pub fn client_network(ip: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether no connection uses the meter, and a new meter would allow no more than this one.
+/// Whether no connection uses the entry, and its rate limiters have fully refilled.
 fn is_idle(usage: &Arc<Usage>, now: u64) -> bool {
     let rates = [&usage.connects, &usage.rates.commands, &usage.rates.publications];
     Arc::strong_count(usage) == 1 && rates.iter().all(|rate| rate.is_refilled(now))
@@ -285,8 +285,8 @@ impl fmt::Display for Subject {
 }
 
 impl ConnectionQuota {
-    /// Notes the client's user. Clients without a user id don't count as one user: they have only the limits
-    /// of their address.
+    /// Counts the connection against its user's quota. Anonymous clients don't count as one user: only the limits of
+    /// their address apply.
     pub fn sign_in(&mut self, user: &Arc<str>) -> Result<(), LimitExceeded> {
         let Some(handles) = &mut self.0 else { return Ok(()) };
         let quota = handles.tracker.limits.load().quotas.user;
@@ -314,7 +314,7 @@ impl ConnectionQuota {
             Method::Subscribe(subscribe) => &subscribe.channel,
             Method::Presence(presence) | Method::PresenceStats(presence) => &presence.channel,
             Method::History(history) => &history.channel,
-            // The other commands leave a channel, or concern none.
+            // The other commands unsubscribe, or concern no channel.
             _ => return Ok(()),
         };
         handles.tracker.count_in_namespace(channel, false)
@@ -328,7 +328,7 @@ impl ConnectionQuota {
         handles.tracker.count_in_namespace(channel, true)
     }
 
-    /// Counts a subscription that a client asks for without a command of its own.
+    /// Counts a subscription that a client requests without a separate subscribe command.
     pub fn count_subscription(&self, channel: &str) -> Result<(), LimitExceeded> {
         let Some(handles) = &self.0 else { return Ok(()) };
         handles.tracker.count_in_namespace(channel, false)

@@ -1,6 +1,6 @@
-//! Serves clients over WebSocket and HTTP: accepts them, applies the rules of the client protocol, asks the cores on
-//! their behalf, and writes deliveries straight to their sockets. The composition root starts it. It decides
-//! nothing about channels: the cores do.
+//! Serves clients over WebSocket and HTTP: accepts connections, implements the client protocol, sends requests to the
+//! state machines on behalf of clients, and writes deliveries directly to their sockets. The composition root starts
+//! it. All decisions about channels are left to the state machines.
 mod admission;
 pub mod backlog;
 mod body;
@@ -86,17 +86,17 @@ use shard::{ACCEPT_QUEUE_LEN, Accepted, ShardCommand, ShardParts};
 use shard_load::ShardLoads;
 use socket::{Listener, Transport};
 
-/// With more events waiting for the cores, the gateway lets no further client in. The cores handle this many
-/// in a tenth of a second.
+/// The gateway refuses new clients while more events than this are queued for the state machines. They handle this many
+/// in about 100 ms.
 const STATE_MACHINE_QUEUE_MAX: usize = 8192;
 
 /// The threads on which the shards of a gateway run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Threads {
-    /// Each shard has a thread of its own.
+    /// Each shard has a dedicated thread.
     Dedicated,
-    /// The first shard runs on the calling thread, which must accept tasks that aren't `Send`. Each of the
-    /// others has a thread of its own.
+    /// The first shard runs on the calling thread, which must accept tasks that aren't `Send`. Each other shard has a
+    /// dedicated thread.
     FirstShared,
     /// All shards run on the calling thread, which must accept tasks that aren't `Send`.
     Shared,
@@ -113,21 +113,21 @@ impl Threads {
     }
 }
 
-/// The gateway can't start.
+/// The gateway failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The configuration contradicts itself.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] GatewayConfigError),
-    /// A shard got no thread, or no runtime on it.
-    #[error("a shard has no thread to run on: {0}")]
+    /// The thread or the runtime of a shard couldn't be created.
+    #[error("failed to start a shard thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-/// The caller's routes. The gateway adds [`PATH`] and the others to which clients connect.
+/// The caller's routes. The gateway adds [`PATH`] and the other client endpoints.
 #[derive(Debug, Default)]
 pub struct Routes {
-    /// The routes that anybody may ask.
+    /// The public routes.
     pub clients: Router,
     /// The routes for backends and operators.
     pub admin: Router,
@@ -140,20 +140,20 @@ pub struct Gateway<L: Listener> {
     stats: Arc<GatewayStats>,
     frontend: Arc<Frontend<L>>,
     rebalancer: Arc<Rebalancer>,
-    /// The entrance for clients, and the one for backends and operators if they have one of their own.
+    /// The HTTP server for clients, and the one for backends and operators if they have a separate listener.
     servers: (Arc<HttpServer>, Option<Arc<HttpServer>>),
-    /// Closed when every shard has ended.
+    /// Closes when all shards have stopped.
     stopped: mpsc::Receiver<()>,
 }
 
-/// The mailboxes of `n` shards, which the cores must have before the gateway starts.
+/// Creates the mailboxes of `n` shards. The state machines need them before the gateway starts.
 pub fn shards(n: usize) -> (Vec<ShardSender>, Vec<ShardReceiver>) {
     (0..n).map(|_| ShardSender::channel()).unzip()
 }
 
 impl<L: Listener> Gateway<L> {
-    /// Starts a shard for each mailbox, and accepts clients. `admin` is a listener of its own for the routes of
-    /// backends and operators; without it, `listener` serves all. Needs a tokio runtime.
+    /// Starts a shard for each mailbox, and accepts clients. `admin` is a separate listener for the routes of backends
+    /// and operators; without it, `listener` serves all routes. Requires a tokio runtime.
     pub fn start(
         config: GatewayConfig,
         (listener, admin): (L, Option<L>),
@@ -199,7 +199,7 @@ impl<L: Listener> Gateway<L> {
             forwarder,
             rules: ArcSwap::new(rules.clone()),
         };
-        // Two entrances share the files that there are for HTTP.
+        // Two servers split the file descriptors that are reserved for HTTP.
         let share = |total: usize| if admin.is_some() { total.div_ceil(2) } else { total };
         let capacity =
             (share(http_connections_max(&rules.limits, &rules.memory)), share(REJECTIONS_MAX));
@@ -216,7 +216,7 @@ impl<L: Listener> Gateway<L> {
         Ok(gateway)
     }
 
-    /// Lets these proxies name the addresses of clients.
+    /// Trusts these proxies to report client addresses.
     fn set_trusted_proxies(&self, proxies: &[Network]) {
         let (clients, admin) = &self.servers;
         for server in admin.iter().chain([clients]) {
@@ -225,13 +225,13 @@ impl<L: Listener> Gateway<L> {
     }
 
     fn listen(&self, clients: L, admin: Option<L>) {
-        tasks::spawn_background("door", http::serve(clients, self.servers.0.clone()));
+        tasks::spawn_background("client listener", http::serve(clients, self.servers.0.clone()));
         if let Some((listener, server)) = admin.zip(self.servers.1.clone()) {
-            tasks::spawn_background("door of operators", http::serve(listener, server));
+            tasks::spawn_background("admin listener", http::serve(listener, server));
         }
     }
 
-    /// Answers by these routes from the next request on.
+    /// Replaces the routes, starting with the next request.
     pub fn set_routes(&self, Routes { clients, admin }: Routes) {
         let clients = match &self.servers.1 {
             Some(server) => {
@@ -243,8 +243,8 @@ impl<L: Listener> Gateway<L> {
         self.servers.0.set_routes(frontend::with_client_routes(clients, &self.frontend));
     }
 
-    /// Goes by the channels, rights, tokens, origins and limits of another configuration. The rest of it
-    /// doesn't count. Clients stay connected and subscribed, and their next commands are checked anew.
+    /// Applies the channels, permissions, tokens, origins and limits of a new configuration, and ignores its other
+    /// settings. Clients stay connected and subscribed; their next commands are checked against the new configuration.
     pub async fn reload(&self, config: GatewayConfig) -> Result<(), GatewayConfigError> {
         let rebalance = config.rebalance;
         let rules = Arc::new(self.frontend.rules.load().reloaded(config)?);
@@ -252,43 +252,43 @@ impl<L: Listener> Gateway<L> {
         self.set_trusted_proxies(&rules.proxies);
         self.frontend.rules.store(rules.clone());
         for shard in &self.shards {
-            // An error means that the shard has ended already.
+            // An error means that the shard has already stopped.
             let _stopped = shard.send(ShardCommand::Reload(rules.clone())).await;
         }
         Ok(())
     }
 
-    /// Connections now.
+    /// The current number of connections.
     pub fn connections(&self) -> usize {
         usize::try_from(self.stats.connections.get()).unwrap_or(usize::MAX)
     }
 
-    /// Clients that have a place, also those that came by a [`AdmissionControl`].
+    /// The number of clients that hold a connection permit, including those admitted through [`AdmissionControl`].
     pub fn clients(&self) -> usize {
         self.frontend.permits.in_use()
     }
 
-    /// Through this, the node moves clients to other nodes.
+    /// The handle with which the node moves clients to other nodes.
     pub fn rebalancer(&self) -> Arc<Rebalancer> {
         self.rebalancer.clone()
     }
 
-    /// Takes commands that other nodes bring for the connections of this one.
+    /// The sink for commands that other nodes forward to connections on this node.
     pub fn command_sink(&self) -> CommandSink {
         self.frontend.command_sink.clone()
     }
 
-    /// Finds the clients that read most slowly.
+    /// A function that finds the slowest consumers.
     pub fn slow_consumer_search(&self) -> SlowConsumerSearch {
         slow_consumers::search(self.shards.clone())
     }
 
-    /// Lists subscribers of channels.
+    /// A function that lists subscribers of a channel.
     pub fn subscriber_lister(&self) -> SubscriberLister {
         subscriber_list::subscriber_lister(self.shards.clone())
     }
 
-    /// Lets clients of other protocols in by the limits of this gateway.
+    /// Admission control for clients of other protocols, with the limits of this gateway.
     pub fn admission_control(&self) -> AdmissionControl {
         AdmissionControl::new(&self.frontend)
     }
@@ -298,15 +298,16 @@ impl<L: Listener> Gateway<L> {
         self.stats.clone()
     }
 
-    /// Stops accepting clients, closes all connections with code 3001, spread evenly over `period`, and returns
-    /// when all are gone and every new stream has asked something or ended. A listener for operators goes on.
+    /// Stops accepting clients and closes all connections with code 3001, spread evenly over the given period. Returns
+    /// when all are closed and every new HTTP connection has sent a request or closed. The admin listener keeps
+    /// running.
     pub async fn drain(&self, period: Duration) {
         self.servers.0.close();
         for shard in &self.shards {
-            // An error means that the shard has ended already.
+            // An error means that the shard has already stopped.
             let _stopped = shard.send(ShardCommand::Drain(period)).await;
         }
-        // The first pause is for streams that wait to be accepted.
+        // The first sleep lets the server accept the connections in its listen backlog.
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
             if self.connections() == 0 && !self.servers.0.has_new_connections() {
@@ -315,7 +316,7 @@ impl<L: Listener> Gateway<L> {
         }
     }
 
-    /// Ends all shards and the connections that are left, and waits until they have ended.
+    /// Stops all shards, closes the remaining connections, and waits until the shards have exited.
     pub async fn stop(mut self) {
         self.servers.0.close();
         self.servers.1.iter().for_each(|server| server.close());
@@ -326,7 +327,7 @@ impl<L: Listener> Gateway<L> {
     }
 }
 
-/// Hands a client to the shard that should have the next one, or, if that shard's queue is full, to another.
+/// Returns a function that dispatches a client to the preferred shard or, if its queue is full, to another one.
 fn dispatcher<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
     loads: ShardLoads,
@@ -349,7 +350,7 @@ fn dispatcher<T: Transport>(
     }
 }
 
-/// Hands letters to the shards that their sessions name.
+/// Routes forwarded commands to the shard that their session id encodes.
 fn command_sink<T: Transport>(shards: Vec<mpsc::Sender<ShardCommand<T>>>) -> CommandSink {
     Arc::new(move |commands, ack| {
         let Some(shard) = shards.get(usize::from(commands.session.0 as u16)) else {
@@ -365,8 +366,8 @@ fn command_sink<T: Transport>(shards: Vec<mpsc::Sender<ShardCommand<T>>>) -> Com
     })
 }
 
-/// Whether the node is behind with clients that it let in: every shard has many waiting, or the cores have.
-/// Each new client asks the cores something.
+/// Returns a function that checks whether the node is overloaded with admitted clients: either all shards or the state
+/// machines have long queues. Each new client sends a request to the state machines.
 fn overload_check<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
     state_machines: EngineSender,
@@ -378,7 +379,7 @@ fn overload_check<T: Transport>(
     }
 }
 
-/// Runs a shard on this thread; `alive` is dropped when it ends.
+/// Runs a shard on this thread; `alive` is dropped when it stops.
 fn run_locally<T: Transport>(parts: ShardParts<T>, alive: mpsc::Sender<()>) {
     tasks::local::spawn_critical("shard", async move {
         parts.run().await;
@@ -386,7 +387,7 @@ fn run_locally<T: Transport>(parts: ShardParts<T>, alive: mpsc::Sender<()>) {
     });
 }
 
-/// Runs a shard on a thread of its own.
+/// Runs a shard on a dedicated thread.
 fn run_on_thread<T: Transport>(
     parts: ShardParts<T>,
     linger: Duration,
@@ -405,7 +406,7 @@ fn run_on_thread<T: Transport>(
         }
         drop(alive);
     })?;
-    started_rx.recv().expect("the thread says how it began")
+    started_rx.recv().expect("the thread reports whether it started")
 }
 
 #[cfg(test)]

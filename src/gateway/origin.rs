@@ -1,5 +1,5 @@
-//! Decides by the `Origin` header of a request whether a web page may connect. Programs send none and are let
-//! in.
+//! Checks the `Origin` header of a request, and adds CORS headers to responses. Clients other than browsers send no
+//! origin, and are allowed.
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
@@ -10,8 +10,8 @@ use super::refusals::Cause;
 use super::rules::Origins;
 use crate::config::web_origin::{matches_host, normalize};
 
-/// Checks the origin of a handshake. In development, pages of any node on this machine may connect to any
-/// other: for a browser, another port is another origin.
+/// Checks the origin of a handshake. In development mode, all loopback origins are allowed, because a browser treats
+/// each local node's port as a different origin.
 pub(super) fn check_origin(
     origins: &Origins,
     dev: bool,
@@ -32,21 +32,21 @@ pub(super) fn check_origin(
         return Ok(());
     }
     let message = format!(
-        "pages of {raw_origin:?} may not connect to {host:?}: they are of another host, and \
-        `client.allowed_origins` doesn't name them"
+        "origin {raw_origin:?} may not connect to {host:?}: it is a different host, and \
+        `client.allowed_origins` doesn't list it"
     );
     Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
 }
 
-/// Lets the page that sent the request read the answer, also if the browser sends cookies with the request, as
-/// proxies in front may need them. Only for pages that may connect.
+/// Adds the CORS headers that let the requesting page read the response. Credentials are allowed, because reverse
+/// proxies may need cookies. Call this only for allowed origins.
 pub(super) fn with_cors(request: &HeaderMap, mut response: Response) -> Response {
     if let Some(origin) = request.get(header::ORIGIN) {
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         let allow = HeaderValue::from_static("true");
         headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allow);
-        // With cookies, browsers take `*` for the name of a header.
+        // For requests with credentials, browsers treat `*` as a literal header name.
         if let Some(requested) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
         }
@@ -73,7 +73,7 @@ mod tests {
     }
 
     fn listed(entries: &[&str]) -> Origins {
-        let parse = |entry: &&str| OriginPattern::parse(entry).expect("it can match");
+        let parse = |entry: &&str| OriginPattern::parse(entry).expect("a valid pattern");
         Origins::Listed(entries.iter().map(parse).collect())
     }
 
@@ -87,7 +87,7 @@ mod tests {
         assert!(check(b, "https://b.org").is_ok());
         assert!(check(&Origins::Any, "https://evil.org").is_ok());
         assert!(check(&Origins::Any, "nonsense").is_ok());
-        assert!(check_origin(same, false, &HeaderMap::new()).is_ok(), "a program");
+        assert!(check_origin(same, false, &HeaderMap::new()).is_ok(), "not a browser");
         for origin in [
             "https://evil.org",
             "http://a.org",

@@ -1,6 +1,6 @@
-//! Turns clients away for which there is no room, and tells them when to come back. A browser's `EventSource` comes back
-//! by itself after each stream that ends, but never after a status other than 200. So it gets a stream that names a time
-//! and ends.
+//! Load shedding: rejects clients for which the node has no capacity, with a retry delay. A browser's `EventSource`
+//! reconnects whenever a stream ends, but never after a status other than 200. So it gets an event stream with only a
+//! `retry` field.
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -12,22 +12,22 @@ use tokio::time::timeout;
 
 use super::streaming::{EVENT_STREAM, UNI_SSE_PATH};
 
-/// Seconds after which a refused client should try again. They are random, so that not all clients come at once.
+/// The retry delay for a refused client, in seconds. It is random, so that clients don't all retry at once.
 const RETRY_AFTER_S: RangeInclusive<u16> = 2..=10;
-/// How long a client that is turned away may take to ask, and then to read the answer.
+/// How long a rejected client may take to send its request, and then to read the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bytes of a request that are read to turn its client away. The headers that matter are seldom behind them.
+/// How much of a request is read before rejecting it. The relevant headers rarely come later.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// The answer to a client for which there is no room, whatever it asks.
+/// The default response when the node has no capacity.
 const OVERLOADED_RESPONSE: &str = "HTTP/1.1 503 Service Unavailable\r\nretry-after: 5\r\nconnection: close\r\n\
-    content-type: text/plain; charset=utf-8\r\ncontent-length: 49\r\n\r\n\
-    this node has too many connections, try later on\n";
+    content-type: text/plain; charset=utf-8\r\ncontent-length: 52\r\n\r\n\
+    this node has too many connections, try again later\n";
 
-/// The answer to a client that may come back later. `events`: it is an `EventSource`.
+/// Builds the response that tells a client to retry later: an event stream for an `EventSource`, otherwise status 503.
 pub(super) fn retry_later(reason: String, as_event_stream: bool) -> Response {
     let retry_after = rand::random_range(RETRY_AFTER_S);
-    // The next client needs this connection's file.
+    // Free the file descriptor for the next client.
     let close = (header::CONNECTION, HeaderValue::from_static("close"));
     if as_event_stream {
         let content_type = (header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
@@ -39,31 +39,31 @@ pub(super) fn retry_later(reason: String, as_event_stream: bool) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [retry_after, close], reason).into_response()
 }
 
-/// Whether the client takes nothing but server-sent events, as an `EventSource` does.
+/// Whether the client accepts server-sent events, as an `EventSource` does.
 pub(super) fn is_event_source(headers: &HeaderMap) -> bool {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     accept.is_some_and(|media_types| media_types.contains(EVENT_STREAM))
 }
 
-/// Tells a client that there is no room. `request_read`: its request is read already.
+/// Sends the overload response on a raw connection. Reads the request first, unless the caller already has.
 pub(super) async fn reject_overloaded(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     request_read: bool,
 ) {
     let mut request = Vec::new();
     if !request_read {
-        // One that doesn't ask in time gets the usual answer.
+        // A client that doesn't send its request in time gets the default response.
         let _timed_out = timeout(REQUEST_TIMEOUT, read_head(&mut io, &mut request)).await;
     }
     let respond = async {
         io.write_all(raw_response(&String::from_utf8_lossy(&request)).as_bytes()).await?;
         io.shutdown().await?;
-        // Closing a socket with unread bytes would destroy the answer.
+        // Closing a socket with unread bytes resets the connection, and the response would be lost.
         let mut unread = [0; 1024];
         while io.read(&mut unread).await? > 0 {}
         std::io::Result::Ok(())
     };
-    // A client that is gone, or too slow, isn't told.
+    // A client that has disconnected or is too slow gets no response.
     let _sent = timeout(RESPONSE_TIMEOUT, respond).await;
 }
 
@@ -76,8 +76,7 @@ async fn read_head(io: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> std
     Ok(())
 }
 
-/// The answer to the request of a client for which there is no room. It tells nothing that a page of another origin may
-/// not read.
+/// The overload response to a request. It reveals nothing that a cross-origin page must not read.
 fn raw_response(request: &str) -> String {
     let field = |name: &str| {
         let mut fields = request.lines().skip(1).filter_map(|line| line.split_once(':'));
@@ -119,7 +118,7 @@ mod tests {
         assert!(stream.contains("\r\naccess-control-allow-origin: https://b.org\r\n"), "{stream}");
         for other in [
             respond("/connection/uni_sse", ""),
-            // An SDK tries another way when this one fails.
+            // An SDK falls back to another transport when this one fails.
             respond("/connection/sse", as_event_stream),
             raw_response(""),
         ] {
@@ -130,7 +129,7 @@ mod tests {
     #[test]
     fn the_response_has_a_retry_delay() {
         let response = retry_later("full".into(), false);
-        let retry_after = response.headers()[header::RETRY_AFTER].to_str().expect("a text");
+        let retry_after = response.headers()[header::RETRY_AFTER].to_str().expect("ASCII");
         assert!(RETRY_AFTER_S.contains(&retry_after.parse().expect("seconds")));
         assert_eq!(retry_later("full".into(), true).status(), StatusCode::OK);
     }

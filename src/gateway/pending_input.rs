@@ -1,25 +1,26 @@
-//! Messages of clients that haven't come to their end, and commands that wait for an answer about their client.
-//! Strangers, which haven't connected yet, have a share of the node's memory for them, and connected clients another
-//! one. When a share is used up, the connection whose message began first must go: honest clients need a moment only.
+//! Memory accounting for buffered client input: incomplete messages, and commands that wait for a response about their
+//! client. Unauthenticated connections and authenticated ones have separate shares of the node's memory. When a share
+//! is exhausted, the connection with the oldest incomplete message is evicted, because legitimate clients finish
+//! quickly.
 use std::collections::{BTreeMap, HashMap};
 
 use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
 use super::connection::ConnectionKey;
 
-/// Bytes for which a connection needs no room beside what it takes anyway. Most commands are shorter.
+/// Input up to this size is covered by a connection's base cost. Most commands are shorter.
 pub(super) const UNTRACKED_BYTES_MAX: usize = 512;
 
-/// See the module.
+/// The buffered input of a shard's connections.
 #[derive(Debug)]
 pub(super) struct PendingInput {
-    /// By the place of the connection.
+    /// Keyed by the connection's index.
     entries: HashMap<usize, PendingEntry>,
-    /// Counts messages that have begun.
+    /// The sequence number of the most recently started message.
     sequence: u64,
     unauthenticated: PendingQueue,
     authenticated: PendingQueue,
-    /// How many shards use the same shares.
+    /// The number of shards that use the same memory shares.
     shards: usize,
 }
 
@@ -33,7 +34,7 @@ struct PendingEntry {
 #[derive(Debug)]
 struct PendingQueue {
     tracker: MemoryTracker,
-    /// The connections in the order in which their messages began.
+    /// The connections, in the order in which their messages started.
     keys: BTreeMap<u64, ConnectionKey>,
 }
 
@@ -42,7 +43,7 @@ impl PendingQueue {
         Self { tracker: memory.tracker(part), keys: BTreeMap::new() }
     }
 
-    /// The connection that must go. A shard with little leaves it to the others.
+    /// The connection to evict, if any. A shard with low usage leaves eviction to the others.
     fn eviction_candidate(&mut self, shards: usize) -> Option<ConnectionKey> {
         if self.keys.is_empty()
             || self.tracker.is_within_capacity()
@@ -67,7 +68,8 @@ impl PendingInput {
         }
     }
 
-    /// Notes how much a connection has sent and not finished. `restarted`: a message has come to its end since.
+    /// Updates the size of a connection's buffered input. The last argument says whether a message was completed since
+    /// the previous update.
     pub(super) fn update(
         &mut self,
         key: ConnectionKey,
@@ -101,7 +103,7 @@ impl PendingInput {
         if authenticated { &mut self.authenticated } else { &mut self.unauthenticated }
     }
 
-    /// A connection that must go, because there is too little memory.
+    /// A connection to evict, if a memory share is exhausted.
     pub(super) fn eviction_candidate(&mut self) -> Option<ConnectionKey> {
         let unauthenticated = self.unauthenticated.eviction_candidate(self.shards);
         unauthenticated.or_else(|| self.authenticated.eviction_candidate(self.shards))
@@ -112,7 +114,7 @@ impl PendingInput {
 mod tests {
     use super::*;
 
-    /// Notes bytes for these connections.
+    /// Sets the buffered bytes of these connections.
     fn update_all(
         pending: &mut PendingInput,
         indexes: std::ops::Range<usize>,
@@ -134,7 +136,7 @@ mod tests {
         let mut pending = PendingInput::new(&memory, 1);
         update_all(&mut pending, 0..10, false, 100_000);
         assert_eq!(pending.eviction_candidate(), None);
-        // The first one has sent a whole message and begun another.
+        // The first connection has completed a message and started another.
         pending.update(key(0), false, 200_000, true);
         assert_eq!(pending.eviction_candidate(), Some(key(1)));
         pending.update(key(1), false, 0, false);
@@ -149,7 +151,7 @@ mod tests {
         update_all(&mut pending, 0..11, false, 100_000);
         update_all(&mut pending, 20..30, true, 100_000);
         assert_eq!(pending.eviction_candidate(), Some(key(0)));
-        // One of them connects, and its next message has begun.
+        // One of them authenticates, and starts its next message.
         pending.update(key(0), true, 1_000, true);
         assert_eq!(pending.eviction_candidate(), None);
         update_all(&mut pending, 0..40, false, 0);

@@ -1,16 +1,16 @@
-//! Places for connections: how many are in use, and how many there may be.
+//! Permits that limit the number of open connections.
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Counts places in use.
+/// A fixed pool of permits.
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionPermits {
     semaphore: Arc<Semaphore>,
     max: usize,
 }
 
-/// A place in use; dropping it gives it back.
+/// An acquired permit. Dropping it releases it.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
@@ -22,27 +22,27 @@ impl ConnectionPermits {
         Self { semaphore: Arc::new(Semaphore::new(max)), max }
     }
 
-    /// Whether more than half of all places are in use.
+    /// Whether more than half of the permits are in use.
     pub(super) fn are_scarce(&self) -> bool {
         self.semaphore.available_permits() < self.max.div_ceil(2)
     }
 
-    /// The number of places in use.
+    /// The number of permits in use.
     pub(super) fn in_use(&self) -> usize {
         self.max - self.semaphore.available_permits()
     }
 
-    /// The number of all places.
+    /// The total number of permits.
     pub(super) fn max(&self) -> usize {
         self.max
     }
 
-    /// Takes a place unless all are in use.
+    /// Acquires a permit, unless all are in use.
     pub(super) fn try_acquire(&self) -> Option<ConnectionPermit> {
         self.semaphore.clone().try_acquire_owned().ok().map(|_permit| ConnectionPermit { _permit })
     }
 
-    /// Waits for a place. Cancel-safe.
+    /// Waits for a permit. Cancel-safe.
     pub(super) async fn acquire(&self) -> ConnectionPermit {
         let permit = self.semaphore.clone().acquire_owned().await;
         ConnectionPermit { _permit: permit.expect("the semaphore is never closed") }

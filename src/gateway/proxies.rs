@@ -1,4 +1,4 @@
-//! Finds the address of a client behind proxies, so that limits count for the client and not for the proxies.
+//! Determines the address of a client behind proxies, so that limits apply to the client and not to the proxies.
 use std::net::{IpAddr, SocketAddr};
 
 use axum::http::HeaderMap;
@@ -8,9 +8,9 @@ use crate::config::network::Network;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The address that a request comes from: the socket's, unless that is a trusted proxy. Then it is the last
-/// address in `X-Forwarded-For` or `Forwarded` that isn't a trusted proxy. A client can make up everything
-/// before that.
+/// The client address of a request. This is the socket's peer address, unless that is a trusted proxy. Then it is the
+/// last address in `X-Forwarded-For` or `Forwarded` that isn't a trusted proxy. A client can spoof all entries before
+/// that one.
 pub(super) fn client_address(socket: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr {
     let is_trusted = |address: &IpAddr| trusted.iter().any(|proxy| proxy.contains(*address));
     if !is_trusted(&socket) {
@@ -21,8 +21,8 @@ pub(super) fn client_address(socket: IpAddr, headers: &HeaderMap, trusted: &[Net
     let x_forwarded_for = client_from(X_FORWARDED_FOR, |hop| hop);
     let forwarded = client_from(FORWARDED, forwarded_for);
     match (x_forwarded_for, forwarded) {
-        // A proxy sets one of the headers and passes the other on as the client wrote it. The gateway can't
-        // know which.
+        // A proxy sets one of the headers and passes the other through unchanged. The gateway can't know which is
+        // which.
         (Some(x_forwarded_for), Some(forwarded)) if x_forwarded_for != forwarded => socket,
         (x_forwarded_for, forwarded) => x_forwarded_for.or(forwarded).unwrap_or(socket),
     }
@@ -49,7 +49,7 @@ fn last_untrusted(
 ) -> Option<IpAddr> {
     let mut last = socket;
     for hop in hops? {
-        // Behind a hop without an address, nothing is known.
+        // Nothing beyond a hop without an address can be trusted.
         let Some(hop) = hop else { break };
         last = hop;
         if !is_trusted(&hop) {
@@ -93,9 +93,13 @@ mod tests {
         assert_eq!(
             x_forwarded_for("6.6.6.6, 1.1.1.1, 10.0.0.2"),
             "1.1.1.1",
-            "6.6.6.6 may be made up"
+            "6.6.6.6 may be spoofed"
         );
-        assert_eq!(x_forwarded_for("10.0.0.3, 10.0.0.2"), "10.0.0.3", "a client inside");
+        assert_eq!(
+            x_forwarded_for("10.0.0.3, 10.0.0.2"),
+            "10.0.0.3",
+            "a client in the trusted network"
+        );
         assert_eq!(x_forwarded_for("1.1.1.1:5000"), "1.1.1.1");
         assert_eq!(x_forwarded_for("2001:db8::1"), "2001:db8::1");
         assert_eq!(x_forwarded_for("1.1.1.1, unknown, 10.0.0.2"), "10.0.0.2");

@@ -1,11 +1,11 @@
-//! Moves clients to other nodes: the node says how many are to go, and the shards close them a few a second,
-//! with a code after which SDKs connect again.
+//! Rebalances clients to other nodes. The node sets how many should move, and the shards close a few per second with a
+//! code that makes SDKs reconnect.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A shard moves one in so many of its clients a second, and at least one.
+/// Each second, a shard moves its number of clients divided by this, and at least one.
 const MOVE_RATE_DIVISOR: usize = 100;
 
-/// How many clients are still to be moved. All shards of a gateway share this.
+/// The number of clients that are still to be moved. All shards of a gateway share it.
 #[derive(Debug)]
 pub struct Rebalancer {
     enabled: AtomicBool,
@@ -17,7 +17,7 @@ impl Rebalancer {
         Self { enabled: enabled.into(), pending: AtomicU64::new(0) }
     }
 
-    /// Whether clients may be moved at all.
+    /// Whether rebalancing is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
@@ -26,12 +26,12 @@ impl Rebalancer {
         self.enabled.store(enabled, Ordering::Relaxed);
     }
 
-    /// Sets how many clients are to go, in place of the number before.
+    /// Sets the number of clients to move, replacing the previous number.
     pub fn set_pending(&self, clients: u64) {
         self.pending.store(clients, Ordering::Relaxed);
     }
 
-    /// Takes as many of the wanted moves as a shard with so many clients may make in a second.
+    /// Takes as many pending moves as a shard with this many clients may make in one second.
     pub(super) fn take(&self, clients: usize) -> usize {
         if clients == 0 || !self.is_enabled() {
             return 0;
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn shards_take_the_pending_moves_at_one_percent_of_their_clients_per_second() {
         let rebalancer = Rebalancer::new(true);
-        assert_eq!(rebalancer.take(1_000), 0, "none is wanted");
+        assert_eq!(rebalancer.take(1_000), 0, "no moves are pending");
         rebalancer.set_pending(12);
         assert_eq!([rebalancer.take(1_000), rebalancer.take(0), rebalancer.take(5)], [10, 0, 1]);
         assert_eq!([rebalancer.take(1_000), rebalancer.take(1_000)], [1, 0]);

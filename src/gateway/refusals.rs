@@ -1,6 +1,6 @@
-//! Counts refused clients by cause, and logs why. The log gets one line for each cause and minute, so that an
-//! operator learns the reason and no client can fill the disk. Further mistakes of a cause, such as those in tokens,
-//! have some lines more. `incidents` remembers what happened to which user, and `descriptions` has the sentences.
+//! Counts client refusals by cause, and logs why. The log gets one line per cause and minute, so that operators see the
+//! reason and no client can fill the disk. Distinct errors within a cause, such as different token errors, get a few
+//! extra lines. `incidents` keeps recent incidents by user, and `descriptions.rs` has the texts for operators.
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,19 +15,19 @@ pub use incidents::Incident;
 use incidents::Incidents;
 pub use log_throttle::{LogThrottle, ThrottledLine};
 
-/// Longest detail that is logged: clients write parts of it.
+/// Maximum length of a logged detail, parts of which are client input.
 const DETAIL_BYTES_MAX: usize = 500;
 
 macro_rules! causes {
     ($(#[doc = $doc:literal] $name:ident = $label:literal),+ $(,)?) => {
-        /// Why a client was refused something.
+        /// Why a client or one of its requests was refused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Cause { $(#[doc = $doc] $name),+ }
 
         impl Cause {
             const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// The cause as the log names it.
+            /// The label of the cause in the log.
             pub const fn label(self) -> &'static str {
                 match self { $(Self::$name => $label),+ }
             }
@@ -41,25 +41,25 @@ macro_rules! causes {
 }
 
 causes! {
-    /// A web page of an origin that isn't allowed.
+    /// The origin of a web page isn't allowed.
     Origin = "origin",
-    /// A form of the protocol that this node doesn't speak.
+    /// A protocol variant that this node doesn't support.
     Protocol = "protocol",
-    /// Not a WebSocket handshake, or a broken one.
+    /// Not a WebSocket handshake, or a malformed one.
     Handshake = "handshake",
-    /// A request whose address and headers are too long.
+    /// The URL and headers of a request are too large.
     Head = "head",
-    /// The node has as many connections as it may have.
+    /// The node has reached its connection limit.
     Connections = "connections",
-    /// The node has as many connections as it may have open files.
+    /// The node has reached its open file limit.
     Files = "files",
-    /// The node has as many HTTP requests as there is room for.
+    /// The node has reached its limit of concurrent HTTP requests.
     Requests = "requests",
-    /// The node is behind with clients that connect.
+    /// The node is overloaded with new connections.
     Busy = "busy",
-    /// The system failed to accept a client.
+    /// The `accept` system call failed.
     Accept = "accept",
-    /// TLS where none is spoken, none where it is, or a handshake that fails.
+    /// TLS on a plaintext port, plaintext on a TLS port, or a failed TLS handshake.
     Tls = "tls",
     /// No credentials, and anonymous clients aren't allowed.
     NoToken = "no_token",
@@ -75,41 +75,41 @@ causes! {
     TokenAlgorithm = "token_algorithm",
     /// A claim of the token has a wrong type or value.
     TokenClaim = "token_claim",
-    /// The token's time is over, or hasn't come.
+    /// The token has expired, or isn't valid yet.
     TokenTime = "token_time",
-    /// An app whose key is unknown, or a signature that isn't made with its secret.
+    /// An unknown app key, or a signature that doesn't match the app's secret.
     App = "app",
-    /// Broken WebSocket framing, or a message that is too long.
+    /// Invalid WebSocket framing, or a message that is too long.
     Framing = "framing",
-    /// A command that can't be understood.
+    /// A malformed command.
     Command = "command",
     /// A channel whose namespace isn't configured.
     UnknownChannel = "unknown_channel",
-    /// Something that the configuration doesn't allow.
+    /// An operation that the configuration doesn't permit.
     Permission = "permission",
-    /// A method or a feature that isn't there.
+    /// A method or feature that isn't available.
     NotAvailable = "not_available",
-    /// No worker of GatewayWorker is connected.
+    /// No GatewayWorker worker is connected.
     NoWorker = "no_worker",
-    /// No connect command came in time.
+    /// No connect command arrived in time.
     Stale = "stale",
-    /// The client reads too slowly.
+    /// The client is a slow consumer.
     Slow = "slow",
-    /// The client doesn't answer pings.
+    /// The client doesn't respond to pings.
     Silent = "silent",
-    /// The node has no memory for more that clients send, have it keep, or haven't read.
+    /// The node is out of memory for client input, stored data or unread output.
     Memory = "memory",
     /// More commands, publications or bytes than are allowed.
     Rate = "rate",
-    /// A user has as many connections as one may have.
+    /// A user has reached the connection limit.
     UserConnections = "user_connections",
-    /// A client address has as many connections as one may have.
+    /// A client address has reached the connection limit.
     AddressConnections = "address_connections",
-    /// A user connects too often, or sends too much.
+    /// A user exceeds a rate limit for connects, commands or publications.
     UserRate = "user_rate",
-    /// A client address connects too often, or sends too much.
+    /// A client address exceeds a rate limit for connects, commands or publications.
     AddressRate = "address_rate",
-    /// Too much is sent to a namespace.
+    /// A namespace's rate limit is exceeded.
     NamespaceRate = "namespace_rate",
 }
 
@@ -119,7 +119,7 @@ pub struct Refusals {
     causes: Vec<CauseCount>,
     incidents: Incidents,
     unused_claims: Mutex<LogRateLimiter>,
-    /// Which mistakes have had a line, whoever made them.
+    /// The error patterns that have been logged, for any user.
     error_patterns: Mutex<LogRateLimiter>,
 }
 
@@ -133,14 +133,14 @@ fn log(cause: Cause, ThrottledLine { count, detail }: ThrottledLine<String>) {
     tracing::warn!(cause = cause.label(), count, ?detail, "client.refused");
 }
 
-/// The words for a mistake that are the same whoever makes it: without numbers, and without what is quoted.
+/// Normalizes an error message so that it is the same for all clients: removes digits and quoted strings.
 fn error_pattern(cause: Cause, reason: &str) -> String {
     let unquoted: String = reason.split('"').step_by(2).collect();
     let unquoted = unquoted.chars().filter(|c| !c.is_ascii_digit());
     excerpt(format!("{}: {}", cause.label(), unquoted.collect::<String>()))
 }
 
-/// The beginning of a text from outside, as long as the log may have it.
+/// Truncates untrusted input to the length that may be logged.
 pub fn excerpt(mut detail: String) -> String {
     detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
     detail
@@ -159,13 +159,13 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal, and logs it unless the last line is too recent. `detail` says what is wrong and what
-    /// would be right. It may quote the client: the log escapes it.
+    /// Counts a refusal, and logs it unless the last line is too recent. `detail` says what is wrong and what is
+    /// expected. It may quote the client: the log escapes it.
     pub fn record(&self, cause: Cause, detail: impl FnOnce() -> String) {
         self.record_and_log(cause, detail);
     }
 
-    /// The same. Returns whether it had a line.
+    /// Like [`Self::record`], but returns whether a line was logged.
     fn record_and_log(&self, cause: Cause, detail: impl FnOnce() -> String) -> bool {
         let entry = &self.causes[cause as usize];
         entry.count.fetch_add(1, Ordering::Relaxed);
@@ -176,7 +176,7 @@ impl Refusals {
         was_logged
     }
 
-    /// Counts and logs what was refused to a client of this user; empty = it is anonymous.
+    /// Counts and logs a refusal for a client of this user; an empty `user` is anonymous.
     pub fn record_for_user(&self, user: &str, cause: Cause, reason: &str) {
         let detail = || match user {
             "" => reason.to_owned(),
@@ -192,7 +192,7 @@ impl Refusals {
         }
     }
 
-    /// Logs a part of a token that has no effect. The client is let in without it.
+    /// Logs a part of a token that has no effect. The client is admitted without it.
     pub fn log_unused_claim(&self, error: &str) {
         let mut unused = lock(&self.unused_claims);
         if let Some(count) = unused.record(error) {
@@ -200,21 +200,21 @@ impl Refusals {
         }
     }
 
-    /// Remembers what this node did to a client, for people who look for its user. `text` is the rest of a sentence that
-    /// begins with the node's name.
+    /// Records what this node did to a client, for operators who look up its user. `text` completes a sentence that
+    /// starts with the node's name.
     pub fn record_incident(&self, user: &str, text: impl FnOnce() -> String) {
         if !user.is_empty() {
             self.incidents.record(user, text());
         }
     }
 
-    /// The latest incidents of a user at this node, the last one first.
+    /// The recent incidents of a user on this node, newest first.
     pub fn incidents(&self, user: &str) -> Vec<Incident> {
         self.incidents.for_user(user)
     }
 
-    /// Logs a line for each cause whose minute is over, if refusals came behind its last line. A shard calls
-    /// this several times a minute.
+    /// Logs a line for each cause that has suppressed refusals and whose interval has elapsed. A shard calls this
+    /// several times per minute.
     pub fn flush_log(&self) {
         for (cause, entry) in Cause::ALL.iter().zip(&self.causes) {
             let mut throttle = lock(&entry.throttle);
@@ -224,19 +224,19 @@ impl Refusals {
         }
     }
 
-    /// Every cause as the log names it, with the number of its refusals.
+    /// The log label of each cause, with its number of refusals.
     pub fn by_cause(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counts = self.causes.iter().map(|entry| entry.count.load(Ordering::Relaxed));
         Cause::ALL.iter().map(|cause| cause.label()).zip(counts)
     }
 
-    /// The mistake in words, by the name that the log gives the cause.
+    /// The description of the cause with this log label.
     pub fn description(cause: &str) -> &'static str {
         let known = Cause::ALL.iter().find(|known| known.label() == cause);
         known.map_or("", |known| known.description())
     }
 
-    /// The last detail that was noted of a cause; empty if there is none.
+    /// The last recorded detail of a cause; empty if there is none.
     pub fn last_detail(&self, cause: &str) -> String {
         let known = Cause::ALL.iter().position(|known| known.label() == cause);
         let Some(entry) = known.and_then(|at| self.causes.get(at)) else { return String::new() };
@@ -254,7 +254,7 @@ impl Refusals {
     pub fn help(counter: &str) -> Option<String> {
         let cause = Cause::ALL.iter().find(|cause| cause.counter_name() == counter)?;
         let (description, advice) = (cause.description(), cause.advice());
-        Some(format!("Times that a client was refused something because {description}. {advice}"))
+        Some(format!("Client requests refused because {description}. {advice}"))
     }
 }
 
@@ -265,7 +265,7 @@ mod tests {
     use super::log_throttle::LOG_INTERVAL;
     use super::*;
 
-    /// The text of the last line of a cause, and how many refusals came behind it.
+    /// The detail of a cause's last log line, and the number of refusals since.
     fn last_line(refusals: &Refusals, cause: Cause) -> (String, u64) {
         let throttle = refusals.causes[cause as usize].throttle.lock().expect("no panic");
         (throttle.previous_detail.clone().unwrap_or_default(), throttle.count)
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(last_line(&refusals, Cause::Origin), ("0".to_owned(), 99));
         assert_eq!(last_line(&refusals, Cause::Rate), ("other".to_owned(), 0));
         refusals.flush_log();
-        assert_eq!(last_line(&refusals, Cause::Origin).1, 99, "its minute isn't over");
+        assert_eq!(last_line(&refusals, Cause::Origin).1, 99, "the interval hasn't elapsed");
         tokio::time::advance(LOG_INTERVAL).await;
         refusals.flush_log();
         assert_eq!(last_line(&refusals, Cause::Origin).1, 0);
@@ -296,7 +296,7 @@ mod tests {
             refusals.record_for_user("alice", Cause::TokenClaim, reason);
             last_line(&refusals, Cause::TokenClaim).1
         };
-        // A mistake that had a line isn't counted for the next one.
+        // An error that was logged doesn't count toward the next line.
         assert_eq!(suppressed_after("exp was 5 s ago"), 0);
         assert_eq!(suppressed_after("aud is \"one\", and must be \"app\""), 0);
         assert_eq!(suppressed_after("exp was 7 s ago"), 1);

@@ -1,6 +1,7 @@
-//! The heads of requests as they come. Logins leave many cookies, and a request can name hundreds of channels, so a head
-//! may be long. Each place for HTTP has memory for a usual one. The rest of a longer one counts as memory that arrives,
-//! and must come in time, so that nobody keeps others out with heads that have no end.
+//! Limits the memory and time for reading HTTP request heads (the request line and headers). A head can be large:
+//! logins set many cookies, and a URL can list hundreds of channels. Each HTTP connection has memory reserved for a
+//! typical head. The excess is charged to the memory budget for incoming data and must arrive within a timeout, so that
+//! endless heads can't lock other clients out.
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,28 +14,28 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::http_connections::HttpState;
 use crate::memory::{MemoryBudget, MemoryTracker};
 
-/// Bytes of a request's head. Browsers keep up to 180 cookies of 4 KiB for a site, but hardly any site sets so many; most
-/// proxies let 8 to 128 KiB through.
+/// Maximum size of a request head. Browsers store up to 180 cookies of 4 KiB per site, but hardly any site sets that
+/// many; most proxies allow 8 to 128 KiB.
 pub const HEAD_BYTES_MAX: usize = 256 * 1024;
-/// Bytes of a head that needn't be counted. Also the most that is read at once: HTTP makes its buffer larger when a read
-/// fills it.
+/// A head up to this size isn't charged to the memory budget. This is also the largest single read, because hyper grows
+/// its buffer whenever a read fills it.
 pub(super) const TYPICAL_HEAD_BYTES: usize = 16 * 1024;
-/// How long the rest of a longer head may take.
+/// The timeout for the rest of a larger head.
 const LARGE_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A stream that speaks HTTP, and counts what it reads of heads.
+/// Wraps an HTTP connection, and accounts for the bytes of its request heads.
 pub(super) struct HeadLimiter<Io> {
     io: Io,
-    /// Tells whether a head is read.
+    /// Shows whether a head is being read.
     state: Arc<HttpState>,
     memory: MemoryBudget,
-    /// When the stream began to wait for the present head.
+    /// When the connection started waiting for the current head.
     since: Option<Instant>,
     bytes: usize,
     large: Option<LargeHead>,
 }
 
-/// The rest of a long head.
+/// The accounting for a head that exceeds the typical size.
 struct LargeHead {
     tracker: MemoryTracker,
     deadline: Pin<Box<Sleep>>,
@@ -49,7 +50,7 @@ impl<Io> HeadLimiter<Io> {
         self.io
     }
 
-    /// Counts bytes that were read.
+    /// Accounts for bytes that were read.
     fn account(&mut self, read: usize) -> io::Result<()> {
         let since = self.state.awaiting_head_since();
         if since.is_none() || since != self.since {
@@ -67,7 +68,7 @@ impl<Io> HeadLimiter<Io> {
             tracker: memory.incoming_tracker(),
             deadline: Box::pin(sleep(LARGE_HEAD_TIMEOUT)),
         });
-        // HTTP doubles its buffer when it is full.
+        // hyper doubles its buffer when it is full.
         match large.tracker.try_add(2 * read) {
             true => Ok(()),
             false => Err(io::ErrorKind::OutOfMemory.into()),
@@ -98,7 +99,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for HeadLimiter<Io> {
         }
         let Some(large) = &mut this.large else { return Poll::Pending };
         if this.since != this.state.awaiting_head_since() {
-            // The head is whole.
+            // The head is complete.
             this.large = None;
             return Poll::Pending;
         }

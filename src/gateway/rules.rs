@@ -1,5 +1,5 @@
-//! The configuration, limits and times that all connections of a node share. Made at the start, and again when
-//! the configuration is loaded anew.
+//! The configuration, limits and timeouts that all connections of a node share. They are built at startup, and again on
+//! each reload.
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,31 +25,30 @@ use super::refusals::Refusals;
 use super::session::Context;
 use super::token::{Key, LEEWAY_SECONDS, TokenVerifier};
 
-/// Channels of one connection, server-side ones included, unless the configuration says otherwise.
+/// The default limit of channels per connection, including server-side subscriptions.
 pub const CHANNELS_MAX: usize = ClientLimits::DEFAULT.channels_max as usize;
-/// Longest command of a client, in bytes, unless the configuration says otherwise. A publication has its data
-/// in it.
+/// The default maximum size of a client command, in bytes. This includes the data of a publication.
 pub const COMMAND_BYTES_MAX: usize = ClientLimits::DEFAULT.message_max.0 as usize;
-/// Requests of one connection that wait for the cores, unless the configuration says otherwise; more get
-/// temporary error 111.
+/// The default limit of a connection's in-flight requests to the state machines. Further requests get temporary error
+/// 111.
 pub const REQUESTS_MAX: usize = ClientLimits::DEFAULT.requests_max as usize;
-/// Publications in one reply to `history`, unless the configuration says otherwise.
+/// The default limit of publications in one reply to `history`.
 pub const HISTORY_MAX: u32 = ClientLimits::DEFAULT.history_max;
-/// Payload bytes in one reply to `history`; clients page on from the last publication they got.
+/// Maximum payload bytes in one reply to `history`; clients paginate from the last publication that they received.
 pub const HISTORY_BYTES_MAX: usize = 512 * 1024;
 
-/// The version, told to clients.
+/// The version that is reported to clients.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Least and most places for HTTP connections. A few requests a second need few.
+/// The range for the limit of HTTP connections. A low request rate needs few.
 const HTTP_CONNECTIONS_MIN: usize = 32;
 const HTTP_CONNECTIONS_MAX: usize = 8192;
-/// Memory that an HTTP connection may take: the head of a request, and an answer that isn't read.
+/// The memory that an HTTP connection may use: a request head and an unread response.
 const HTTP_CONNECTION_BYTES: u64 = 64 * 1024;
-/// Clients that can be turned away at the same time. Each needs a file meanwhile.
+/// Maximum clients that are being rejected concurrently. Each needs a file descriptor meanwhile.
 pub(super) const REJECTIONS_MAX: usize = 16;
 
-/// Longer than the balancers of the large clouds keep idle connections, which is 600 s at most by default.
+/// Longer than the idle timeouts of the major cloud load balancers, which are at most 600 s by default.
 const KEEP_ALIVE: Duration = Duration::from_secs(620);
 /// Clients that one thread gets before the next one gets any. A busy thread gets fewer.
 const CLIENTS_PER_SHARD: usize = 1_000;
@@ -57,89 +56,87 @@ const CLIENTS_PER_SHARD: usize = 1_000;
 /// The configuration of a gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayConfig {
-    /// The node's name, told to clients.
+    /// The node's name, which is reported to clients.
     pub node: NodeName,
-    /// The channels and the rights of clients in them. With `dev`, user ids are also accepted without a
-    /// token.
+    /// The channels and the clients' permissions in them. With `dev`, user ids are also accepted without a token.
     pub channels: Channels,
     /// The secret that connect tokens are signed with; `None` = no token is accepted.
     pub token_secret: Option<Vec<u8>>,
-    /// Further keys of tokens, and what tokens must claim. Default none.
+    /// Additional token keys, and the required claims. Default none.
     pub tokens: TokenVerifier,
-    /// The things that clients may do only if the operator says so. Default none.
+    /// Permissions that the operator must grant explicitly. Default none.
     pub permissions: ClientPermissions,
-    /// The web pages that may connect.
+    /// The allowed origins.
     pub origins: Origins,
-    /// The names by which clients may reach this node. Default all.
+    /// The host names under which clients may reach this node. Default all.
     pub hosts: AllowedHosts,
-    /// Proxies that are trusted to name a client's address. Default none.
+    /// Proxies that are trusted to report a client's address. Default none.
     pub proxies: Vec<Network>,
     /// How many clients may be connected.
     pub limits: ConnectionLimits,
-    /// How much one client may ask for.
+    /// The limits of one connection.
     pub bounds: ClientLimits,
     /// The limits of one user and one address. Default no limit.
     pub quotas: Quotas,
-    /// The times after which silence ends a connection.
+    /// The ping interval and the connection timeouts.
     pub timeouts: Timeouts,
-    /// Whether clients may be told to go to other nodes, if this one has too many. Default yes.
+    /// Whether clients may be rebalanced to other nodes if this one has too many. Default true.
     pub rebalance: bool,
-    /// The clock by which credentials are checked and publications are stamped.
+    /// The clock for checking credentials and for the timestamps of publications.
     pub wall_clock: WallClock,
-    /// How threads share the clients.
+    /// How clients are distributed over threads.
     pub threading: Threading,
-    /// The node's memory budget, which counts what clients haven't read.
+    /// The node's memory budget, to which unread output is charged.
     pub memory: MemoryBudget,
-    /// The shortest message that is packed for clients that take packed ones. Default none.
+    /// The minimum size of a message to compress, for clients that support compression. Default none: no compression.
     pub compression_threshold: Option<u32>,
-    /// The backends that are asked about clients. Default none.
+    /// The backend hooks that are called for clients. Default none.
     pub hooks: Hooks,
-    /// Receives clients that speak another protocol. Default none.
+    /// Accepts clients that use a dialect. Default none.
     pub dialect_acceptor: Option<Arc<dyn DialectAcceptor>>,
-    /// Follows some publications. Default none.
+    /// Traces a sample of publications. Default none.
     pub tracer: Tracer,
 }
 
-/// The things that clients may do only if the operator says so.
+/// Permissions that the operator must grant explicitly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClientPermissions {
-    /// Come in without a token, with an empty user id.
+    /// Clients may connect without a token, with an empty user id.
     pub anonymous: bool,
-    /// Keep attributes of their own user.
+    /// Clients may store attributes of their own user.
     pub sessions: bool,
 }
 
-/// How the threads of a gateway share its clients.
+/// How a gateway distributes clients over its threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Threading {
     /// Clients that one thread gets before the next one gets any. A message that stays on one thread wakes no
     /// other.
     pub clients_per_shard: usize,
-    /// How long a busy shard with a thread of its own waits to handle messages together; see
-    /// [`crate::linger`].
+    /// How long a busy shard with a dedicated thread waits to batch messages; see [`crate::linger`].
     pub linger: Duration,
 }
 
-/// A gateway's configuration contradicts itself.
+/// A gateway's configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayConfigError {
-    /// SDKs count pings in whole seconds and expect the next one in time.
+    /// SDKs receive the ping interval in whole seconds, and expect each ping on time.
     #[error(
         "pong_timeout ({pong:?}) must be shorter than ping_interval ({ping:?}), which must be whole seconds"
     )]
     PingTiming {
-        /// Configured.
+        /// The configured pong timeout.
         pong: Duration,
-        /// Configured.
+        /// The configured ping interval.
         ping: Duration,
     },
-    /// An empty secret would accept tokens of anybody.
-    #[error("the token secret is empty: leave it out to accept no tokens")]
+    /// With an empty secret, anyone could forge tokens.
+    #[error("the token secret is empty: omit it to accept no tokens")]
     EmptySecret,
 }
 
 impl GatewayConfig {
-    /// Safe defaults: no token is accepted, nobody is anonymous.
+    /// Safe defaults: no tokens and no anonymous clients are accepted.
     pub fn new(node: NodeName, channels: Channels) -> Self {
         Self {
             node,
@@ -177,7 +174,7 @@ impl GatewayConfig {
         Ok(Rules { config: self, refusals, quota_tracker })
     }
 
-    /// Puts the secret among the keys.
+    /// Moves the secret into the list of token keys.
     fn move_secret_to_keys(&mut self) -> Result<(), GatewayConfigError> {
         match self.token_secret.take().as_deref() {
             Some([]) => return Err(GatewayConfigError::EmptySecret),
@@ -189,16 +186,15 @@ impl GatewayConfig {
     }
 }
 
-/// The web pages that may connect, by the `Origin` header of their handshake. Programs send none and are let
-/// in.
+/// The allowed values of the `Origin` header in a handshake. Clients other than browsers send none, and are allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Origins {
-    /// Pages of the host that the handshake itself names.
+    /// Only the origin that matches the request's `Host` header.
     #[default]
     SameHost,
-    /// These, beside pages of the same host.
+    /// These origins, in addition to the same host.
     Listed(Vec<OriginPattern>),
-    /// All pages.
+    /// All origins.
     Any,
 }
 
@@ -209,14 +205,13 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// HTTP connections that aren't WebSockets (yet).
     pub http_max: usize,
-    /// Whether more files would allow more connections.
+    /// Whether the open file limit is what caps the connections.
     pub limited_by_files: bool,
 }
 
 impl ConnectionLimits {
-    /// The limits for a node whose clients may have `files` files in all. Each connection needs one. An
-    /// eighth of the files is for HTTP, so that a node full of clients still answers health checks and its
-    /// API.
+    /// The limits for a node that has `files` file descriptors for clients. Each connection needs one. An eighth is
+    /// reserved for HTTP, so that a full node still serves health checks and its API.
     pub fn for_file_limit(files: usize, connections_max: usize) -> Self {
         let http_max = (files / 8).clamp(HTTP_CONNECTIONS_MIN, HTTP_CONNECTIONS_MAX);
         let available = files.saturating_sub(http_max + REJECTIONS_MAX).max(1);
@@ -228,7 +223,7 @@ impl ConnectionLimits {
     }
 }
 
-/// Places for HTTP connections on a node with so much memory: they may take an eighth of it.
+/// The limit of HTTP connections, capped so that they use at most an eighth of the memory budget.
 pub(super) fn http_connections_max(limits: &ConnectionLimits, memory: &MemoryBudget) -> usize {
     let by_memory = usize::try_from(memory.max() / 8 / HTTP_CONNECTION_BYTES).unwrap_or(usize::MAX);
     limits.http_max.min(by_memory.max(HTTP_CONNECTIONS_MIN))
@@ -240,21 +235,21 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// The times after which silence ends a connection.
+/// The ping interval and the connection timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Time between two pings, in whole seconds.
+    /// The interval between pings, in whole seconds.
     pub ping_interval: Duration,
-    /// Time for the answer to a ping; shorter than the interval.
+    /// The timeout for a pong; shorter than the interval.
     pub pong_timeout: Duration,
-    /// Time to authenticate, from the handshake on.
+    /// The timeout for authentication, measured from the handshake.
     pub connect_timeout: Duration,
-    /// Time for which a connection outlives its token, in whole seconds.
+    /// How long a connection stays open after its token has expired, in whole seconds.
     pub expiry_grace: Duration,
     /// The same for a subscription.
     pub subscription_expiry_grace: Duration,
-    /// How long an HTTP connection is kept for its next request. This should be longer than callers and
-    /// proxies keep theirs; otherwise one could send a request just when the gateway closes.
+    /// How long an idle HTTP connection is kept open. This should exceed the idle timeouts of callers and proxies;
+    /// otherwise one could send a request just as the gateway closes the connection.
     pub keep_alive: Duration,
 }
 
@@ -271,13 +266,13 @@ impl Default for Timeouts {
     }
 }
 
-/// The checked configuration, and all that is counted by it.
+/// The validated configuration, with the counters that enforce it.
 #[derive(Debug)]
 pub(super) struct Rules {
     config: GatewayConfig,
-    /// Notes why clients are refused.
+    /// Records why clients are refused.
     pub(super) refusals: Arc<Refusals>,
-    /// Counts what users, addresses and namespaces have and send.
+    /// Tracks the usage of users, addresses and namespaces.
     pub(super) quota_tracker: Arc<QuotaTracker>,
 }
 
@@ -290,8 +285,8 @@ impl Deref for Rules {
 }
 
 impl Rules {
-    /// These rules with everything from `config` that may change while clients are connected: channels,
-    /// rights, tokens, origins, proxies, bounds and quotas. All that is counted goes on.
+    /// Returns these rules with the reloadable settings from `config`: channels, permissions, tokens, origins, proxies,
+    /// per-connection limits and quotas. All counters are preserved.
     pub(super) fn reloaded(&self, mut config: GatewayConfig) -> Result<Self, GatewayConfigError> {
         config.move_secret_to_keys()?;
         self.quota_tracker.set_limits(config.quotas, &config.channels);
@@ -312,24 +307,24 @@ impl Rules {
         })
     }
 
-    /// Wall-clock milliseconds, for credentials and for display.
+    /// Unix time in milliseconds, for credentials and for display.
     pub(super) fn unix_ms(&self) -> u64 {
         self.unix_us() / 1_000
     }
 
-    /// The same in microseconds, to measure how long messages take.
+    /// Unix time in microseconds, for measuring message latency.
     pub(super) fn unix_us(&self) -> u64 {
         let time = (self.wall_clock)();
         time.as_secs().saturating_mul(1_000_000).saturating_add(time.subsec_micros().into())
     }
 
-    /// These rules and the time, for one call to a session.
+    /// The context for one call to a session: these rules and the current time.
     pub(super) fn context(&self) -> Context<'_> {
         let unix_us = self.unix_us();
         Context { rules: self, unix_ms: unix_us / 1_000, unix_us }
     }
 
-    /// The namespace of a channel, with everything allowed in development.
+    /// The namespace of a channel. In development mode, it permits everything.
     pub(super) fn namespace(&self, channel: &Channel) -> Option<Namespace> {
         let mut namespace = self.channels.of(channel)?.clone();
         if self.channels.dev {

@@ -1,6 +1,6 @@
-//! The rules of the client protocol for one connection, without input or output. A shard calls it with
-//! commands, with replies of the cores, and when time has passed. It returns [`Effects`]: replies, requests and
-//! closes. Commands of one kind share a file below this one.
+//! The client protocol state machine for one connection, without I/O. A shard calls it with client commands, with
+//! replies from the node's state machines, and on timers. It returns [`Effects`]: replies, requests and closes. Each
+//! submodule handles one kind of command.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,10 +65,10 @@ pub(super) use subscription::SubscriptionKind;
 use subscription::{ClientSubscription, LastPublication, SubscribeParams, SubscriptionState};
 use subscriptions::ClientSubscriptions;
 
-/// One connection.
+/// The protocol state of one connection.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// The client as others see it. The user id is empty before the connect command.
+    /// The client's identity as other clients see it. The user id is empty before the connect command.
     pub(super) info: ClientInfo,
     phase: Phase,
     pub(super) auth: AuthState,
@@ -77,15 +77,15 @@ pub(super) struct Session {
     assignments: Assignments,
     pub(super) requests: PendingRequests,
     pub(super) hooks: HookState,
-    /// Whether pings are WebSocket's own. The connect reply then announces no others.
+    /// Whether the gateway sends WebSocket ping frames. The connect reply then announces no protocol pings.
     pub(super) frame_pings: bool,
-    /// The place of an `EventSource` in its channels.
+    /// The stream positions of an `EventSource` client.
     pub(super) sse_cursor: Option<Box<SseCursor>>,
-    /// Where a client that sends its commands by post finds this connection. The connect reply tells it.
+    /// The address to which the client sends commands in separate HTTP requests. The connect reply includes it.
     pub(super) address: Option<Box<EmulationAddress>>,
-    /// Set if the client speaks another protocol.
+    /// Set if the client uses another protocol.
     pub(super) dialect: Option<Arc<dyn Dialect>>,
-    /// The limits of the client's address and user; see [`super::limits`].
+    /// The limits for the client's address and user; see [`super::limits`].
     pub(super) quota: ConnectionQuota,
 }
 
@@ -94,17 +94,17 @@ enum Phase {
     New,
     Connecting(Box<Connecting>),
     Connected,
-    /// The connect command was answered by an error. The session ignores the commands that came with it.
+    /// The connect command failed with an error reply. The session ignores the commands that were pipelined with it.
     Failed,
 }
 
-/// The rules and the time, for one call to a session.
+/// The configuration and the current time for one call into a session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) rules: &'a Rules,
-    /// Wall-clock milliseconds of the Unix epoch.
+    /// Wall-clock time, in milliseconds since the Unix epoch.
     pub(super) unix_ms: u64,
-    /// The same in microseconds.
+    /// The same time in microseconds.
     pub(super) unix_us: u64,
 }
 
@@ -134,12 +134,12 @@ impl Session {
         }
     }
 
-    /// Whether commands must wait until the connect command is answered.
+    /// Whether commands must wait for the connect reply.
     pub(super) fn is_connecting(&self) -> bool {
         matches!(self.phase, Phase::Connecting(_))
     }
 
-    /// Whether the session waits for answers of the cores or of a backend.
+    /// Whether the session is waiting for a reply from the state machines or from a backend.
     pub(super) fn has_pending_requests(&self) -> bool {
         !self.requests.is_empty() || self.hooks.has_waiting_commands()
     }
@@ -148,17 +148,17 @@ impl Session {
         matches!(self.phase, Phase::Connected)
     }
 
-    /// Whether the client has proved who it is, or needn't.
+    /// Whether the client has authenticated, or doesn't need to.
     pub(super) fn is_authenticated(&self) -> bool {
         self.is_connecting() || self.is_connected()
     }
 
-    /// Whether it is known that the client has no user.
+    /// Whether the client was accepted without a user id.
     pub(super) fn is_anonymous(&self) -> bool {
         self.info.user.is_empty() && self.is_authenticated()
     }
 
-    /// Refuses a command that can't be read. Without an id it can't be answered, so the connection is closed.
+    /// Refuses a command that can't be parsed. A command without an id can't get a reply, so the connection is closed.
     pub(super) fn handle_malformed(
         &mut self,
         malformed: MalformedCommand,
@@ -180,7 +180,7 @@ impl Session {
         self.hooks.clear_current_command();
     }
 
-    /// Refuses a command that is longer than allowed.
+    /// Refuses a command that exceeds the size limit.
     pub(super) fn handle_oversized(
         &mut self,
         id: u32,
@@ -198,12 +198,12 @@ impl Session {
         self.hooks.clear_current_command();
     }
 
-    /// Carries out one command of the client.
+    /// Validates and executes one client command.
     pub(super) fn handle(&mut self, command: Command<'_>, ctx: Context<'_>, effects: &mut Effects) {
         let (id, is_v1) = (command.id, command.params.is_some());
         let method = command.method();
         let violation = match (&self.phase, &method) {
-            (Phase::Connected, Method::Connect(_)) => Some("it is connected already"),
+            (Phase::Connected, Method::Connect(_)) => Some("the client is already connected"),
             (Phase::Connected, Method::Send(_) | Method::Empty) => None,
             (Phase::New | Phase::Failed, Method::Connect(_)) | (Phase::Connected, _) => {
                 (id == 0).then_some("the command has no id")
@@ -239,7 +239,7 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        // A command that comes again with its answer has been counted.
+        // A command that is replayed with its hook response was already counted.
         if !self.hooks.has_response() {
             let allowed = self.quota.count_request(&method);
             allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
@@ -274,14 +274,11 @@ impl Session {
                 effects.pong = true;
                 Ok(())
             }
-            Method::Empty => Err(CommandRefusal::new(
-                ErrorCode::MethodNotFound,
-                "no command of this name is known",
-            )),
+            Method::Empty => Err(CommandRefusal::new(ErrorCode::MethodNotFound, "unknown command")),
         }
     }
 
-    /// Takes an answer of the cores.
+    /// Handles a reply from the state machines.
     pub(super) fn handle_reply(
         &mut self,
         expected_reply: ExpectedReply,
@@ -315,8 +312,8 @@ impl Session {
     }
 }
 
-/// Says that nothing was recovered if the client has missed more than it may recover. While too much waits for slow
-/// clients, those that have missed something must try again.
+/// Reports recovery as failed if the client missed more publications than the recovery limit. While slow consumers
+/// exhaust the memory budget, a client that missed any publication must retry.
 fn limit_recovery(reply: Reply, ctx: Context<'_>) -> Reply {
     let max = ctx.rules.bounds.recovery_max as usize;
     match reply {

@@ -1,6 +1,5 @@
-//! A shard: one task that serves a part of the connections, with the hub of their channels. It does all work
-//! for them on one thread, and writes deliveries straight to their sockets. It never waits for a client or
-//! for the cores.
+//! A shard: a single-threaded event loop that serves a subset of the connections and owns the hub for their channels.
+//! It writes deliveries directly to their sockets. It never blocks on a client or on the state machines.
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -60,23 +59,23 @@ use subscriptions::ShardSubscriptions;
 pub(super) use write_queue::QueueFlags;
 use write_queue::WriteQueue;
 
-/// Messages that a shard takes from its mailbox before it writes to sockets. Each connection gets its
-/// share of them in one write.
+/// Maximum number of mailbox messages that a shard handles before it writes to sockets. Each connection gets its part
+/// of a batch in one write.
 const BATCH_LEN: usize = 256;
-/// Accepted connections that may wait for one shard: about 10 ms of handshakes.
+/// Maximum number of accepted connections queued for one shard: about 10 ms of handshakes.
 pub(super) const ACCEPT_QUEUE_LEN: usize = 1024;
-/// Most that is read from a client at once: others wait for it. A frame that fits in is handled without a copy.
+/// Maximum size of one read from a client, because other clients wait meanwhile. A frame that fits is handled without a
+/// copy.
 const READ_BUFFER_BYTES: usize = 256 * 1024 + 64;
 
-/// Longer replies count as unsent before they are written, because one batch can bring many.
+/// A larger reply is charged as unsent memory before it is written, because one batch can contain many.
 const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// See [`is_large_recovery`].
 const LARGE_RECOVERY_BYTES: usize = 256 * 1024;
 
-/// The connections of a shard, and all that it does for them. Each part decides for itself; the shard calls one after the
-/// other.
+/// The state of one shard. Each component makes its own decisions; the shard calls them in sequence.
 pub(super) struct Shard<S> {
-    /// This shard, for tasks that come back to it.
+    /// A reference to this shard, for the tasks that it spawns.
     weak_self: WeakShard<S>,
     rules: Arc<Rules>,
     stats: Arc<GatewayStats>,
@@ -100,7 +99,7 @@ type SharedShard<S> = Rc<RefCell<Shard<S>>>;
 type WeakShard<S> = Weak<RefCell<Shard<S>>>;
 
 impl<T: Transport> ShardParts<T> {
-    /// Serves until told to stop. The calling thread must accept tasks that aren't `Send`.
+    /// Runs the event loop until it is stopped. The calling thread must support tasks that aren't `Send`.
     pub(super) async fn run(mut self) {
         let shard = Rc::new_cyclic(|weak_self| {
             RefCell::new(Shard::<T::Socket>::new(&self, weak_self.clone()))
@@ -110,7 +109,7 @@ impl<T: Transport> ShardParts<T> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut gauge = self.load.cpu_sampler();
         let mut mailbox_closed = false;
-        // Every arm is cancel-safe: nothing is taken from a source whose arm isn't chosen.
+        // Every arm is cancel-safe: an arm that isn't selected consumes nothing.
         loop {
             tokio::select! {
                 received = self.mailbox.recv_many(&mut batch, BATCH_LEN), if !mailbox_closed => {
@@ -128,7 +127,7 @@ impl<T: Transport> ShardParts<T> {
                         shard.borrow_mut().handle_forwarded(&forwarded, ack);
                     }
                     Some(ShardCommand::FindSlowConsumers(from, reply_to)) => {
-                        // Nobody may wait any more.
+                        // The requester may have stopped waiting.
                         let _closed = reply_to.send(shard.borrow().connections.find_slow_consumers(from));
                     }
                     Some(ShardCommand::ListSubscribers(channel, reply_to)) => {
@@ -158,7 +157,7 @@ impl<T: Transport> ShardParts<T> {
     }
 }
 
-/// Whether a message brings a client many missed publications. Encoding them holds up the thread.
+/// Whether a message carries a large recovery. Encoding its publications blocks the thread.
 fn is_large_recovery(message: &ShardMessage) -> bool {
     let ShardMessage::Reply { reply: Reply::Subscribed(missed), .. } = message else {
         return false;
@@ -191,7 +190,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Goes by other rules. Clients keep their subscriptions; each further command is checked anew.
+    /// Applies a reloaded configuration. Clients keep their subscriptions; later commands are checked against the new
+    /// rules.
     fn apply_rules(&mut self, rules: Arc<Rules>) {
         self.subscriptions.apply_config(&rules.channels);
         self.connections.reload_dialects(rules.dialect_acceptor.as_deref());
@@ -199,8 +199,9 @@ impl<S: Socket> Shard<S> {
         self.rules = rules;
     }
 
-    /// Handles the messages up to the first one that takes long. Other tasks should have their turn before the rest.
-    #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
+    /// Handles messages up to and including the first large recovery. The caller should yield before it passes the
+    /// rest.
+    #[cfg_attr(mutants, inline(never))] // `.ci/instructions` measures this function
     fn handle_batch(&mut self, batch: &mut Vec<ShardMessage>, overflowed: bool) {
         if overflowed {
             self.handle_overflow();
@@ -211,7 +212,7 @@ impl<S: Socket> Shard<S> {
             match message {
                 ShardMessage::Reply { number, reply } => self.handle_reply(number, reply),
                 ShardMessage::Deliver(delivery) => self.deliver(&delivery),
-                // Tells the cores that the shard has handled everything that they sent before.
+                // Confirms to the state machines that the shard has handled all their earlier messages.
                 ShardMessage::Echo { channel, remote_id: of } => {
                     self.requests.notify(
                         channel,
@@ -252,8 +253,8 @@ impl<S: Socket> Shard<S> {
         self.resume(key);
     }
 
-    /// Closes all connections, because the mailbox lost messages and nobody knows which. The clients recover
-    /// from their positions.
+    /// Closes all connections, because the mailbox dropped messages and it is unknown which. The clients recover from
+    /// their positions.
     fn handle_overflow(&mut self) {
         self.stats.overflows.add(1);
         let connections = self.connections.slab.len();
@@ -266,7 +267,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Calls a session and does the work that it leaves. A connection that is closing isn't called.
+    /// Calls a session and applies its effects. Does nothing if the connection is closing.
     fn with_session(
         &mut self,
         key: ConnectionKey,
@@ -281,7 +282,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Does the work that a session has left.
+    /// Applies the effects of a call into a session.
     fn apply_effects(&mut self, key: ConnectionKey, mut effects: Effects, ctx: Context<'_>) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         while !effects.requests.is_empty() {
@@ -319,7 +320,7 @@ impl<S: Socket> Shard<S> {
             }
         }
         if effects.pong && !connection.closing {
-            // A pong that nobody asked for means nothing, but it counts as a command.
+            // An unsolicited pong has no effect, but it counts as a command.
             connection.deadlines.pong = 0;
         }
         if effects.needs_retry {

@@ -1,5 +1,5 @@
-//! Measures how busy the shards are, and chooses the shard for the next client. While there are few clients,
-//! they share a shard: a message that stays on one thread wakes no other.
+//! Measures the load of the shards, and picks the shard for the next client. While there are few clients, they share
+//! one shard, because a message that stays on one thread wakes no other.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,21 +7,21 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-/// A thread that works for more than half of the time gets no client while another works less.
+/// A thread with a higher CPU utilization gets no new clients while another is below it.
 const BUSY_PERCENT: u128 = 50;
 
-/// The load of a shard, by which the gateway chooses one for the next client.
+/// The load of one shard.
 #[derive(Debug, Default)]
 pub(super) struct ShardLoad {
     connections: AtomicUsize,
     busy: AtomicBool,
-    /// Whether the gateway takes into account how busy the shard's thread is.
+    /// Whether the shard has its own thread. Only then does its CPU utilization count.
     has_own_thread: bool,
-    /// How many shards there are.
+    /// The total number of shards.
     pub(super) shards: usize,
 }
 
-/// The loads of all shards, in their order.
+/// The loads of all shards, by shard index.
 #[derive(Debug)]
 pub(super) struct ShardLoads {
     shards: Vec<Arc<ShardLoad>>,
@@ -29,8 +29,8 @@ pub(super) struct ShardLoads {
 }
 
 impl ShardLoads {
-    /// The loads of `shards` shards. Each shard gets `clients_per_shard` clients before the next one gets any. `None`:
-    /// all shards share one thread, and clients are spread evenly.
+    /// Creates the loads of `shards` shards. Each shard gets the given number of clients before the next one gets any.
+    /// With `None`, all shards share one thread, and clients are spread evenly.
     pub(super) fn new(shards: usize, clients_per_shard: Option<usize>) -> Self {
         let load = |_| {
             Arc::new(ShardLoad {
@@ -46,7 +46,7 @@ impl ShardLoads {
         self.shards[shard].clone()
     }
 
-    /// All shards, beginning with the one that should have the next client.
+    /// All shard indexes, starting with the best one for the next client.
     pub(super) fn by_preference(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.shards.len()).collect();
         order.sort_by_key(|&shard| {
@@ -64,23 +64,23 @@ impl ShardLoads {
 }
 
 impl ShardLoad {
-    /// A client is on its way to the shard.
+    /// Counts a client that is being dispatched to the shard.
     pub(super) fn add_connection(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A client is gone.
+    /// Counts a client that has disconnected.
     pub(super) fn remove_connection(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// A gauge for the calling thread, which must be the shard's. `None` if all shards share one thread.
+    /// A sampler for the calling thread, which must be the shard's. `None` if all shards share one thread.
     pub(super) fn cpu_sampler(&self) -> Option<CpuSampler> {
         self.has_own_thread.then(CpuSampler::new)
     }
 }
 
-/// Measures how much of its time the calling thread works.
+/// Measures the CPU utilization of the calling thread.
 #[derive(Debug)]
 pub(super) struct CpuSampler {
     sampled_at: Instant,
@@ -92,7 +92,7 @@ impl CpuSampler {
         Self { sampled_at: Instant::now(), cpu_time: thread_cpu_time() }
     }
 
-    /// Notes whether the thread was busy since the last reading.
+    /// Records whether the thread was busy since the last sample.
     pub(super) fn sample(&mut self, load: &ShardLoad) {
         let before = std::mem::replace(self, Self::new());
         let busy = is_busy(
@@ -116,7 +116,7 @@ fn is_busy(cpu_time: Duration, elapsed: Duration) -> bool {
 mod tests {
     use super::*;
 
-    /// The number of clients of each shard after so many more have come.
+    /// Adds clients, and returns the number on each shard.
     fn fill(loads: &ShardLoads, clients: usize) -> Vec<usize> {
         for _ in 0..clients {
             loads.shards[loads.by_preference()[0]].add_connection();
@@ -140,7 +140,7 @@ mod tests {
         loads.shards[0].busy.store(true, Ordering::Relaxed);
         assert_eq!(fill(&loads, 3), [0, 3, 0]);
         loads.shards.iter().for_each(|load| load.busy.store(true, Ordering::Relaxed));
-        assert_eq!(fill(&loads, 6), [3, 3, 3], "evenly, if all are");
+        assert_eq!(fill(&loads, 6), [3, 3, 3], "spread evenly if all are busy");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Finds the clients that read most slowly, for people who look at the node. Nothing here runs unless somebody looks.
+//! Finds the slowest consumers, for operators. It runs only on demand.
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,46 +10,46 @@ use super::shard::ShardCommand;
 use super::socket::Transport;
 use crate::protocol::ids::ClientId;
 
-/// Connections that a shard looks at in one go: other clients wait meanwhile.
+/// Connections that a shard scans in one batch. Its other clients wait meanwhile.
 pub(super) const SCAN_BATCH: usize = 4_096;
-/// Clients in an answer.
+/// Maximum clients in a report.
 pub const SLOW_CONSUMERS_MAX: usize = 20;
 
-/// A client for which something waits.
+/// A client with a non-empty backlog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlowConsumer {
-    /// Its connection.
+    /// The connection id.
     pub client: ClientId,
-    /// Its user.
+    /// The user id.
     pub user: Arc<str>,
     /// Bytes that it hasn't read.
     pub unread_bytes: u64,
-    /// Whether it has taken nothing for at least the time between two pings.
+    /// Whether it has read nothing for at least one ping interval.
     pub stalled: bool,
 }
 
-/// The clients that a search finds, and for how long it kept the threads that serve clients.
+/// The result of a search, and its cost.
 #[derive(Debug, Default)]
 pub struct SlowConsumerReport {
     /// The slowest clients first.
     pub consumers: Vec<SlowConsumer>,
-    /// The time that the search took on these threads.
+    /// The time that the search took on the shard threads.
     pub elapsed: Duration,
 }
 
 /// Searches all connections of a node.
 pub type SlowConsumerSearch = Arc<dyn Fn() -> BoxFuture<'static, SlowConsumerReport> + Send + Sync>;
 
-/// The answer of a shard that has looked at some connections.
+/// A shard's result for one batch of connections.
 #[derive(Debug)]
 pub(super) struct ScanPage {
     pub(super) consumers: Vec<SlowConsumer>,
     pub(super) elapsed: Duration,
-    /// Where to go on; `None` = that was the last connection.
+    /// The index at which to continue; `None` after the last connection.
     pub(super) next: Option<usize>,
 }
 
-/// A search through the connections of these shards.
+/// Returns a search over the connections of these shards.
 pub(super) fn search<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
 ) -> SlowConsumerSearch {
@@ -64,7 +64,7 @@ async fn search_all<T: Transport>(
         let mut next = Some(0);
         while let Some(from) = next {
             let (tx, rx) = oneshot::channel();
-            // A shard that has ended, or is too busy to take an order, has none to tell.
+            // Skip a shard that has stopped, or whose command queue is full.
             if shard.try_send(ShardCommand::FindSlowConsumers(from, tx)).is_err() {
                 break;
             }
@@ -85,7 +85,7 @@ pub(super) fn slowest(mut consumers: Vec<SlowConsumer>) -> Vec<SlowConsumer> {
     consumers
 }
 
-/// Looks at the connections at these places.
+/// Scans one batch of connections, starting at index `from`.
 pub(super) fn scan<'a>(
     from: usize,
     len: usize,
@@ -110,7 +110,7 @@ mod tests {
     fn connections_are_scanned_in_batches_and_the_slowest_are_reported() {
         let user: Arc<str> = "alice".into();
         let len = 2 * SCAN_BATCH + 5;
-        // Every second place is free, and the client at every tenth has something to read.
+        // Every second index is vacant, and the client at every tenth has unread bytes.
         let get = |index: usize| {
             let unread = if index.is_multiple_of(10) { index } else { 0 };
             index.is_multiple_of(2).then_some((&user, ClientId(index as u128), unread, false))

@@ -1,5 +1,5 @@
-//! The traits through which a shard uses a client's socket. In production it is TCP, with or without
-//! [TLS](tls). Tests and simulations bring others, such as the in-memory pair here.
+//! The traits through which a shard uses a client's socket. In production this is TCP, with or without [TLS](tls).
+//! Tests and simulations supply other sockets, such as the in-memory pair in this module.
 use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind, IoSlice, Read as _};
 use std::net::SocketAddr;
@@ -17,34 +17,33 @@ pub mod tls;
 pub use plain::PlainStream;
 use tls::{Certificate, TlsErrorCell};
 
-/// A connected stream, used by one thread. Reading and writing never wait.
+/// A connected, non-blocking stream, used by one thread.
 pub trait Socket: 'static {
-    /// Reads what is there; 0 = the client sends nothing more, `WouldBlock` = nothing now.
+    /// Reads the available bytes. Returns 0 at EOF, and `WouldBlock` if none are available.
     fn try_read(&self, buf: &mut [u8]) -> io::Result<usize>;
-    /// Writes as much as there is room for. Behind a part of a slice, the next call must begin with the rest of
-    /// that slice.
+    /// Writes as much as fits. After a partial write of a slice, the next call must start with the rest of that slice.
     fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
-    /// Tells the client that nothing more comes; it can still be read.
+    /// Shuts down the write half; the socket can still be read.
     fn shutdown_write(&self);
-    /// Breaks the connection when the client's machine has confirmed nothing for so long of what was sent.
+    /// Aborts the connection if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`).
     fn set_user_timeout(&self, timeout: Duration);
-    /// Whether reading may succeed. If not, the task is woken when it may; only the last one that asked is.
+    /// Polls for read readiness. Only the task that polled last is woken.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-    /// The same for writing.
+    /// Polls for write readiness, in the same way.
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Waits until reading may succeed, in one task at a time. Cancel-safe.
+    /// Waits for read readiness, in one task at a time. Cancel-safe.
     fn readable(&self) -> impl Future<Output = io::Result<()>> {
         poll_fn(|context| self.poll_readable(context))
     }
 
-    /// Waits until writing may succeed, in one task at a time. Cancel-safe.
+    /// Waits for write readiness, in one task at a time. Cancel-safe.
     fn writable(&self) -> impl Future<Output = io::Result<()>> {
         poll_fn(|context| self.poll_writable(context))
     }
 }
 
-/// Reads for `AsyncRead`. `wait` waits until reading may succeed.
+/// Implements `AsyncRead` for a socket. `wait` polls for read readiness.
 fn poll_read(
     socket: &impl Socket,
     buf: &mut ReadBuf<'_>,
@@ -62,7 +61,7 @@ fn poll_read(
     }
 }
 
-/// Writes for `AsyncWrite`.
+/// Implements `AsyncWrite` for a socket.
 fn poll_write(
     socket: &impl Socket,
     context: &mut Context<'_>,
@@ -78,29 +77,29 @@ fn poll_write(
     }
 }
 
-/// A stream on its way from the thread that accepted it to the one that will hold it.
+/// A stream in transit from the thread that accepted it to the thread that will own it.
 pub trait Transport: Send + 'static {
     /// The socket that it becomes on that thread.
     type Socket: Socket;
-    /// Makes the socket. Called on the thread that will hold it.
+    /// Creates the socket. Called on the thread that will own it.
     fn attach(self) -> io::Result<Self::Socket>;
 }
 
-/// Accepts streams. Clients first speak HTTP over `Io`.
+/// Accepts connections. They start as HTTP over `Io`.
 pub trait Listener: Send + 'static {
-    /// The stream while HTTP is spoken.
+    /// The stream during the HTTP phase.
     type Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static;
     /// The stream when it becomes a WebSocket.
     type Transport: Transport;
     /// Waits for a client. Cancel-safe.
     fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Io, SocketAddr)>> + Send;
-    /// Takes the stream back after HTTP.
+    /// Converts the stream after the HTTP phase, so that it can move to a shard.
     fn detach(io: Self::Io) -> io::Result<Self::Transport>;
-    /// Where the stream notes what is wrong with its client's TLS.
+    /// The cell in which the stream records its client's TLS error.
     fn tls_error(_: &Self::Io) -> TlsErrorCell {
         TlsErrorCell::default()
     }
-    /// The certificate that it shows to clients, if it speaks TLS.
+    /// The certificate that it presents to clients, if it uses TLS.
     fn certificate(&self) -> Option<Arc<Certificate>> {
         None
     }
@@ -110,8 +109,8 @@ impl Socket for TcpStream {
     fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
         let socket = socket2::SockRef::from(self);
         let mut read = 0;
-        // A read that doesn't fill the buffer took all there was, except with urgent data, which no client
-        // sends. `WouldBlock` lets the next try end without a system call.
+        // A short read has drained the socket, except with TCP urgent data, which no client sends. Returning
+        // `WouldBlock` clears the readiness, which saves the next attempt a system call.
         let result = self.try_io(Interest::READABLE, || {
             read = (&*socket).read(buf)?;
             let more = read == 0 || read == buf.len();
@@ -129,22 +128,22 @@ impl Socket for TcpStream {
     }
 
     fn shutdown_write(&self) {
-        // An error means that the client is gone, and reading will tell.
+        // An error means that the client has disconnected, which the next read reports.
         let _shut_down = socket2::SockRef::from(self).shutdown(std::net::Shutdown::Write);
     }
 
     #[cfg(target_os = "linux")]
     fn set_user_timeout(&self, timeout: Duration) {
-        // An error means that the client is gone, and reading will tell.
+        // An error means that the client has disconnected, which the next read reports.
         let _set = socket2::SockRef::from(self).set_tcp_user_timeout(Some(timeout));
     }
 
-    // Here the system decides, which may take a quarter of an hour.
+    // The operating system's default applies, which can be 15 minutes.
     #[cfg(not(target_os = "linux"))]
     fn set_user_timeout(&self, _: Duration) {}
 
-    // Each connection waits in a future that calls this. The library's own futures are larger, because they let
-    // several tasks wait at once.
+    // Each connection waits in a future that calls this. tokio's own futures are larger, because they support several
+    // waiting tasks.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_read_ready(context)
     }
@@ -154,7 +153,7 @@ impl Socket for TcpStream {
     }
 }
 
-/// A TCP stream that belongs to no runtime.
+/// A TCP stream that isn't registered with a runtime.
 impl Transport for std::net::TcpStream {
     type Socket = TcpStream;
 
@@ -169,7 +168,7 @@ impl Listener for TcpListener {
 
     async fn accept(&mut self) -> io::Result<(PlainStream, SocketAddr)> {
         let (stream, from) = Self::accept(self).await?;
-        // Deliveries are small and written whole: waiting to fill a packet only delays them.
+        // Deliveries are small and written in one piece, so Nagle's algorithm would only delay them.
         stream.set_nodelay(true)?;
         Ok((PlainStream::new(stream), from))
     }

@@ -1,8 +1,9 @@
-//! The place of an `EventSource` in its channels, as the id of an event. A browser keeps the last id, and sends it when it
-//! connects again. So it gets what it missed at any node, though it always repeats its first request.
+//! Encodes the stream positions of an `EventSource` as the id of a server-sent event. A browser stores the last id and
+//! sends it as `Last-Event-ID` when it reconnects. So it recovers missed publications on any node, although it always
+//! repeats its original request.
 //!
-//! Publications are framed once for all clients, so the id comes behind them, in an event of its own that looks like a
-//! ping. If a connection breaks between the two, the client gets the publication again; it never misses one.
+//! Publications are framed once for all clients, so the id follows them in a separate event that looks like a ping. If
+//! the connection breaks between the two, the client receives the publication twice; it never misses one.
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -14,35 +15,35 @@ use crate::memory::{MemoryBudget, MemoryTracker};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
 
-/// Channels in an id. No client has more.
+/// Maximum channels in an id. No client has more.
 const CHANNELS_MAX: usize = 4096;
-/// With more channels, an id is longer than most messages, and the client gets it once a tick at most.
+/// With more channels, an id is longer than most messages, so it is sent at most once per tick.
 const SHORT_ID_CHANNELS_MAX: usize = 32;
-/// Bytes of a channel's hash. With a thousand channels, two are the same once in a billion times.
+/// Length of a channel hash. With a thousand channels, the probability of a collision is about one in a billion.
 const HASH_BYTES: usize = 6;
-/// Milliseconds after which a client comes back whose stream has broken. Browsers wait for some seconds unless they are
-/// told, and all clients of a node that ends would come back at the same moment.
+/// The reconnect delay after a broken stream, picked at random from this range. By default, browsers wait a fixed few
+/// seconds, so all clients of a stopped node would reconnect at the same moment.
 const RETRY_AFTER_MS: std::ops::RangeInclusive<u16> = 1_000..=4_000;
-/// Bytes of memory for one place.
+/// Memory used by one position, in bytes.
 pub(super) const POSITION_BYTES: usize = 96;
 
-/// See the module.
+/// The positions of one `EventSource` in its channels.
 #[derive(Debug)]
 pub(super) struct SseCursor {
-    /// By the hash of the channel's name.
+    /// Keyed by the hash of the channel name.
     positions: BTreeMap<u64, Position>,
-    /// Whether the client came with an id.
+    /// Whether the client connected with an id.
     is_reconnect: bool,
-    /// Whether the client doesn't know all places.
+    /// Whether positions have changed since the last id was sent.
     dirty: bool,
-    /// The tick at which it was last told; `None` = not yet.
+    /// The tick at which the last id was sent; `None` before the first.
     sent_at: Option<u64>,
-    /// Counts the places with which the client came. Its subscriptions count for the others.
+    /// Accounts for the memory of the positions that the client sent. Its subscriptions account for the others.
     _initial_memory: MemoryTracker,
 }
 
 impl SseCursor {
-    /// The bookmark of a client that sent this id, if any. One that no node made counts as none.
+    /// Creates the cursor from the id that the client sent, if any. An id that no node generated is ignored.
     pub(super) fn new(id: Option<&[u8]>, memory: &MemoryBudget) -> Self {
         let positions = id.and_then(decode);
         let is_reconnect = positions.is_some();
@@ -55,35 +56,35 @@ impl SseCursor {
         self.is_reconnect
     }
 
-    /// The position that the client has in a channel.
+    /// The client's position in a channel.
     pub(super) fn position(&self, channel: &Channel) -> Option<Position> {
         self.positions.get(&hash(channel)).copied()
     }
 
-    /// Notes where a subscription begins that the client can continue.
+    /// Records the start position of a recoverable subscription.
     pub(super) fn insert(&mut self, channel: &Channel, position: Position) {
         self.positions.insert(hash(channel), position);
         self.dirty = true;
     }
 
-    /// Notes how far the client comes with what it is sent next.
+    /// Records the position that the client reaches with the frames that are sent next.
     pub(super) fn advance(&mut self, channel: &Channel, position: Position) {
         if let Some(stored) = self.positions.get_mut(&hash(channel)) {
             (*stored, self.dirty) = (position, true);
         }
     }
 
-    /// Forgets a channel.
+    /// Removes the position of a channel.
     pub(super) fn remove(&mut self, channel: &Channel) {
         self.dirty |= self.positions.remove(&hash(channel)).is_some();
     }
 
-    /// Whether the client must still be told where it is.
+    /// Whether the client still needs an updated id.
     pub(super) fn is_dirty(&self) -> bool {
         self.dirty
     }
 
-    /// The event that tells it; `None` if there is nothing new, or if that has time until the next tick.
+    /// Returns the event with the current id; `None` if nothing has changed, or if the id must wait for the next tick.
     pub(super) fn take_event(&mut self, now: u64) -> Option<Bytes> {
         if !self.dirty
             || (self.positions.len() > SHORT_ID_CHANNELS_MAX && self.sent_at == Some(now))
@@ -103,7 +104,7 @@ fn hash(channel: &Channel) -> u64 {
     xxh3_64(channel.as_str().as_bytes()) >> (64 - 8 * HASH_BYTES)
 }
 
-/// Places as text. Nodes that own streams are named once, because a few own them all.
+/// Encodes positions as an id. Each stream owner is listed only once, because a few nodes own all streams.
 fn encode(positions: &BTreeMap<u64, Position>) -> String {
     let mut owners: Vec<Incarnation> = positions.values().map(|it| it.epoch.epoch.owner).collect();
     owners.sort_unstable();
@@ -121,7 +122,7 @@ fn encode(positions: &BTreeMap<u64, Position>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Reads what [`encode`] made.
+/// Decodes the output of [`encode`].
 fn decode(id: &[u8]) -> Option<BTreeMap<u64, Position>> {
     let bytes = URL_SAFE_NO_PAD.decode(id).ok()?;
     let mut rest = &bytes[..];
@@ -146,7 +147,7 @@ fn decode(id: &[u8]) -> Option<BTreeMap<u64, Position>> {
     Some(positions)
 }
 
-/// Writes a number in as few bytes as it needs, seven bits in each.
+/// Appends a varint (LEB128).
 fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         bytes.push(number as u8 | 0x80);
@@ -155,7 +156,7 @@ fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number as u8);
 }
 
-/// Takes a number that [`put_varint`] wrote.
+/// Consumes a varint that [`put_varint`] wrote.
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
@@ -184,9 +185,9 @@ mod tests {
     }
 
     fn id(sse_cursor: &mut SseCursor, now: u64) -> Option<String> {
-        let event = String::from_utf8(sse_cursor.take_event(now)?.into()).expect("text");
+        let event = String::from_utf8(sse_cursor.take_event(now)?.into()).expect("UTF-8");
         let (_, id) = event.split_once("id: ").expect("an id");
-        Some(id.strip_suffix("\ndata: {}\n\n").expect("no news").to_owned())
+        Some(id.strip_suffix("\ndata: {}\n\n").expect("an empty payload").to_owned())
     }
 
     #[test]
@@ -199,13 +200,13 @@ mod tests {
         }
         sse_cursor.advance(&channel(7), position(1 << 100, u64::MAX));
         sse_cursor.advance(&channel(100), position(1, 1));
-        let id = id(&mut sse_cursor, 1).expect("it is new");
+        let id = id(&mut sse_cursor, 1).expect("positions have changed");
         assert!(id.len() < 2_100, "{} bytes for 100 channels", id.len());
         let resumed = SseCursor::new(Some(id.as_bytes()), &memory);
         assert!(resumed.is_reconnect());
         assert_eq!(resumed.position(&channel(7)), Some(position(1 << 100, u64::MAX)));
         assert_eq!(resumed.position(&channel(99)), Some(position(0, 99)));
-        assert_eq!(resumed.position(&channel(100)), None, "it can't be continued");
+        assert_eq!(resumed.position(&channel(100)), None, "the subscription isn't recoverable");
         assert_eq!(memory.used_by(MemoryCategory::Clients), 100 * POSITION_BYTES as u64);
     }
 

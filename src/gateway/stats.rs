@@ -1,16 +1,16 @@
-//! Counters of a gateway, for metrics: plain atomics that shards add to once a batch.
+//! The gateway's counters for metrics: plain atomics that shards update once per batch.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::refusals::Refusals;
 use crate::latency::LatencyHistogram;
 
-/// A value that only grows, or a level.
+/// A monotonic counter or a gauge.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// The value now.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -27,7 +27,7 @@ impl Counter {
 /// The counters of a gateway.
 #[derive(Debug, Default)]
 pub struct GatewayStats {
-    /// Connections now (a level).
+    /// Open connections (a gauge).
     pub connections: Counter,
     /// Connections opened.
     pub connections_opened: Counter,
@@ -35,7 +35,7 @@ pub struct GatewayStats {
     pub handshakes_refused: Counter,
     /// Commands read.
     pub commands: Counter,
-    /// Frames handed to connections because of a delivery.
+    /// Frames queued for connections by deliveries.
     pub deliveries: Counter,
     /// Bytes read from clients.
     pub bytes_in: Counter,
@@ -43,39 +43,39 @@ pub struct GatewayStats {
     pub bytes_out: Counter,
     /// Connections closed because they read too slowly (3008).
     pub closed_slow: Counter,
-    /// Publications that clients missed because the oldest are dropped for those that read too slowly.
+    /// Publications dropped for slow consumers, oldest first.
     pub dropped_oldest: Counter,
-    /// Publications that clients missed because a later one of the channel came before they had read.
+    /// Publications dropped because a newer one in the channel superseded them before the client had read them.
     pub dropped_replaced: Counter,
-    /// Requests for history or presence that waited until the client had read earlier answers.
+    /// History or presence requests that were delayed until the client had read earlier replies.
     pub reads_delayed: Counter,
-    /// Times that a shard stopped reading from a client until the client had read its answers.
+    /// Times that a shard paused reading from a client until the client had read its replies.
     pub held_back: Counter,
-    /// Connections closed because they broke a rule or limit (3501, 3013, framing).
+    /// Connections closed for violating the protocol or a limit (3501, 3013, framing).
     pub closed_bad: Counter,
-    /// Connections closed because no pong came (3012).
+    /// Connections closed after a pong timeout (3012).
     pub closed_silent: Counter,
     /// Times that a shard lost messages and closed its connections.
     pub overflows: Counter,
-    /// Clients told to connect again, perhaps to another node, because this one had too many (3011).
+    /// Clients asked to reconnect, possibly to another node, because this one had too many (3011).
     pub moved: Counter,
-    /// Subscriptions ended with 2500, so that the client learns a new epoch.
+    /// Subscriptions closed with 2500, so that the client learns a new epoch.
     pub resubscribes: Counter,
-    /// How long publications of clients took until they were answered.
+    /// The latency from a client's publish command to its reply.
     pub publish_latency: LatencyHistogram,
-    /// How long publications took until all subscribers on a thread were written to.
+    /// The latency until a publication was written to all subscribers on a thread.
     pub delivery_latency: LatencyHistogram,
     /// Refusals of clients by cause.
     pub refusals: Arc<Refusals>,
 }
 
 impl GatewayStats {
-    /// All counters are 0, except `refusals`, which other parts count.
+    /// Creates zeroed counters. `refusals` is shared with other components.
     pub(super) fn new(refusals: Arc<Refusals>) -> Self {
         Self { refusals, ..Self::default() }
     }
 
-    /// Every counter with the name that metrics give it, and whether it is a level.
+    /// Every counter: its metric name, whether it is a gauge, and its value.
     pub fn all(&self) -> Vec<(&'static str, bool, u64)> {
         let counters = [
             ("connections", true, self.connections.get()),

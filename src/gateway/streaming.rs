@@ -1,5 +1,6 @@
-//! Feeds: HTTP answers without end, by which clients receive that can't use WebSocket. A feed begins with the
-//! client's connect command. Its further commands come in requests of their own; see [`super::post`].
+//! The HTTP streaming and server-sent events transports, for clients that can't use WebSocket. The client receives
+//! through a long-lived streaming response. The opening request has the connect command; later commands arrive in
+//! separate requests, see [`super::post`].
 use std::sync::Arc;
 
 use axum::Router;
@@ -25,25 +26,25 @@ use super::ws::MESSAGE_BYTES_MAX;
 use crate::protocol::client::Format;
 use crate::request_body::{self, BodyError};
 
-/// The paths of feeds: HTTP streaming, server-sent events, and these for clients that only receive.
+/// The paths for HTTP streaming, server-sent events, and unidirectional server-sent events.
 const PATHS: [(&str, WireFormat); 3] = [
     ("/connection/http_stream", WireFormat::JsonStream),
     ("/connection/sse", WireFormat::Sse),
     (UNI_SSE_PATH, WireFormat::UniSse),
 ];
-/// The path for the `EventSource` of a browser.
+/// The path for a browser's `EventSource`.
 pub(super) const UNI_SSE_PATH: &str = "/connection/uni_sse";
 /// The content type of server-sent events.
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
-/// The header in which an `EventSource` that comes back names the last event that it got.
+/// The header in which a reconnecting `EventSource` sends the id of the last event that it received.
 const LAST_EVENT_ID: &str = "last-event-id";
 /// The content type of Protobuf, as SDKs send it.
 const PROTOBUF: &str = "application/octet-stream";
-/// Longest body of a request. Commands that come by post are a text in JSON, where each quote and each backslash
-/// takes two bytes. The rest is for the address.
+/// Maximum size of a request body. An emulation request has the commands in a JSON string, where each quote and
+/// backslash takes two bytes. The rest is for the connection's address.
 pub(super) const BODY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX + 1024;
 
-/// The routes for feeds.
+/// The routes for streaming responses.
 pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
     PATHS.into_iter().fold(Router::new(), |routes, (path, wire)| {
         let open = get(open::<L>).post(open::<L>).options(preflight::<L, WireFormat>);
@@ -51,7 +52,7 @@ pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
     })
 }
 
-/// Answers a request for a feed.
+/// Handles a request for a streaming response.
 async fn open<L: Listener>(
     State((frontend, wire)): State<(Arc<Frontend<L>>, WireFormat)>,
     request: Request,
@@ -65,7 +66,7 @@ async fn open<L: Listener>(
         return frontend.refuse(refused);
     }
     if head.method == Method::HEAD {
-        // It asks what there is, and wants none of it.
+        // A HEAD request gets the headers, and opens no stream.
         return with_cors(&head.headers, response_head(wire));
     }
     match accept(&frontend, wire, &head, body).await {
@@ -76,14 +77,14 @@ async fn open<L: Listener>(
                 .await
         }
         Err(refused) => {
-            // An SDK that gets no stream tries another way.
+            // An SDK falls back to another transport after an error status.
             let from_event_source = wire == WireFormat::UniSse && is_event_source(&head.headers);
             with_cors(&head.headers, frontend.refuse_client(from_event_source, refused))
         }
     }
 }
 
-/// The client's connect command: the body of its request, or a parameter if it can't send a body.
+/// Reads the client's connect command from the request body, or from a query parameter if the client can't send a body.
 async fn read_connect_request<L: Listener>(
     frontend: &Frontend<L>,
     head: &Parts,
@@ -104,7 +105,7 @@ pub(super) fn is_protobuf(headers: &HeaderMap) -> bool {
     header_str(headers, header::CONTENT_TYPE) == PROTOBUF
 }
 
-/// Refuses a request whose body wasn't read to its end.
+/// Refuses a request whose body couldn't be read completely.
 pub(super) fn refuse_body(error: BodyError) -> RefusedRequest {
     let (status, cause) = match error {
         BodyError::Timeout => (StatusCode::REQUEST_TIMEOUT, Cause::Stale),
@@ -119,7 +120,7 @@ pub(super) fn bad_request(message: impl Into<String>) -> RefusedRequest {
     RefusedRequest::new(StatusCode::BAD_REQUEST, Cause::Command, message)
 }
 
-/// Lets a client in when its request is whole. Its address is counted first.
+/// Admits a client once its request is complete. The limits of its address are checked first.
 async fn accept<L: Listener>(
     frontend: &Frontend<L>,
     wire: WireFormat,
@@ -134,7 +135,7 @@ async fn accept<L: Listener>(
         Some(payload) if is_text && std::str::from_utf8(&payload).is_err() => {
             return Err(bad_request("the request isn't UTF-8"));
         }
-        // Without a token, the client may still be let in as an anonymous one.
+        // A client without a token may still be admitted as anonymous.
         payload if wire.is_unidirectional() => {
             connect_command(payload.as_deref().unwrap_or(b"{}")).map_err(bad_request)?
         }
@@ -150,7 +151,7 @@ async fn accept<L: Listener>(
     let rules = frontend.rules.load();
     let headers = rules.hooks.capture_headers(&head.headers, from);
     let sse_cursor = (wire == WireFormat::UniSse).then(|| {
-        // A browser that comes back repeats its address, and has got more since.
+        // A reconnecting browser repeats its original URL, so the header is newer than the parameter.
         let id = head.headers.get(LAST_EVENT_ID).map(HeaderValue::as_bytes);
         let id = id.or(last_event_id.as_deref().map(str::as_bytes));
         Box::new(SseCursor::new(id, &rules.memory))
@@ -164,7 +165,7 @@ async fn accept<L: Listener>(
     })
 }
 
-/// The head of a feed. The end of the connection ends it.
+/// The head of a streaming response. The body ends when the connection closes.
 fn response_head(wire: WireFormat) -> Response {
     let content_type = match wire {
         WireFormat::JsonStream => "application/x-ndjson",
@@ -174,7 +175,7 @@ fn response_head(wire: WireFormat) -> Response {
     let headers = [
         (header::CONTENT_TYPE.as_str(), content_type),
         (header::CONNECTION.as_str(), "close"),
-        // Proxies that keep or pack parts of an answer would delay messages.
+        // Proxies that buffer or compress the response would delay messages.
         (header::CACHE_CONTROL.as_str(), "no-store, no-transform"),
         ("x-accel-buffering", "no"),
     ];

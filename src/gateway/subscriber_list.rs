@@ -1,5 +1,4 @@
-//! Tells who is subscribed to a channel on this node, for people who look at it. It needs no presence, and nothing here
-//! runs unless somebody looks.
+//! Lists the local subscribers of a channel, for operators. It doesn't need presence, and runs only on demand.
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -10,15 +9,15 @@ use super::socket::Transport;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::ClientId;
 
-/// Subscribers in an answer: enough for a person.
+/// Maximum subscribers in a response: enough for a human reader.
 pub const LISTED_SUBSCRIBERS_MAX: usize = 50;
 
 /// A client that is subscribed to a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriberInfo {
-    /// Its connection.
+    /// The connection id.
     pub client: ClientId,
-    /// Its user; empty = anonymous.
+    /// The user id; empty if anonymous.
     pub user: Arc<str>,
 }
 
@@ -26,7 +25,7 @@ pub struct SubscriberInfo {
 pub type SubscriberLister =
     Arc<dyn Fn(Channel) -> BoxFuture<'static, Vec<SubscriberInfo>> + Send + Sync>;
 
-/// Asks these shards.
+/// Returns a lister that queries these shards.
 pub(super) fn subscriber_lister<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
 ) -> SubscriberLister {
@@ -40,7 +39,7 @@ async fn list<T: Transport>(
     let mut subscribers = Vec::new();
     for shard in shards {
         let (tx, rx) = oneshot::channel();
-        // A shard that has ended, or is too busy to take an order, has none to tell.
+        // Skip a shard that has stopped, or whose command queue is full.
         if shard.try_send(ShardCommand::ListSubscribers(channel.clone(), tx)).is_ok() {
             subscribers.extend(rx.await.unwrap_or_default());
         }

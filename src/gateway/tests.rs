@@ -1,4 +1,4 @@
-//! Tests the gateway as its clients see it, with real handshakes, frames and shards. The cores are fake.
+//! Tests the gateway as its clients see it, with real handshakes, frames and shards. The state machines are fake.
 mod control_commands;
 mod event_source;
 pub(crate) mod fake_core;

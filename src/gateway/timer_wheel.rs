@@ -1,12 +1,12 @@
-//! A timer wheel: one for all connections of a shard instead of a timer each. Deadlines are in ticks
-//! of the shard; it never reads a clock.
+//! A timer wheel that all connections of a shard share, instead of one timer each. Deadlines are in shard ticks; the
+//! wheel never reads a clock.
 use std::time::Duration;
 
-/// How often a shard looks for work that is due.
+/// How often a shard checks for expired timers.
 pub(super) const TICK: Duration = Duration::from_millis(250);
-/// Ticks of [`TICK`] a second.
+/// Ticks of [`TICK`] per second.
 pub(super) const TICKS_PER_SECOND: u64 = 4;
-/// Ticks ahead that the wheel reaches; later deadlines come up early and are set again.
+/// The horizon of the wheel, in ticks. Later deadlines fire early and are rescheduled.
 const BUCKETS: u64 = 128;
 
 /// A duration in ticks, rounded up.
@@ -28,13 +28,13 @@ impl<K> Default for TimerWheel<K> {
 }
 
 impl<K> TimerWheel<K> {
-    /// The tick at which a key that is due at `due` comes up: the next tick at the earliest, and the last one
-    /// within reach at the latest.
+    /// The tick at which a key with the deadline `due` fires: no earlier than the next tick, and no later than the
+    /// horizon.
     pub(super) fn clamp_to_horizon(&self, due: u64) -> u64 {
         due.clamp(self.now + 1, self.now + BUCKETS - 1)
     }
 
-    /// Sets a key for a tick that is within reach.
+    /// Schedules a key for a tick, clamped to the horizon.
     pub(super) fn insert(&mut self, tick: u64, key: K) {
         let tick = self.clamp_to_horizon(tick);
         self.buckets[(tick % BUCKETS) as usize].push(key);
@@ -45,7 +45,7 @@ impl<K> TimerWheel<K> {
         self.now
     }
 
-    /// Goes on by one tick and returns its keys.
+    /// Advances by one tick, and returns the keys that fire.
     pub(super) fn advance(&mut self) -> Vec<K> {
         self.now += 1;
         std::mem::take(&mut self.buckets[(self.now % BUCKETS) as usize])

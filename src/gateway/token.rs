@@ -1,4 +1,4 @@
-//! Tokens (JWT): which keys a node accepts, and what the tokens of clients say. The gateway reads them when a
+//! JWT verification: the keys that a node accepts, and the claims of client tokens. The gateway verifies a token when a
 //! client connects, subscribes, or refreshes either.
 use std::borrow::Cow;
 
@@ -32,54 +32,55 @@ use claims::RawClaims;
 use jwks::SignatureCheck;
 use parse::{decode_part, excerpt, parse_part};
 
-/// Seconds by which the clock of the service that signs tokens may differ from this node's. Connections and
-/// subscriptions stay open for so long after the end of their token.
+/// The tolerated clock skew between the token issuer and this node, in seconds. Connections and subscriptions stay open
+/// this long after their token expires.
 pub const LEEWAY_SECONDS: u64 = 30;
-/// How long a connection or a subscription outlives its token at most, while the key of the next token can't be fetched.
+/// The maximum time that a connection or a subscription outlives its token while the key for the next token can't be
+/// fetched.
 pub const OUTAGE_SECONDS: u64 = 12 * 3600;
-/// Longest user id in bytes that any configuration allows; `client.user_bytes_max` says how long it may be.
+/// The upper bound for `client.user_bytes_max`, the maximum size of a user id in bytes.
 pub const USER_BYTES_MAX: usize = 1024;
-/// No clock is further ahead. A later `iat` isn't in seconds, so it is ignored.
+/// The largest plausible clock skew. An `iat` further in the future isn't in seconds, so it is ignored.
 const AHEAD_SECONDS_MAX: u64 = 365 * 24 * 3600;
 
-/// Why a token isn't accepted. Clients get the text as their close reason, so it is short.
+/// Why a token is rejected. The text is short, because clients receive it as their close reason.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// Its time is over: the client should get a new one.
+    /// The token has expired. The client should get a new one.
     #[error("it expired {0} s ago")]
     Expired(u64),
-    /// By this node's clock, its time hasn't come: a new one may be better.
-    #[error("its {claim} lies {seconds} s ahead of this server's clock")]
+    /// The token isn't valid yet by this node's clock. A new one may be.
+    #[error("its {claim} is {seconds} s ahead of this server's clock")]
     NotYetValid {
         /// `nbf` or `iat`.
         claim: &'static str,
-        /// Seconds until then.
+        /// Seconds until the token becomes valid.
         seconds: u64,
     },
-    /// It isn't a JWT.
+    /// The token isn't a well-formed JWT.
     #[error("it isn't a JWT: {0}")]
     Malformed(String),
-    /// The node has no key to check it with.
+    /// The node has no verification key.
     #[error("this server has no key for tokens (token.hmac_secret, token.keys, token.jwks_url)")]
     NoKey,
-    /// No key of this node made the signature.
+    /// None of this node's keys matches the signature.
     #[error("it is signed with another secret or key than this server has for {0}")]
     InvalidSignature(String),
-    /// The key must be fetched first: the same token may be accepted soon.
+    /// The key must be fetched first. The same token may be accepted soon.
     #[error("the key that signed it is still being fetched from token.jwks_url")]
     Fetching,
-    /// The same, but the keys can't be fetched at present.
+    /// The key must be fetched first, but the JWKS endpoint is unreachable.
     #[error("the key that signed it isn't known yet, and token.jwks_url can't be reached")]
     Unreachable,
-    /// It is signed with an algorithm for which there is no key.
+    /// The node has no key for the token's algorithm.
     #[error("it is signed with {found}; {expected} is expected")]
     Algorithm {
-        /// The algorithm that the token names.
+        /// The algorithm in the token's header.
         found: String,
-        /// Those of the keys.
+        /// The algorithms of the node's keys.
         expected: String,
     },
-    /// A claim has the wrong value.
+    /// A claim has an invalid value.
     #[error("{0}")]
     Claim(String),
 }
@@ -97,8 +98,8 @@ impl TokenError {
         }
     }
 
-    /// Whether another token may be accepted. Services get new keys, and correct their claims, while clients keep old
-    /// tokens. Only a node without any key accepts none.
+    /// Whether another token may be accepted. Backends rotate keys and fix claims while clients still hold old tokens.
+    /// Only a node without any key accepts no token.
     pub fn is_retryable_with_new_token(&self) -> bool {
         *self != Self::NoKey
     }
@@ -115,7 +116,7 @@ struct TokenHeader<'a> {
     alg: Cow<'a, str>,
     #[serde(borrow)]
     kid: Option<&'a RawValue>,
-    /// Extensions without which the token has another meaning (RFC 7515, 4.1.11).
+    /// Critical extensions that change the token's meaning (RFC 7515, 4.1.11).
     #[serde(borrow)]
     crit: Option<&'a RawValue>,
 }
@@ -123,13 +124,13 @@ struct TokenHeader<'a> {
 /// The claims of a token of either kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Token {
-    /// For connecting.
+    /// A connect token.
     Connect(ConnectClaims),
-    /// For subscribing to one channel.
+    /// A subscription token for one channel.
     Subscription(SubscriptionClaims),
 }
 
-/// The user whom a token names, whether or not anybody may believe it: for people who look why it was refused.
+/// The `sub` claim of a token, without verification. Use it only to diagnose why the token was refused.
 pub(super) fn unverified_user(token: &str) -> Option<Box<str>> {
     #[derive(Deserialize)]
     struct SubjectClaim {
@@ -141,31 +142,32 @@ pub(super) fn unverified_user(token: &str) -> Option<Box<str>> {
     (!sub.is_empty()).then(|| sub.into())
 }
 
-/// Verifies tokens. Each key has one algorithm, which never comes from a token's header. The default accepts no
-/// token.
+/// Verifies tokens. Each key has one algorithm, which never comes from a token's header. The default verifier accepts
+/// no token.
 #[derive(Clone, Debug, Default)]
 pub struct TokenVerifier {
-    /// The keys of the configuration.
+    /// The statically configured keys.
     pub keys: Vec<Key>,
-    /// The keys that another server publishes.
+    /// The keys fetched from a JWKS endpoint.
     pub jwks: Option<KeySet>,
-    /// A value that the claim `aud` must have, if it matters.
+    /// A value that the `aud` claim must contain, if set.
     pub audience: Option<String>,
-    /// The value that the claim `iss` must have, if it matters.
+    /// The required value of the `iss` claim, if set.
     pub issuer: Option<String>,
-    /// Clients need a subscription token for channels whose names begin so.
+    /// Channels with this name prefix require a subscription token.
     pub private_prefix: Option<String>,
-    /// Whether a connect token must have the claim `sub`. An empty one says that the client has no user.
+    /// Whether a connect token must have a `sub` claim. An empty one means an anonymous client.
     pub requires_user: bool,
 }
 
 impl TokenVerifier {
-    /// Verifies tokens that are signed with this secret by HS256.
+    /// Creates a verifier for HS256 tokens that are signed with this secret.
     pub fn new(secret: &[u8]) -> Self {
         Self { keys: vec![Key::hs256(secret)], ..Self::default() }
     }
 
-    /// Checks signature, times, audience and issuer of a token. `now` in seconds of the Unix epoch.
+    /// Verifies a token's signature, times, audience and issuer, and returns its claims. `now` is in seconds since the
+    /// Unix epoch.
     pub fn decode(&self, token: &str, now: u64) -> Result<Token, TokenError> {
         let (claims, purpose) = self.verify_signature(token)?;
         let json = decode_part(claims, "claims")?;
@@ -176,7 +178,7 @@ impl TokenVerifier {
                 Ok(Token::Subscription(claims.subscription_claims(channel, &json, now)?))
             }
             None if purpose == Some(TokenPurpose::Subscribe) => Err(TokenError::Claim(
-                "it has no channel claim, and the key that signed it is for subscription tokens"
+                "it has no channel claim, and its signing key is only for subscription tokens"
                     .to_owned(),
             )),
             None if self.requires_user && !claims.has_user() => Err(TokenError::Claim(
@@ -187,19 +189,19 @@ impl TokenVerifier {
         }
     }
 
-    /// The claims of a connect token. A token for a channel is none: its owner may have less than all that the
-    /// user may do.
+    /// Verifies a connect token and returns its claims. A subscription token is rejected, because its bearer may not
+    /// have all of the user's permissions.
     pub fn verify(&self, token: &str, now: u64) -> Result<ConnectClaims, TokenError> {
         match self.decode(token, now)? {
             Token::Connect(claims) => Ok(claims),
             Token::Subscription(_) => Err(TokenError::Claim(
-                "it has a channel claim, so it is a subscription token, and no connect token"
+                "it has a channel claim, so it is a subscription token, not a connect token"
                     .to_owned(),
             )),
         }
     }
 
-    /// The claims of a subscription token.
+    /// Verifies a subscription token and returns its claims.
     pub fn verify_subscription(
         &self,
         token: &str,
@@ -208,7 +210,7 @@ impl TokenVerifier {
         match self.decode(token, now)? {
             Token::Subscription(claims) => Ok(claims),
             Token::Connect(_) => Err(TokenError::Claim(
-                "it has no channel claim, so it is no subscription token".to_owned(),
+                "it has no channel claim, so it is not a subscription token".to_owned(),
             )),
         }
     }
@@ -218,7 +220,7 @@ impl TokenVerifier {
         self.private_prefix.as_ref().is_some_and(|prefix| channel.starts_with(prefix.as_str()))
     }
 
-    /// Checks a token's signature. Returns the claims, still encoded, and what the key is for.
+    /// Verifies a token's signature. Returns the claims, still encoded, and the key's purpose.
     fn verify_signature<'a>(
         &self,
         token: &'a str,
@@ -227,15 +229,13 @@ impl TokenVerifier {
         let parts = parts
             .and_then(|(signed, signature)| Some((signed, signature, signed.split_once('.')?)));
         let Some((message, signature, (header, claims))) = parts else {
-            return Err(TokenError::Malformed(
-                "three parts with dots between are expected".to_owned(),
-            ));
+            return Err(TokenError::Malformed("expected three parts separated by dots".to_owned()));
         };
         let header = decode_part(header, "header")?;
         let TokenHeader { alg, kid, crit } = parse_part(&header, "header")?;
         if let Some(crit) = crit {
             let reason = format!(
-                "its header demands {} by crit, and no extension is known here",
+                "its crit header requires {}, but no extensions are supported",
                 excerpt(crit.get())
             );
             return Err(TokenError::Malformed(reason));
@@ -247,7 +247,7 @@ impl TokenVerifier {
             self.keys.iter().filter(|key| key.algorithm.name() == alg).filter(id_matches);
         let mut signers = candidates.filter(|key| verifies(key));
         if let Some(first) = signers.next() {
-            // The same key may stand there again, for both kinds.
+            // The same key may be configured a second time, for both kinds of token.
             let purpose = first.purpose.filter(|_| signers.all(|key| key.purpose.is_some()));
             return Ok((claims, purpose));
         }
@@ -259,7 +259,7 @@ impl TokenVerifier {
         }
     }
 
-    /// Why no key fits.
+    /// The error for a token that no key verifies.
     fn signature_error(&self, algorithm: &str) -> TokenError {
         let mut names: Vec<&str> = self.keys.iter().map(|key| key.algorithm.name()).collect();
         if self.jwks.is_some() {

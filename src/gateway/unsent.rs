@@ -1,5 +1,5 @@
-//! Counts for the node's memory budget what the clients of a shard haven't read yet. A frame that waits for
-//! many clients counts once. Frames that can be written at once don't count.
+//! Charges the unsent output of a shard's clients to the node's memory budget. A frame that is queued for many clients
+//! counts once. Frames that can be written immediately don't count.
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
@@ -8,17 +8,17 @@ use bytes::Bytes;
 use super::backlog::Backlog;
 use crate::memory::{MemoryBudget, MemoryTracker};
 
-/// After so many further bytes of frames, the shard looks which frames no client waits for any more.
+/// After this many additional bytes of frames, the shard sweeps the frames that no backlog references.
 const SWEEP_INTERVAL_BYTES: u64 = 8 * 1024 * 1024;
 
-/// See the module.
+/// The memory accounting for a shard's backlogs.
 #[derive(Debug)]
 pub(super) struct Unsent {
     tracker: MemoryTracker,
-    /// Deliveries that wait for a client, by the address of their end. A client that has got the beginning of
-    /// a frame holds only the rest, which has the same end.
+    /// Queued deliveries, keyed by their end address. After a partial write, a backlog holds only the rest of a frame,
+    /// which has the same end address.
     frames: HashMap<usize, Bytes>,
-    /// When so many bytes are in use, the shard looks at the frames.
+    /// The usage in bytes that triggers the next sweep.
     sweep_at: u64,
 }
 
@@ -31,7 +31,7 @@ impl Unsent {
         }
     }
 
-    /// Counts a delivery until no client waits for it.
+    /// Accounts for a delivery until no backlog references it.
     pub(super) fn track(&mut self, frame: &Bytes) {
         if let Entry::Vacant(entry) = self.frames.entry(frame.as_ptr_range().end.addr()) {
             entry.insert(frame.clone());
@@ -42,7 +42,7 @@ impl Unsent {
         }
     }
 
-    /// Forgets the deliveries that no client waits for any more. The shard calls this several times a second.
+    /// Releases the deliveries that no backlog references. The shard calls this several times per second.
     pub(super) fn sweep(&mut self) {
         self.frames.retain(|_, frame| {
             let is_queued = !frame.is_unique();
@@ -52,12 +52,11 @@ impl Unsent {
             is_queued
         });
         self.frames.shrink_to(2 * self.frames.len());
-        // In proportion to what waits. Otherwise, while much waits, each new frame would cause a look at all
-        // of them.
+        // Proportional to the usage. Otherwise, with large backlogs, each new frame would trigger a full sweep.
         self.sweep_at = 2 * self.tracker.bytes() + SWEEP_INTERVAL_BYTES;
     }
 
-    /// Counts the bytes that wait for one client alone.
+    /// Updates the accounting for the bytes that are exclusive to one backlog.
     pub(super) fn account(&mut self, backlog: &mut Backlog) {
         let bytes = if backlog.is_empty() { 0 } else { backlog.exclusive_bytes() };
         match bytes.checked_sub(backlog.accounted) {
@@ -67,7 +66,7 @@ impl Unsent {
         backlog.accounted = bytes;
     }
 
-    /// Forgets the bytes that waited for a client that is gone.
+    /// Releases the bytes of a closed connection's backlog.
     pub(super) fn release(&mut self, backlog: &Backlog) {
         self.tracker.sub(backlog.accounted);
     }
@@ -90,7 +89,7 @@ mod tests {
         assert_eq!(memory.used_by(MemoryCategory::Unsent), 100_000);
         drop((frame, one));
         unsent.sweep();
-        assert_eq!(unsent.tracker.bytes(), 100_000, "the rest of a begun frame keeps all of it");
+        assert_eq!(unsent.tracker.bytes(), 100_000, "a slice keeps the whole frame alive");
         drop(other);
         unsent.sweep();
         assert_eq!((unsent.tracker.bytes(), memory.used_by(MemoryCategory::Unsent)), (0, 0));

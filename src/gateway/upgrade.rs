@@ -1,34 +1,34 @@
-//! The part of a WebSocket handshake (RFC 6455, section 4.2) that is the same for all kinds of clients: whether the
-//! headers ask for one, and the proof that the server has understood them.
+//! The part of the WebSocket handshake (RFC 6455, section 4.2) that is common to all kinds of clients: validates the
+//! upgrade headers, and computes `Sec-WebSocket-Accept`.
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha1::{Digest, Sha1};
 use thiserror::Error;
 
-/// The request isn't a WebSocket handshake, or a broken one.
+/// The request isn't a WebSocket handshake, or is a malformed one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{message}")]
 pub struct UpgradeError {
-    /// The status of the answer.
+    /// The response status.
     pub status: StatusCode,
-    /// The mistake, for the client's developer.
+    /// The problem, for the client's developer.
     pub message: &'static str,
 }
 
-/// The key of the handshake that the headers ask for.
+/// Validates the upgrade headers, and returns the `Sec-WebSocket-Key`.
 pub fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
     let upgrade = header_contains(headers, header::UPGRADE, "websocket")
         && header_contains(headers, header::CONNECTION, "upgrade");
     if !upgrade {
         let text = "this is a WebSocket endpoint, and the request has no `Upgrade: websocket` with \
-            `Connection: Upgrade`: a proxy in between must pass both on";
+            `Connection: Upgrade`: a proxy in between must forward both headers";
         return Err(UpgradeError { status: StatusCode::UPGRADE_REQUIRED, message: text });
     }
     let bad_request = |text| UpgradeError { status: StatusCode::BAD_REQUEST, message: text };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if text(header::SEC_WEBSOCKET_VERSION) != "13" {
-        let text = "only WebSocket version 13 is spoken";
+        let text = "only WebSocket version 13 is supported";
         return Err(UpgradeError { status: StatusCode::UPGRADE_REQUIRED, message: text });
     }
     let key = text(header::SEC_WEBSOCKET_KEY);
@@ -38,7 +38,7 @@ pub fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
     }
 }
 
-/// Proves that the handshake with this key was understood.
+/// The `Sec-WebSocket-Accept` value for this key.
 pub fn accept_key(key: &str) -> String {
     let digest = Sha1::new()
         .chain_update(key.as_bytes())
@@ -47,7 +47,7 @@ pub fn accept_key(key: &str) -> String {
     STANDARD.encode(digest)
 }
 
-/// Whether a header that is a list contains an item. The list may have several lines.
+/// Whether a comma-separated header contains a token. The header may span several lines.
 pub(super) fn header_contains(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
     let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
     lines.flat_map(|line| line.split(',')).any(|item| item.trim().eq_ignore_ascii_case(token))

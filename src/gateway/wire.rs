@@ -1,5 +1,5 @@
-//! Wires: the ways on which messages travel to a client. Each wire puts frames of its own around the same
-//! messages. A frame depends on nothing but its messages and the wire, so many clients can share it.
+//! Wire formats: how messages are framed on each client transport. A frame depends only on its messages and the wire
+//! format, so many clients can share it.
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -11,11 +11,11 @@ use crate::protocol::client::{Format, Push};
 /// The end of a server-sent event.
 const EVENT_END: &[u8] = b"\n\n";
 const EVENT_PREFIX: &[u8] = b"data: ";
-/// The beginning of the answer to [`connect_command`].
+/// The prefix of the reply to [`connect_command`].
 const REPLY_PREFIX: &[u8] = b"{\"id\":1,";
 const PUSH_PREFIX: &[u8] = b"{\"push\":";
 
-/// See the module.
+/// A combination of transport, encoding and compression.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum WireFormat {
     /// WebSocket: text frames of JSON.
@@ -23,30 +23,30 @@ pub(super) enum WireFormat {
     Text,
     /// WebSocket: binary frames of Protobuf.
     Binary,
-    /// The same as `Text` for a client that takes packed messages.
+    /// Like `Text`, with `permessage-deflate`.
     CompressedText,
-    /// The same as `Binary` for a client that takes packed messages.
+    /// Like `Binary`, with `permessage-deflate`.
     CompressedBinary,
-    /// An HTTP answer without end: JSON, a message on each line.
+    /// HTTP streaming: newline-delimited JSON.
     JsonStream,
-    /// An HTTP answer without end: Protobuf, each message behind its length.
+    /// HTTP streaming: length-prefixed Protobuf.
     ProtobufStream,
-    /// Server-sent events: JSON, a message in each event.
+    /// Server-sent events: one JSON message per event.
     Sse,
-    /// WebSocket for a client that only receives: a push of JSON in each text frame.
+    /// Unidirectional WebSocket: one JSON push per text frame.
     UniText,
-    /// Server-sent events for a client that only receives: a push of JSON in each event.
+    /// Unidirectional server-sent events: one JSON push per event.
     UniSse,
-    /// WebSocket for a client that speaks another protocol: a message in each text frame. Pushes have frames of their own;
-    /// see [`super::dialect`].
+    /// WebSocket for a client that uses a dialect: one message per text frame. Pushes are framed separately; see
+    /// [`super::dialect`].
     Dialect,
 }
 
 impl WireFormat {
-    /// How many there are with frames for messages of the gateway's own protocol: all but the last.
+    /// The number of formats that carry the gateway's native protocol: all but the last.
     pub(super) const COUNT: usize = 9;
 
-    /// The wire for a client that takes packed messages; `None` if there is none.
+    /// The compressed variant of this format, if there is one.
     pub(super) fn compressed(self) -> Option<Self> {
         match self {
             Self::Text => Some(Self::CompressedText),
@@ -55,7 +55,7 @@ impl WireFormat {
         }
     }
 
-    /// The wire with the same messages that packs none.
+    /// The uncompressed variant of this format.
     pub(super) fn uncompressed(self) -> Self {
         match self {
             Self::CompressedText => Self::Text,
@@ -64,7 +64,7 @@ impl WireFormat {
         }
     }
 
-    /// The name of the transport, as Centrifugo has it.
+    /// The name of the transport, as in Centrifugo.
     pub(super) fn transport(self) -> &'static str {
         match self {
             Self::Text
@@ -95,22 +95,22 @@ impl WireFormat {
         }
     }
 
-    /// Whether the client can only receive. It gets pushes and no answers.
+    /// Whether the client can only receive. It gets pushes, but no replies.
     pub(super) fn is_unidirectional(self) -> bool {
         matches!(self, Self::UniText | Self::UniSse)
     }
 
-    /// Whether the client receives by an HTTP answer. Its commands come in other requests.
+    /// Whether the client receives through a streaming HTTP response. It can't send commands on that connection.
     pub(super) fn is_streaming_response(self) -> bool {
         matches!(self, Self::JsonStream | Self::ProtobufStream | Self::Sse | Self::UniSse)
     }
 
-    /// Whether the client sends its commands in requests of their own.
+    /// Whether the client sends its commands to the emulation endpoint.
     pub(super) fn uses_emulation(self) -> bool {
         self.is_streaming_response() && !self.is_unidirectional()
     }
 
-    /// Whether the client can answer a ping.
+    /// Whether the client can respond to a ping.
     pub(super) fn sends_pongs(self) -> bool {
         self != Self::UniSse
     }
@@ -138,7 +138,7 @@ impl WireFormat {
             Self::Text | Self::Binary | Self::CompressedText | Self::CompressedBinary => {
                 split_into_frames(self.format(), messages, |messages| self.frame(messages))
             }
-            // The messages are joined as this wire needs it.
+            // The messages are already delimited as this format requires.
             Self::JsonStream | Self::ProtobufStream => self.frame(messages),
             Self::Sse | Self::UniText | Self::UniSse | Self::Dialect => {
                 let messages = messages.split(|byte| *byte == b'\n');
@@ -147,8 +147,8 @@ impl WireFormat {
         }
     }
 
-    /// The beginning of a frame. The last `end` bytes of its messages follow from elsewhere, and then
-    /// [`Self::trailer`]. Only for clients that get answers.
+    /// The head of a frame whose last bytes, of the given length, follow from another buffer. [`Self::trailer`] comes
+    /// after them. Only for clients that get replies.
     pub(super) fn frame_head(self, messages: &[u8], tail_len: usize) -> Bytes {
         match self {
             Self::Text | Self::CompressedText | Self::UniText | Self::Dialect => {
@@ -163,7 +163,7 @@ impl WireFormat {
         }
     }
 
-    /// The bytes behind a frame that was begun by [`Self::frame_head`].
+    /// The bytes that end a frame started with [`Self::frame_head`].
     pub(super) fn trailer(self) -> Bytes {
         Bytes::from_static(match self {
             Self::JsonStream => b"\n",
@@ -172,12 +172,12 @@ impl WireFormat {
         })
     }
 
-    /// A ping of the protocol.
+    /// A protocol-level ping.
     pub(super) fn ping(self) -> Bytes {
         Bytes::from_static(match self {
             Self::Text | Self::CompressedText => b"\x81\x02{}",
             Self::Binary | Self::CompressedBinary => b"\x82\x01\0",
-            // Programs see the first frame. Their library answers the second.
+            // The application sees the first frame. Its WebSocket library responds to the second.
             Self::UniText => b"\x81\x02{}\x89\x00",
             Self::Dialect => b"\x89\x00",
             Self::JsonStream => b"{}\n",
@@ -186,7 +186,7 @@ impl WireFormat {
         })
     }
 
-    /// The last frame of a connection. Where there are no close frames, a push says the same.
+    /// The last frame of a connection. Transports without close frames get a disconnect push.
     pub(super) fn close(self, code: u16, reason: &str) -> Bytes {
         let disconnect_push = || {
             let mut push = Vec::new();
@@ -201,8 +201,8 @@ impl WireFormat {
     }
 }
 
-/// A message as clients get it that only receive: a push without its envelope, or the answer to
-/// [`connect_command`] without its id.
+/// Converts a message for a unidirectional client: removes the envelope of a push, or the id of the reply to
+/// [`connect_command`].
 fn strip_envelope(message: &[u8]) -> Vec<u8> {
     if let Some(push) = message.strip_prefix(PUSH_PREFIX) {
         return push[..push.len() - 1].to_vec();
@@ -213,28 +213,28 @@ fn strip_envelope(message: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A whole connect command, as SDKs send it.
+/// A complete connect command, as SDKs send it.
 #[derive(Deserialize)]
 struct ConnectEnvelope<'a> {
     #[serde(borrow)]
     connect: &'a RawValue,
 }
 
-/// The command for the request of a client that only receives. The error says what is wrong with the request.
+/// Wraps the connect request of a unidirectional client in a command. The error says what is wrong with the request.
 pub(super) fn connect_command(request: &[u8]) -> Result<Bytes, String> {
     let request: &RawValue = serde_json::from_slice(request)
         .map_err(|error| format!("the connect request isn't JSON: {error}"))?;
     if serde_json::from_str::<ConnectEnvelope<'_>>(request.get())
         .is_ok_and(|it| it.connect.get().starts_with('{'))
     {
-        return Err("send only what is in `connect`, such as {\"token\": …}".to_owned());
+        return Err("send only the value of `connect`, such as {\"token\": …}".to_owned());
     }
     // Line feeds would separate commands.
     let request = request.get().replace(['\n', '\r'], " ");
     Ok(format!("{{\"id\":1,\"connect\":{request}}}").into())
 }
 
-/// Each wire, in the order of their numbers.
+/// All native formats, in discriminant order.
 #[cfg(test)]
 pub(super) const ALL: [WireFormat; WireFormat::COUNT] = [
     WireFormat::Text,

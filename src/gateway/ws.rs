@@ -1,5 +1,5 @@
-//! WebSocket framing (RFC 6455), server side, without input or output. It turns bytes into messages, and
-//! messages into frames that any number of connections can share. It doesn't know what the messages mean.
+//! Sans-I/O WebSocket framing (RFC 6455), server side. It decodes bytes into messages, and encodes messages into frames
+//! that any number of connections can share. It doesn't interpret the messages.
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
@@ -11,19 +11,20 @@ mod header;
 
 use header::{FrameHeader, unmask};
 
-/// Longest message from a client, over all of its fragments, and unpacked if it is packed. SDKs subscribe to all channels
-/// of a page in one message, with a token for each: it has room for a thousand. One command may have a quarter of it at
-/// most, so that a command that is too long can still be read and answered.
+/// Maximum size of a client message, over all its fragments and after decompression. SDKs subscribe to all channels of
+/// a page in one message, with a token for each; this fits a thousand. One command may use at most a quarter of it, so
+/// that an oversized command can still be parsed and get an error reply.
 pub const MESSAGE_BYTES_MAX: usize = 16 * DATA_BYTES_MAX;
-/// Most fragments of a message: real clients send one, and empty ones cost work without bytes.
+/// Maximum fragments in a message. Real clients send one, and empty fragments cost CPU time without counting toward the
+/// size limit.
 pub const FRAGMENTS_MAX: u32 = 256;
-/// So many bytes of packed messages count as a further command.
+/// This many decompressed bytes count as one extra command against the rate limit.
 const DECOMPRESSED_UNIT_BYTES: usize = 4096;
-/// Most units that may come out of one read: some milliseconds of work.
+/// Maximum units that one read may decompress to: a few milliseconds of work.
 const DECOMPRESSED_UNITS_MAX: u16 = 1024;
-/// Longest payload of a ping, pong or close, by the RFC.
+/// Maximum payload of a ping, pong or close frame, according to the RFC.
 const CONTROL_BYTES_MAX: usize = 125;
-/// Longest header of a frame that is sent.
+/// Maximum header size of an outgoing frame.
 const HEADER_BYTES_MAX: usize = 10;
 
 const CONTINUATION: u8 = 0;
@@ -33,14 +34,14 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// The bit of a frame's first byte that says that a message is packed.
+/// The RSV1 bit of a frame's first byte, which marks a compressed message.
 const COMPRESSED: u8 = 0x40;
 
-/// Why the gateway can't read on from a client. [`WsError::code`] is the close code for the answer.
+/// A fatal error in a client's WebSocket input. [`WsError::code`] is the close code to respond with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum WsError {
-    /// The framing rules are broken.
-    #[error("broken WebSocket framing: {0}")]
+    /// The client violated the framing rules.
+    #[error("invalid WebSocket framing: {0}")]
     Framing(&'static str),
     /// A text message isn't UTF-8.
     #[error("a text message is not valid UTF-8")]
@@ -66,40 +67,40 @@ impl WsError {
 /// A message or a control frame from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Incoming<'a> {
-    /// A whole text message.
+    /// A complete text message.
     Text(&'a str),
-    /// A whole binary message.
+    /// A complete binary message.
     Binary(&'a [u8]),
-    /// A ping. The answer is a pong with the same payload.
+    /// A ping. The response is a pong with the same payload.
     Ping(&'a [u8]),
-    /// A pong. It may come without a ping.
+    /// A pong. It may be unsolicited.
     Pong,
-    /// The client closes: its code (1005 = none given). Nothing comes behind it.
+    /// A close frame with its code (1005 if it has none). Nothing follows it.
     Close(u16),
 }
 
-/// Whether the reader wants the next message.
+/// Whether the decoder should continue with the next message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// Yes.
+    /// Continue decoding.
     Continue,
-    /// The connection is done with reading.
+    /// Stop: the connection reads no more messages.
     Stop,
 }
 
-/// The reading half of one connection whose messages have at most [`MESSAGE_BYTES_MAX`] bytes.
+/// A decoder for messages of at most [`MESSAGE_BYTES_MAX`] bytes.
 pub type Decoder = SizedDecoder<MESSAGE_BYTES_MAX>;
 
-/// The reading half of one connection. It keeps bytes only of a frame or message that hasn't arrived in full.
-/// `BYTES_MAX`: the longest message.
+/// The frame decoder of one connection. It buffers only an incomplete frame or message. `BYTES_MAX` is the maximum
+/// message size.
 #[derive(Debug, Default)]
 pub struct SizedDecoder<const BYTES_MAX: usize> {
     partial: Vec<u8>,
-    /// Least number of bytes that the frame at the start of `partial` needs.
+    /// The minimum number of bytes that the frame at the start of `partial` needs.
     needed: u32,
-    /// Whether the client may pack messages.
+    /// Whether the client may send compressed messages.
     compression_enabled: bool,
-    /// How much the last bytes contained that were packed, in units of [`DECOMPRESSED_UNIT_BYTES`].
+    /// The amount that was decompressed from the last input, in units of [`DECOMPRESSED_UNIT_BYTES`].
     decompressed_units: u16,
     fragments: Option<Box<Fragments>>,
 }
@@ -116,12 +117,12 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     /// Longer messages may have more fragments.
     const FRAGMENTS_MAX: u32 = FRAGMENTS_MAX * BYTES_MAX.div_ceil(MESSAGE_BYTES_MAX) as u32;
 
-    /// A decoder for a client that may pack messages.
+    /// A decoder for a client that negotiated compression.
     pub fn with_compression() -> Self {
         Self { compression_enabled: true, ..Self::default() }
     }
 
-    /// Reads what arrived (unmasking it in place) and hands each message to `on_message`.
+    /// Decodes the input, unmasking it in place, and passes each message to the callback.
     pub fn feed(
         &mut self,
         input: &mut [u8],
@@ -147,18 +148,18 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
         Ok(())
     }
 
-    /// How many commands the last bytes stand for, beside those in them. A client that packs its messages well costs
-    /// this node more than what comes over the network, and has to pay for that.
+    /// The number of extra commands to charge against the rate limit for the last input. Highly compressed messages
+    /// cost this node more than their size on the wire suggests.
     pub fn decompression_cost(&self) -> u16 {
         self.decompressed_units
     }
 
-    /// Bytes that are kept of a frame or message that hasn't arrived in full.
+    /// The memory used for an incomplete frame or message, in bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.partial.capacity() + self.fragments.as_ref().map_or(0, |f| f.bytes.capacity())
     }
 
-    /// Returns how many bytes it used, and how many it needs behind them to go on.
+    /// Returns the number of bytes consumed, and how many it needs after them to continue.
     fn parse(
         &mut self,
         bytes: &mut [u8],
@@ -175,7 +176,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
             self.check(&header)?;
             let end = header.len + header.payload_len;
             if rest.len() < end {
-                // No frame that passed the check comes near the type's greatest number.
+                // A frame that passed the check is far below `u32::MEMORY_MAX`.
                 return Ok((used, end as u32));
             }
             let payload = &mut rest[header.len..end];
@@ -187,7 +188,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
         }
     }
 
-    /// Refuses a frame by its header, before its payload has come.
+    /// Validates a frame by its header, before its payload has arrived.
     fn check(&self, header: &FrameHeader) -> Result<(), WsError> {
         let control = header.opcode >= CLOSE;
         if control && (!header.fin || header.payload_len > CONTROL_BYTES_MAX) {
@@ -199,8 +200,8 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
             return Err(WsError::Framing("reserved bits are set without an extension"));
         }
         match (header.opcode, &self.fragments) {
-            (CONTINUATION, None) => Err(WsError::Framing("nothing to continue")),
-            (TEXT | BINARY, Some(_)) => Err(WsError::Framing("a message inside another")),
+            (CONTINUATION, None) => Err(WsError::Framing("unexpected continuation frame")),
+            (TEXT | BINARY, Some(_)) => Err(WsError::Framing("expected a continuation frame")),
             (CONTINUATION, Some(fragments)) => {
                 let fits = fragments.bytes.len() + header.payload_len <= BYTES_MAX
                     && fragments.count < Self::FRAGMENTS_MAX;
@@ -208,7 +209,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
             }
             (TEXT | BINARY, None) if header.payload_len > BYTES_MAX => Err(WsError::TooBig),
             (TEXT | BINARY | CLOSE | PING | PONG, _) => Ok(()),
-            _ => Err(WsError::Framing("unknown kind of frame")),
+            _ => Err(WsError::Framing("unknown opcode")),
         }
     }
 
@@ -281,14 +282,14 @@ fn emit(
 fn close_code(payload: &[u8]) -> Result<u16, WsError> {
     match payload {
         [] => Ok(1005),
-        [_] => Err(WsError::Framing("a close code has two bytes")),
+        [_] => Err(WsError::Framing("a close code must have two bytes")),
         [high, low, reason @ ..] => {
             if std::str::from_utf8(reason).is_err() {
                 return Err(WsError::NotUtf8);
             }
             match u16::from_be_bytes([*high, *low]) {
                 code @ (1000..=1003 | 1007..=1014 | 3000..=4999) => Ok(code),
-                _ => Err(WsError::Framing("a close code that must not be sent")),
+                _ => Err(WsError::Framing("invalid close code")),
             }
         }
     }
@@ -299,7 +300,7 @@ pub fn text(payload: &[u8]) -> Bytes {
     frame(TEXT, payload)
 }
 
-/// The payload of a frame that was made here.
+/// The payload of a frame that this module encoded.
 pub fn payload(frame: &[u8]) -> &[u8] {
     let head = match frame.get(1) {
         Some(126) => 4,
@@ -309,27 +310,27 @@ pub fn payload(frame: &[u8]) -> &[u8] {
     frame.get(head..).unwrap_or_default()
 }
 
-/// The beginning of a text frame. The last `tail_len` bytes of its payload must follow.
+/// The head of a text frame. The rest of its payload, of the given length, must follow.
 pub fn text_head(payload: &[u8], tail_len: usize) -> Bytes {
     frame_head(TEXT, payload, tail_len)
 }
 
-/// The same as [`text`] for a message that isn't text.
+/// Like [`text`], for a binary message.
 pub fn binary(payload: &[u8]) -> Bytes {
     frame(BINARY, payload)
 }
 
-/// The same as [`text_head`] for a message that isn't text.
+/// Like [`text_head`], for a binary message.
 pub fn binary_head(payload: &[u8], tail_len: usize) -> Bytes {
     frame_head(BINARY, payload, tail_len)
 }
 
-/// The answer to a ping.
+/// The response to a ping.
 pub fn pong(payload: &[u8]) -> Bytes {
     frame(PONG, payload)
 }
 
-/// A close frame. Reasons longer than the RFC allows are cut.
+/// A close frame. A reason that is longer than the RFC allows is truncated.
 pub fn close(code: u16, reason: &str) -> Bytes {
     let cut = (0..=CONTROL_BYTES_MAX - 2).rev().find(|&n| reason.is_char_boundary(n));
     let reason = reason.get(..cut.unwrap_or(0)).unwrap_or(reason);
@@ -365,7 +366,7 @@ fn put_header(frame: &mut BytesMut, opcode: u8, payload: usize) {
     }
 }
 
-/// A frame whose payload is packed.
+/// A frame with an already compressed payload.
 pub fn compressed(is_text: bool, payload: &[u8]) -> Bytes {
     frame(COMPRESSED | if is_text { TEXT } else { BINARY }, payload)
 }

@@ -1,5 +1,5 @@
-//! Announces this node at a Register in PHP, while a team moves: the workers there then connect to this node, as to a
-//! gateway in PHP.
+//! Registers this node with a PHP Register during a migration. The workers of that Register then connect to this node
+//! as they would to a PHP gateway.
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -9,20 +9,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{interval, sleep, timeout};
 
-/// Pause before the next try, as gateways in PHP make it.
+/// Delay before reconnecting, the same as in PHP gateways.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time between two signs of life.
+/// Interval between heartbeats.
 const PING_INTERVAL: Duration = Duration::from_secs(25);
 
-/// Stays connected for ever, because the Register lists a gateway only as long.
+/// Stays connected forever, because the Register lists a gateway only while it is connected.
 pub(super) async fn announce(register: SocketAddr, node: SocketAddrV4, secret: String) {
     let line = registration_line(node, &secret);
     let mut last_reason = None;
     loop {
         let Err(error) = stay_registered(register, &line).await;
-        // One line of log for each reason.
+        // Logs only when the reason changes.
         let reason = error.to_string();
         if last_reason.as_ref() != Some(&reason) {
             tracing::warn!(%register, reason, "gatewayworker.not_registered");
@@ -39,12 +38,12 @@ async fn stay_registered(
     let mut socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(register)).await??;
     socket.write_all(line).await?;
     let (mut pings, mut discarded) = (interval(PING_INTERVAL), [0; 256]);
-    // Both are cancel-safe.
+    // Both arms are cancel-safe.
     loop {
         tokio::select! {
             _ = pings.tick() => socket.write_all(b"{\"event\":\"ping\"}\n").await?,
             read = socket.read(&mut discarded) => if read? == 0 {
-                let reason = "the Register has ended the connection: is its `secretKey` that of `gatewayworker.secret`?";
+                let reason = "the Register closed the connection: check that its `secretKey` matches `gatewayworker.secret`";
                 return Err(io::Error::other(reason));
             },
         }
@@ -59,7 +58,7 @@ fn registration_line(node: SocketAddrV4, secret: &str) -> Vec<u8> {
         secret_key: &'a str,
     }
     let line = Announcement { event: "gateway_connect", address: node, secret_key: secret };
-    let mut line = serde_json::to_vec(&line).expect("text and an address");
+    let mut line = serde_json::to_vec(&line).expect("strings and an address always serialize");
     line.push(b'\n');
     line
 }

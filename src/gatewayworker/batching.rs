@@ -1,24 +1,25 @@
-//! Tells the thread when waiting a moment pays; see [`crate::linger`]. Then it reads, hands on and writes together what
-//! came meanwhile: many messages for a client, or for another node, cost little more than one.
+//! Decides when it pays for the thread to linger; see [`crate::linger`]. The thread then reads, forwards and writes in
+//! batches: many messages for a client, or for another node, cost little more than one.
 use std::time::Duration;
 
 use crate::linger;
 
-/// How long the thread waits, unless the operator wants it longer. At 3,000 messages a second, it then finds three or four at once.
+/// How long the thread lingers, unless the operator configures more. At 3,000 messages a second, a batch then has three
+/// or four.
 pub(super) const LINGER: Duration = Duration::from_millis(1);
-/// With more than one question among so many things that come, the thread doesn't wait. A PHP process does nothing
-/// else until it has its answer.
+/// With more than one query per this many inputs, the thread doesn't linger. A PHP process blocks until it has its
+/// response.
 const INPUTS_PER_QUERY: u32 = 100;
 
-/// See the module.
+/// Counts inputs towards lingering, except shortly after a query.
 #[derive(Debug, Default)]
 pub(super) struct BatchingPolicy {
-    /// So many things must come before they count again.
+    /// How many inputs must arrive before inputs count again.
     inputs_to_skip: u32,
 }
 
 impl BatchingPolicy {
-    /// Something has come that can wait.
+    /// Records an input that can wait.
     pub(super) fn record_input(&mut self) {
         linger::record_arrivals(u32::from(self.count_input()));
     }
@@ -29,7 +30,7 @@ impl BatchingPolicy {
         is_counted
     }
 
-    /// Somebody waits for an answer.
+    /// Records a query, whose sender is blocked until the response arrives.
     pub(super) fn record_query(&mut self) {
         self.inputs_to_skip = INPUTS_PER_QUERY;
     }

@@ -1,9 +1,9 @@
-//! The bridge between applications of GatewayWorker and all other clients. A client with a user has that user's inbox, and
-//! a group is a channel of a namespace, in both directions. It asks the cores as a shard of the gateway does, and has no
-//! sockets.
+//! The bridge between GatewayWorker applications and all other clients. A client with a user subscribes to that user's
+//! inbox, and a group is a channel of one namespace, in both directions. The bridge sends requests to the state
+//! machines like a gateway shard, and does no I/O.
 //!
-//! PHP sends a message for a group to every address, and all nodes bring it to their members at once. One of those that
-//! get it from PHP also publishes it, with a mark. Members of the group get no publication with that mark.
+//! PHP sends a group message to every address, and each node delivers it to its members at once. One of the nodes that
+//! get it from PHP also publishes it, with an origin tag. Group members don't get publications with that tag.
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -30,43 +30,43 @@ pub(super) mod text;
 
 pub(super) use publish::PublishError;
 
-/// Subscriptions that may wait for an answer. The gateway's clients need room in the cores, too.
+/// Maximum number of subscribe requests in flight. The gateway's clients need capacity in the state machines, too.
 const IN_FLIGHT_MAX: usize = 1024;
-/// The tag that marks a publication of PHP, and its value.
+/// The key and value of the tag that marks a publication from PHP.
 const ORIGIN_TAG: (&str, &str) = ("from", "gatewayworker");
 
-/// The settings.
+/// Settings of the bridge.
 #[derive(Debug, Clone)]
 pub struct BridgeConfig {
     /// The namespace whose channels are groups.
     pub namespace: String,
     /// The options of all channels.
     pub channels: Channels,
-    /// Longest text of a publication.
+    /// Maximum size of a publication's data.
     pub message_bytes_max: usize,
 }
 
-/// The way to the cores, as a shard of the gateway has it.
+/// What the bridge needs to act as a gateway shard.
 #[derive(Debug)]
 pub struct BridgeContext {
-    /// The shard's own number.
+    /// The bridge's shard ID.
     pub shard: ShardId,
-    /// Takes questions.
+    /// Sends requests to the state machines.
     pub state_machines: EngineSender,
-    /// Brings answers and publications.
+    /// Receives replies and publications.
     pub mailbox: ShardReceiver,
     /// This node.
     pub node: NodeId,
-    /// For display.
+    /// The clock for timestamps, which are only displayed.
     pub wall_clock: WallClock,
-    /// The first settings.
+    /// The initial settings.
     pub config: BridgeConfig,
 }
 
-/// A client that is to have a channel, or had it.
+/// A channel, and a client that is to be subscribed to it or unsubscribed from it.
 type Subscription = (Channel, u32);
 
-/// See the module.
+/// Mirrors the users and groups of local clients as channel subscriptions, and publishes messages from PHP.
 pub(super) struct Bridge {
     shard: ShardId,
     state_machines: EngineSender,
@@ -78,29 +78,30 @@ pub(super) struct Bridge {
     config: BridgeConfig,
     /// The nodes to which PHP sends.
     cluster: Cluster,
-    /// The beginning of the ids of all clients here.
+    /// The common prefix of the cluster-wide IDs of all local clients.
     id_prefix: u128,
-    /// The clients that are to have each channel, and whether the cores have heard of it.
+    /// The subscribers of each channel, and for each whether the state machines know of it.
     subscriptions: HashMap<Channel, BTreeMap<u32, bool>>,
-    /// Seats of which the cores must hear: they are there now, or no more.
+    /// Subscriptions that were added or removed, and that the state machines must still learn of.
     dirty: BTreeSet<Subscription>,
-    /// Seats that the cores have refused for now.
+    /// Subscriptions that the state machines have rejected, and that will be retried.
     rejected: BTreeSet<Subscription>,
     in_flight: HashMap<u64, Subscription>,
     last_request: u64,
-    /// Answers to the cores, for which they had no room.
+    /// Replies to the state machines that didn't fit into their queue.
     unsent_replies: VecDeque<Event>,
 }
 
 impl Bridge {
-    /// `address`: where workers reach this node. `admission`: logs and counts what other clients miss.
+    /// `address` is where workers reach this node. `admission` logs and counts undelivered messages.
     pub(super) fn new(
         context: BridgeContext,
         address: SocketAddrV4,
         admission: AdmissionControl,
     ) -> (Self, ShardReceiver) {
         let BridgeContext { shard, state_machines, mailbox, node, wall_clock, config } = context;
-        // An id ends with the one that PHP knows. What comes before it tells the starts of a node apart.
+        // A cluster-wide ID ends with PHP's `client_id`. The random bits before it distinguish the incarnations of a
+        // node.
         let random_bits = u128::from(rand::random::<u64>() >> 16) << 80;
         let address_bits =
             u128::from(address.ip().to_bits()) << 48 | u128::from(address.port()) << 32;
@@ -124,7 +125,7 @@ impl Bridge {
         (bridge, mailbox)
     }
 
-    /// Goes by other settings.
+    /// Applies new settings.
     pub(super) fn set_config(&mut self, config: BridgeConfig) {
         self.config = config;
     }
@@ -133,23 +134,23 @@ impl Bridge {
         self.cluster = cluster;
     }
 
-    /// Whether it is this node that publishes what PHP sends for a channel.
+    /// Whether this node is the one that publishes what PHP sends to a channel.
     pub(super) fn is_publisher(&self, channel: &Channel) -> bool {
         self.cluster.publisher(channel) == Some(self.address)
     }
 
-    /// The id by which the cores and the server API know a client.
+    /// The cluster-wide ID by which the state machines and the server API know a client.
     fn client_id(&self, client: u32) -> ClientId {
         ClientId(self.id_prefix | u128::from(client))
     }
 
-    /// The channel of a group.
+    /// The channel that a group maps to.
     pub(super) fn group_channel(&self, group: &[u8]) -> Option<Channel> {
         let group = std::str::from_utf8(group).ok()?;
         Channel::parse(&format!("{}:{group}", self.config.namespace)).ok()
     }
 
-    /// Follows what has changed in the directory.
+    /// Applies the directory's changes of users and groups to the subscriptions.
     pub(super) fn apply_changes(&mut self, directory: &mut Directory) {
         let [users, groups] = directory.take_member_changes();
         for MemberChange { client, name, added } in groups {
@@ -163,11 +164,11 @@ impl Bridge {
     }
 
     fn set_subscribed(&mut self, channel: Option<Channel>, client: u32, added: bool) {
-        // Other names have no channel, and publishers to them are told so.
+        // The name isn't a valid channel name. Publishing to it reports an error.
         let Some(channel) = channel else { return };
         let subscription = (channel.clone(), client);
         if added {
-            // The cores may not have heard yet that an earlier seat is gone.
+            // The state machines may still have an earlier subscription whose removal wasn't sent yet.
             let synced = self.dirty.contains(&subscription);
             self.subscriptions.entry(channel).or_default().insert(client, synced);
             self.dirty.insert(subscription);
@@ -184,7 +185,7 @@ impl Bridge {
         };
     }
 
-    /// Where others see who is in a room, they must see the client's present user.
+    /// Resubscribes a client to its groups if their members are visible, so that others see its current user.
     fn refresh_presence(&mut self, directory: &Directory, client: u32) {
         let exposed = self
             .config
@@ -200,7 +201,7 @@ impl Bridge {
         }
     }
 
-    /// Tells the cores what they must hear, as far as they have room.
+    /// Sends pending replies and subscription changes, as far as the queue of the state machines has capacity.
     pub(super) fn flush(&mut self, directory: &Directory) {
         self.flush_replies();
         while self.unsent_replies.is_empty()
@@ -270,7 +271,7 @@ impl Bridge {
         Event::Request(Request { id, channel, options, kind })
     }
 
-    /// Tells the cores something that they must not miss.
+    /// Sends the state machines a reply that must not be lost.
     pub(super) fn send_reply(&mut self, channel: Channel, kind: RequestKind) {
         self.unsent_replies.push_back(self.request(0, channel, ChannelOptions::default(), kind));
         self.flush_replies();
@@ -285,7 +286,7 @@ impl Bridge {
         }
     }
 
-    /// Takes an answer of the cores. Returns why a message couldn't be published.
+    /// Handles a reply of the state machines. Returns the error code if a publish request failed.
     pub(super) fn handle_reply(&mut self, request_number: u64, reply: &Reply) -> Option<ErrorCode> {
         let Reply::Failed(code) = reply else {
             self.in_flight.remove(&request_number);
@@ -296,9 +297,9 @@ impl Bridge {
         None
     }
 
-    /// Asks again for what the cores have refused. To be called now and then.
+    /// Retries the rejected subscriptions. Call it periodically.
     pub(super) fn retry_rejected(&mut self, directory: &Directory) {
-        // The cores have heard of the clients that have gone meanwhile.
+        // The state machines already know of the clients that have left in the meantime.
         let rejected = std::mem::take(&mut self.rejected).into_iter();
         self.dirty.extend(rejected.filter(|(channel, client)| {
             self.subscriptions.get(channel).is_some_and(|clients| clients.contains_key(client))
@@ -306,20 +307,21 @@ impl Bridge {
         self.flush(directory);
     }
 
-    /// The clients that have a channel.
+    /// The clients that are subscribed to a channel.
     pub(super) fn subscribers(&self, channel: &Channel) -> Vec<u32> {
         self.subscriptions.get(channel).into_iter().flat_map(BTreeMap::keys).copied().collect()
     }
 
-    /// The cores have ended all subscriptions to a channel, because they can't continue it.
+    /// Resubscribes after the state machines have dropped all subscriptions to a channel that they can't continue.
     pub(super) fn resubscribe(&mut self, channel: &Channel) {
         self.dirty
             .extend(self.subscribers(channel).into_iter().map(|client| (channel.clone(), client)));
     }
 
-    /// Messages of the cores were lost, and nobody knows which.
+    /// Resubscribes to all channels after unknown messages from the state machines were lost.
     pub(super) fn resubscribe_all(&mut self) {
-        let reason = "this node is too busy: clients of GatewayWorker miss publications of others";
+        let reason =
+            "this node is overloaded: GatewayWorker clients miss publications from other clients";
         self.admission.record_refusal(Cause::Busy, || reason.to_owned());
         self.in_flight.clear();
         let subscriptions = self.subscriptions.iter();
@@ -329,12 +331,12 @@ impl Bridge {
     }
 }
 
-/// The inbox of a user; `None` if the name can't have one.
+/// The inbox of a user; `None` if the name isn't valid for an inbox.
 pub(super) fn inbox(user: &[u8]) -> Option<Channel> {
     Channel::inbox(std::str::from_utf8(user).ok()?).ok()
 }
 
-/// Whether PHP has sent the message to the members of the group already.
+/// Whether the message came from PHP, so that the group's members already have it.
 pub(super) fn is_from_php(message: &Message) -> bool {
     message.tags.get(ORIGIN_TAG.0).is_some_and(|from| from == ORIGIN_TAG.1)
 }

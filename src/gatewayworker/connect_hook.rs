@@ -1,5 +1,5 @@
-//! Asks the operator's backend whether a client may come in, before its handshake is answered. In a gateway in PHP,
-//! `onWebSocketConnect` decided that.
+//! Calls the backend's connect hook to authorize a client before its handshake is answered. In a PHP gateway,
+//! `onWebSocketConnect` makes this decision.
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::php::json::to_json_lossy;
 use crate::gateway::{AdmissionControl, AdmissionError};
 use crate::hooks::{Backend, BackendError, Decision, HookRequest, HookResult};
 
-/// Told to a client if the backend says nothing.
-const NO_RESPONSE: &str = "the backend that decides about it gave no answer";
+/// The error text for a client if the backend doesn't respond.
+const NO_RESPONSE: &str = "the backend that authorizes connections did not respond";
 
-/// A question that is under way. Dropping it takes it back, if it hasn't been sent.
+/// A pending call of the connect hook. Dropping it cancels the call if it hasn't been sent yet.
 #[derive(Debug)]
 pub(super) struct ConnectHookCall {
     backend: Arc<Backend>,
@@ -22,14 +22,14 @@ pub(super) struct ConnectHookCall {
 }
 
 impl ConnectHookCall {
-    /// Asks about the client with this number at this node; `None` if nobody is to be asked.
+    /// Calls the hook for the client with this ID at this node; `None` if no hook is configured.
     pub(super) fn start(
         admission: &AdmissionControl,
         (node, id): (SocketAddrV4, u32),
         Handshake { headers, from, request_data, .. }: &Handshake,
     ) -> Option<Result<Self, AdmissionError>> {
         let (backend, headers) = admission.connect_hook(from.ip(), headers)?;
-        // As PHP writes it.
+        // The format of PHP's `client_id`.
         let client = format!("{:08x}{:04x}{id:08x}", node.ip().to_bits(), node.port());
         let data = to_json_lossy(request_data);
         let request = HookRequest {
@@ -40,16 +40,13 @@ impl ConnectHookCall {
             idempotent: true,
             ..HookRequest::default()
         };
-        // Without the data, the backend could take the client for another one.
+        // Without the data, the backend could mistake the client for another one.
         let call = backend.prepare(&request, headers.as_deref()).ok().filter(|_| data.is_some());
         let pending = call.map(|call| Self { response: backend.send(call), backend });
-        Some(
-            pending
-                .ok_or_else(|| bad_request("the parameters of the request are nested too deeply")),
-        )
+        Some(pending.ok_or_else(|| bad_request("the request parameters are nested too deeply")))
     }
 
-    /// Waits for the answer. Without one, the hook's own setting decides.
+    /// Waits for the response. If there is none, the hook's failure setting decides.
     pub(super) async fn decision(self) -> Result<(), AdmissionError> {
         let decision = self.response.await.ok().and_then(Result::ok);
         match decision {
@@ -70,7 +67,7 @@ fn verdict_to_result(decision: Option<Decision>) -> Result<(), AdmissionError> {
         None => (StatusCode::SERVICE_UNAVAILABLE, NO_RESPONSE.to_owned()),
     };
     let text =
-        if reason.is_empty() { "the backend refuses this client".to_owned() } else { reason };
+        if reason.is_empty() { "the backend refused this client".to_owned() } else { reason };
     Err(AdmissionError { status, message: text })
 }
 
@@ -87,10 +84,10 @@ mod tests {
         assert_eq!(verdict_to_result(Some(Decision::Allowed(None, None))), Ok(()));
         for (decision, status, expected) in [
             (Some(refused("no token", false)), StatusCode::FORBIDDEN, "no token"),
-            (Some(refused("", false)), StatusCode::FORBIDDEN, "refuses"),
+            (Some(refused("", false)), StatusCode::FORBIDDEN, "backend refused"),
             (Some(refused("later", true)), StatusCode::SERVICE_UNAVAILABLE, "later"),
             (Some(closed), StatusCode::FORBIDDEN, "banned"),
-            (None, StatusCode::SERVICE_UNAVAILABLE, "no answer"),
+            (None, StatusCode::SERVICE_UNAVAILABLE, "did not respond"),
         ] {
             let rejection = verdict_to_result(decision).expect_err("refused");
             assert!(

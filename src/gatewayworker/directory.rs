@@ -1,5 +1,5 @@
-//! The clients of this node, each with its user, groups and session. It decides who gets a message, and
-//! answers questions. It has no sockets.
+//! The directory of this node's clients, each with its user, groups and session. It resolves the recipients of a
+//! message and answers queries. It does no I/O.
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -19,20 +19,20 @@ use index::Index;
 pub(super) use index::{MemberChange, NameChange};
 pub(super) use responses::PhpResponse;
 
-/// Longest name of a user or group.
+/// Maximum length of a user or group name.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Most groups of a client.
+/// Maximum number of groups per client.
 pub const GROUPS_MAX: usize = 4096;
-/// Longest session. It goes to a worker with each event of its client.
+/// Maximum size of a session. It is sent to a worker with each event of its client.
 pub const SESSION_BYTES_MAX: usize = 1024 * 1024;
 
-/// The name of a user or group. PHP's texts may have any bytes.
+/// The name of a user or group. PHP strings may contain any bytes.
 pub(super) type Name = Rc<[u8]>;
 
-/// The numbers of clients. Most messages are for one.
+/// A list of client IDs. Most messages have a single recipient.
 pub(super) type ClientList = SmallVec<[u32; 4]>;
 
-/// A change that doesn't take place. The log tells it.
+/// Why a change was rejected. It is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(super) enum ChangeError {
     #[error("a user or group has an empty name, or the name 0")]
@@ -55,7 +55,7 @@ struct ClientEntry {
     session: Box<[u8]>,
 }
 
-/// See the module.
+/// The local clients, indexed by ID, user and group.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     clients: BTreeMap<u32, ClientEntry>,
@@ -66,12 +66,12 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Adds a client with a number that no other has.
+    /// Adds a client. Its ID must be unique.
     pub(super) fn add(&mut self, client: u32) {
         self.clients.insert(client, ClientEntry::default());
     }
 
-    /// Forgets a client, and returns its last session.
+    /// Removes a client, and returns its last session.
     pub(super) fn remove(&mut self, client: u32) -> Option<Box<[u8]>> {
         let ClientEntry { user, groups, session } = self.clients.remove(&client)?;
         if let Some(user) = user {
@@ -83,18 +83,18 @@ impl Directory {
         Some(session)
     }
 
-    /// Notes who gets or loses a user or a group from now on, for [`Directory::take_member_changes`].
+    /// Starts recording which clients gain or lose a user or group, for [`Directory::take_member_changes`].
     pub(super) fn track_members(&mut self) {
         self.users.track_members();
         self.groups.track_members();
     }
 
-    /// The clients that got or lost a user, or joined or left a group, since the last call.
+    /// The clients that were bound to or unbound from a user, or joined or left a group, since the last call.
     pub(super) fn take_member_changes(&mut self) -> [Vec<MemberChange>; 2] {
         [self.users.take_member_changes(), self.groups.take_member_changes()]
     }
 
-    /// Notes which users and groups have clients from now on, for [`Directory::take_name_changes`]. With `false`, no more.
+    /// Starts or stops recording which users and groups have clients, for [`Directory::take_name_changes`].
     pub(super) fn track_names(&mut self, enabled: bool) {
         self.users.track_names(enabled);
         self.groups.track_names(enabled);
@@ -119,12 +119,12 @@ impl Directory {
         self.clients.contains_key(&client)
     }
 
-    /// The session as it was written last; empty if the client has none.
+    /// The client's latest session; empty if it has none.
     pub(super) fn session(&self, client: u32) -> &[u8] {
         self.clients.get(&client).map_or(&[], |client| &client.session)
     }
 
-    /// Changes a client. Nothing happens if it isn't there: it may have gone meanwhile.
+    /// Applies a change to a client. An unknown client is ignored, because it may have disconnected in the meantime.
     pub(super) fn change(&mut self, id: u32, change: ClientChange<'_>) -> Result<(), ChangeError> {
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         match change {
@@ -168,7 +168,7 @@ impl Directory {
         Ok(())
     }
 
-    /// All members leave the group.
+    /// Removes all members from the group.
     pub(super) fn ungroup(&mut self, group: &[u8]) {
         for member in self.groups.remove_name(group) {
             if let Some(client) = self.clients.get_mut(&member) {
@@ -177,7 +177,7 @@ impl Directory {
         }
     }
 
-    /// The clients that get a message. A client that is in two of the groups is there twice.
+    /// The clients that get a message. A client that is in two of the groups is listed twice.
     pub(super) fn recipients(&self, subscribers: &Recipients) -> ClientList {
         let excluding = |except: &[u32]| {
             let except: BTreeSet<u32> = except.iter().copied().collect();
@@ -204,7 +204,7 @@ impl Directory {
     }
 }
 
-/// PHP takes "0" for empty, too.
+/// PHP treats "0" as empty, too.
 fn validate_name(name: &[u8]) -> Result<Name, ChangeError> {
     match name {
         b"" | b"0" => Err(ChangeError::EmptyName),

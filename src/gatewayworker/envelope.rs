@@ -1,4 +1,4 @@
-//! Letters between nodes that serve applications of GatewayWorker.
+//! The messages between nodes that serve GatewayWorker applications, encoded as MessagePack.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -7,15 +7,15 @@ use super::peer_gateways::PeerPacket;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::msgpack;
 
-/// See the module. `number` is the sender's, for the answer.
+/// A message to another node. The sender of a request chooses `request_id`, and the response repeats it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Envelope {
-    /// News between siblings.
+    /// A packet of the reliable channel between peer gateways.
     #[serde(rename = "Words")]
     Packet(PeerPacket),
-    /// News of a node for its keeper. The answer is whether it is kept.
+    /// A node's report to its backup node. The response says whether it was stored.
     Report { request_id: u64, report: BackupReport },
-    /// Asks whether the sender may have workers told of the clients of a dead node. `generation` is that of the node's last
+    /// Requests approval to send `onClose` for the clients of a dead node. `generation` is that of the node's last
     /// report to the sender.
     Died { request_id: u64, node: Incarnation, generation: u64 },
     #[serde(rename = "Answer")]
@@ -24,11 +24,11 @@ pub(super) enum Envelope {
 
 impl Envelope {
     pub(super) fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("numbers, addresses and bytes can be written").into()
+        rmp_serde::to_vec(self).expect("numbers, addresses and bytes always serialize").into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let describe = |error| format!("a letter is in a form that this node can't read: {error}");
+        let describe = |error| format!("can't decode a message from another node: {error}");
         msgpack::decode(bytes).map_err(describe)
     }
 }
@@ -54,7 +54,7 @@ mod tests {
             Envelope::Died { request_id: 2, node: Incarnation(9), generation: 7 },
             Envelope::Response { request_id: 2, accepted: true },
         ] {
-            assert_eq!(Envelope::decode(&envelope.encode()).expect("a letter"), envelope);
+            assert_eq!(Envelope::decode(&envelope.encode()).expect("an envelope"), envelope);
         }
         assert!(Envelope::decode(b"noise").is_err());
     }

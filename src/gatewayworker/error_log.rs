@@ -1,4 +1,4 @@
-//! Logs what PHP processes do wrong: a line a minute for each kind, so that nobody can fill the disk.
+//! Logs errors of PHP processes, limited to one line a minute for each kind, so that nobody can fill the disk.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -6,31 +6,31 @@ use tracing::field::display;
 
 use crate::gateway::{LogThrottle, ThrottledLine, excerpt};
 
-/// What was wrong.
+/// The kind of an error. Each kind has its own rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PhpErrorKind {
-    /// There was no place for a connection.
+    /// A connection limit was reached.
     ConnectionLimit,
-    /// A connection said nothing that tells who it is.
+    /// A connection didn't identify itself in time.
     AuthTimeout,
     /// A wrong secret key, or none.
     WrongSecret,
-    /// Neither frames nor lines as PHP writes them.
+    /// The input is neither a GatewayWorker frame nor a Register line.
     Malformed,
-    /// Two workers have one name.
+    /// Two workers have the same name.
     DuplicateWorker,
-    /// The answer to a question would be too long.
+    /// The response to a query would be too large.
     ResponseTooLarge,
-    /// A command that can't be understood or done. Its connection stays.
+    /// A command that can't be parsed or executed. The connection stays open.
     InvalidCommand,
-    /// A message that clients can't get. Its connection stays.
+    /// A message that can't be encoded for clients. The connection stays open.
     InvalidMessage,
 }
 
-/// The host that did it, if it is known, and why it is wrong.
+/// The remote host, if it is known, and the reason.
 type Detail = (Option<IpAddr>, String);
 
-/// See the module.
+/// A rate-limited log of errors of PHP processes.
 #[derive(Debug, Default)]
 pub(super) struct ErrorLog {
     limiters: BTreeMap<PhpErrorKind, LogThrottle<Detail>>,
@@ -49,7 +49,7 @@ impl ErrorLog {
         }
     }
 
-    /// Tells how many came behind the last lines. To be called now and then.
+    /// Logs how many errors were suppressed since the last line of each kind. Call it periodically.
     pub(super) fn flush(&mut self) {
         for (kind, limiter) in &mut self.limiters {
             if let Some(line) = limiter.flush() {
@@ -81,9 +81,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_wrong_keys_produce_two_log_lines() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let log = directory.path().join("log");
-        let writer = File::create(&log).expect("a writable folder");
+        let writer = File::create(&log).expect("a writable directory");
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
         let _guard = crate::log_capture::start(subscriber);
         let (mut errors, host) = (ErrorLog::default(), Some(IpAddr::from([10, 0, 0, 7])));

@@ -1,8 +1,8 @@
-//! The hall: all sockets of clients and PHP processes, on one thread. It reads what comes, lets the parts without
-//! sockets decide, and writes what they say. It never waits.
+//! The event loop: owns all sockets of clients and PHP processes, on one thread. It reads input, passes it to the
+//! I/O-free modules, and writes their output. It never blocks.
 //!
-//! Everything happens in turns: a turn handles what one socket brought. When all tasks that were ready have had their
-//! turns, it answers questions, and writes to each socket once.
+//! Work happens in turns: a turn handles the input from one socket. After all ready tasks have had their turns, the
+//! loop answers queries and writes to each socket once.
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,51 +58,52 @@ use rpc::NodeRpc;
 use worker_outage::WorkerOutage;
 use writes::PendingWrites;
 
-/// Bytes that are read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 64 * 1024;
-/// With more bytes to write, a turn writes them itself. Otherwise they could be too many for a client, though it reads.
+/// With more bytes pending, a turn flushes them itself. Otherwise they could exceed the backlog limit of a client that
+/// reads fast enough.
 const FLUSH_THRESHOLD_BYTES: usize = 256 * 1024;
-/// After so long without a word, the system asks whether the other host is still there.
+/// Idle time after which TCP keep-alive probes start.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The state that all tasks of the thread share.
 pub(super) struct EventLoop {
     settings: GatewayWorkerSettings,
     admission: AdmissionControl,
     directory: Directory,
     clients: Clients,
     php_connections: PhpConnections,
-    /// The other nodes at this one's address.
+    /// The peer gateways: the other nodes that share this node's address.
     peers: PeerGateways,
-    /// The shortcuts to some of these nodes.
+    /// The direct links to some of the peer gateways.
     direct_links: DirectLinks,
-    /// Letters to all other nodes.
+    /// Sends envelopes to any other node.
     rpc: NodeRpc,
-    /// Questions of workers here that siblings answer, too, and those of siblings.
+    /// Local queries that wait for peer gateways, and deferred queries from peer gateways.
     queries: PendingQueries,
-    /// Tells this node's keeper about its clients.
+    /// Reports the local clients to this node's backup node.
     backup_reports: BackupReports,
     backups: Backups,
-    /// Clients and events that wait for a worker.
+    /// Tracks periods without workers, and buffers `onClose` events during them.
     outage: WorkerOutage,
-    /// Tells that a worker has come or has read much of what waited for it, that another node has told something, or that
-    /// the last client has gone.
+    /// Notified when a worker connects or catches up with its backlog, when another node sends something, and when the
+    /// last client disconnects.
     state_changed: Rc<Notify>,
-    /// Whether this node has found the others.
+    /// Whether this node has joined the cluster.
     joined: bool,
-    /// Whether this node leaves. Then siblings choose workers elsewhere, if there are some.
+    /// Whether this node is draining. Peer gateways then prefer workers at other nodes.
     is_draining: bool,
-    /// Joins these clients with all others, if the operator wants that.
+    /// Connects these clients with all other clients, if configured.
     pub(super) bridge: Option<Bridge>,
     writes: PendingWrites,
     read_buffer: Vec<u8>,
-    /// The memory that what waits for siblings was last seen to take.
+    /// The size of the backlogs for peer gateways, as last accounted.
     peer_backlog_bytes: usize,
 }
 
 pub(super) type EventLoopRef = Rc<RefCell<EventLoop>>;
 
-/// The other end of a socket.
+/// The remote endpoint of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Endpoint {
     Client(u32),
@@ -151,7 +152,7 @@ impl EventLoop {
         }))
     }
 
-    /// Writes to a socket now.
+    /// Writes the pending output of one socket.
     fn flush(&mut self, endpoint: Endpoint) {
         match endpoint {
             Endpoint::Client(client) => {
@@ -165,11 +166,11 @@ impl EventLoop {
         }
     }
 
-    /// Ends the connections of those who didn't say in time who they are. To be called every now and then.
+    /// Closes the connections that didn't authenticate or finish their handshake in time. Call it periodically.
     pub(super) fn expire_unauthenticated(&mut self) {
         let now = Instant::now();
         if self.is_waiting_for_workers() {
-            // Clients aren't read meanwhile.
+            // Clients aren't read while they wait for a worker, so their timeouts restart.
             self.clients.unauthenticated.restart_timeouts(now);
         }
         while let Some(expired) = self.clients.unauthenticated.next_expired(now) {
@@ -180,7 +181,7 @@ impl EventLoop {
     }
 }
 
-/// Handles something that happened.
+/// Runs `work` as one turn of the event loop, and schedules a flush.
 pub(super) fn run_turn<T>(event_loop: &EventLoopRef, work: impl FnOnce(&mut EventLoop) -> T) -> T {
     let (result, pending_bytes) = {
         let mut event_loop = event_loop.borrow_mut();
@@ -195,7 +196,8 @@ pub(super) fn run_turn<T>(event_loop: &EventLoopRef, work: impl FnOnce(&mut Even
     result
 }
 
-/// Settles after the turns of all tasks that were ready: the first turn wakes this one, which then stands behind them.
+/// Flushes after all ready tasks have had their turns: the first turn wakes this task, which is then queued behind
+/// them.
 pub(super) async fn flush_after_turns(event_loop: EventLoopRef) {
     let flush_needed = event_loop.borrow().writes.flush_needed.clone();
     loop {
@@ -204,7 +206,7 @@ pub(super) async fn flush_after_turns(event_loop: EventLoopRef) {
     }
 }
 
-/// Answers and writes what follows from the turns so far.
+/// Answers the pending queries, and writes all output of the turns so far.
 pub(super) fn flush_all(shared: &EventLoopRef) {
     let event_loop = &mut *shared.borrow_mut();
     event_loop.writes.scheduled_bytes = 0;
@@ -214,7 +216,8 @@ pub(super) fn flush_all(shared: &EventLoopRef) {
         if event_loop.writes.scheduled.is_empty() {
             break;
         }
-        // The last in the list comes first. So siblings hear of a change before a client can tell somebody there.
+        // The list is popped from the end, so peer gateways are written first. They learn of a change before a client
+        // can notify one of their clients.
         event_loop.writes.scheduled.sort_by_key(|endpoint| matches!(endpoint, Endpoint::Peer(_)));
         while let Some(endpoint) = event_loop.writes.scheduled.pop() {
             event_loop.flush(endpoint);
@@ -226,9 +229,9 @@ pub(super) fn flush_all(shared: &EventLoopRef) {
     }
 }
 
-/// Writes on when the socket has room.
+/// Resumes writing when the socket becomes writable.
 async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, socket: Rc<TcpStream>) {
-    // An error means that the other side is gone, which the next write finds out.
+    // An error means that the connection is closed, which the next write detects.
     let _closed = socket.writable().await;
     drop(socket);
     run_turn(&event_loop, |event_loop| {
@@ -250,10 +253,10 @@ async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, sock
     });
 }
 
-/// Notices a host that has vanished, though nothing is sent to it.
+/// Sets `TCP_NODELAY`, and enables keep-alive to detect a failed host on an idle connection.
 fn configure_socket(socket: &TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME / 4);
-    // Errors mean that the other side is gone, and reading will tell.
+    // An error means that the connection is closed, which the next read detects.
     let _result = SockRef::from(socket).set_tcp_keepalive(&keepalive);
     let _result = socket.set_nodelay(true);
 }

@@ -1,48 +1,48 @@
-//! Frames between this node and PHP processes: a head of 28 bytes, the field `ext`, and the body. Numbers are
-//! big-endian. It reads what PHP sends, and writes events for workers.
+//! GatewayWorker's binary frames between this node and PHP processes: a 28-byte header, the `ext` field, and the body.
+//! Integers are big-endian. This module parses frames from PHP, and encodes events for workers.
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use thiserror::Error;
 
-/// Longest frame. Workers drop a connection over which a longer one comes.
+/// Maximum frame size. Workers close a connection on which they receive a larger frame.
 pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
-/// Bytes of the head.
+/// Size of the header.
 pub(super) const HEADER_BYTES: usize = 28;
 
-/// The commands that are events for workers.
+/// The command codes of events for workers.
 pub(super) const ON_CONNECT: u8 = 1;
 pub(super) const ON_MESSAGE: u8 = 3;
 pub(super) const ON_CLOSE: u8 = 4;
 pub(super) const PING: u8 = 201;
 pub(super) const ON_WEBSOCKET_CONNECT: u8 = 205;
-/// The place of the command in a frame.
+/// The offset of the command code in a frame.
 const COMMAND_OFFSET: usize = 4;
 
-/// The flag of a body that is bytes as they are. Without it, the body is a value as PHP's `serialize` writes it.
+/// Flag: the body is raw bytes. Without it, the body is a value in PHP's `serialize` format.
 const FLAG_RAW: u8 = 1;
-/// The flag of a body that is framed for the client already.
+/// Flag: the body is already framed for the client.
 const FLAG_FRAMED: u8 = 2;
 
-/// Why a connection with PHP can't go on.
+/// A malformed frame from PHP. It closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PhpFrameError {
-    /// The length in the head.
-    #[error("a frame of {0} bytes: frames have {HEADER_BYTES} to {FRAME_BYTES_MAX}")]
+    /// The length in the header is out of range.
+    #[error("invalid frame length {0}: expected {HEADER_BYTES} to {FRAME_BYTES_MAX} bytes")]
     Length(usize),
-    /// The length of `ext`.
-    #[error("`ext` has {0} bytes, more than the frame has room for")]
+    /// The length of `ext` exceeds the frame.
+    #[error("`ext` has {0} bytes, more than the frame contains")]
     Ext(usize),
 }
 
-/// The form of a body.
+/// The format of a frame's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BodyFormat {
-    /// Bytes as they are.
+    /// Raw bytes.
     Raw,
-    /// A value as PHP's `serialize` writes it.
+    /// A value in PHP's `serialize` format.
     Serialized,
-    /// Bytes that go to the client's socket as they are.
+    /// Bytes that are written to the client's socket unchanged.
     Framed,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum BodyFormat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Frame<'a> {
     pub(super) command: u8,
-    /// The number of the client that it is about.
+    /// The ID of the client that the frame refers to.
     pub(super) client: u32,
     pub(super) format: BodyFormat,
     pub(super) ext: &'a [u8],
@@ -58,7 +58,7 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The length of the frame that begins with these bytes; `None` if too few have come to tell.
+    /// The length of the frame that starts with these bytes; `None` if the length prefix is incomplete.
     pub(super) fn length(bytes: &[u8]) -> Result<Option<usize>, PhpFrameError> {
         let Some(length) = bytes.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
@@ -68,7 +68,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Reads a whole frame.
+    /// Parses a complete frame.
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, PhpFrameError> {
         let too_short = PhpFrameError::Length(bytes.len());
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(too_short)?;
@@ -91,21 +91,21 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// The facts about a client that workers are told with each of its events.
+/// The header fields that identify a client in each of its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClientOrigin {
-    /// The address at which workers reach this node. It is a part of each client's id.
+    /// The address at which workers reach this node. It is part of each `client_id`.
     pub(super) node_address: SocketAddrV4,
     /// The port to which the client connected.
     pub(super) port: u16,
-    /// The client's own address.
+    /// The client's remote address.
     pub(super) from: SocketAddr,
-    /// The client's number.
+    /// The client's ID, which GatewayWorker calls `connection_id`.
     pub(super) client: u32,
 }
 
 impl ClientOrigin {
-    /// An event for a worker. `ext` is the client's session.
+    /// Encodes an event for a worker. `ext` is the client's session.
     pub(super) fn encode_event(
         &self,
         command: u8,
@@ -115,7 +115,7 @@ impl ClientOrigin {
     ) -> Bytes {
         let from = match self.from.ip().to_canonical() {
             std::net::IpAddr::V4(ip) => ip,
-            // The head has no room for it.
+            // The header only has space for an IPv4 address.
             std::net::IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
         };
         let length = HEADER_BYTES + ext.len() + body.len();
@@ -136,12 +136,12 @@ impl ClientOrigin {
     }
 }
 
-/// Whether an event is the last one of its client.
+/// Whether an encoded event is `onClose`, the last event of its client.
 pub(super) fn is_close_event(event: &[u8]) -> bool {
     event.get(COMMAND_OFFSET) == Some(&ON_CLOSE)
 }
 
-/// A frame as PHP writes it, for tests.
+/// Encodes a frame as PHP does, for tests.
 #[cfg(test)]
 pub(super) fn php_frame(command: u8, client: u32, flags: u8, ext: &[u8], body: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES + ext.len() + body.len()) as u32;

@@ -1,5 +1,5 @@
-//! The handshake of a client: reads the request, and says what the client and its worker are told about it. It has no
-//! socket.
+//! A client's WebSocket handshake: parses the HTTP request, and builds the response for the client and the request data
+//! for its worker. It does no I/O.
 use std::net::SocketAddr;
 
 use axum::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION};
@@ -11,22 +11,22 @@ use crate::gateway::AdmissionError;
 use crate::gateway::upgrade::{self, UpgradeError};
 use crate::php::PhpWriter;
 
-/// Longest request; browsers send cookies.
+/// Maximum request size. It leaves space for browser cookies.
 pub(super) const REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Most headers of a request.
+/// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
 
-/// A request that becomes a WebSocket.
+/// A valid WebSocket upgrade request.
 #[derive(Debug)]
 pub(super) struct Handshake {
     pub(super) headers: HeaderMap,
     /// The client's address.
     pub(super) from: SocketAddr,
-    /// The answer to the client.
+    /// The HTTP response for the client.
     pub(super) response: Vec<u8>,
-    /// The news for its worker: an array of PHP.
+    /// The request data for its worker: a serialized PHP array.
     pub(super) request_data: Vec<u8>,
-    /// The length of the request. Behind it, frames may have come.
+    /// The length of the request. WebSocket frames may follow it.
     pub(super) length: usize,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn bad_request(text: impl Into<String>) -> AdmissionError {
 }
 
 impl AdmissionError {
-    /// The answer to the client.
+    /// Encodes the rejection as an HTTP response.
     pub(super) fn to_http_response(&self) -> Vec<u8> {
         let Self { status, message: text } = self;
         let length = text.len() + 1;
@@ -49,8 +49,8 @@ impl AdmissionError {
     }
 }
 
-/// Reads a request; `None` if it isn't complete. `from`: tells the client's address. `port`: the one to which it
-/// connected.
+/// Parses a request; `None` if it is incomplete. `from` resolves the client's address, and `port` is the port to which
+/// the client connected.
 pub(super) fn parse(
     bytes: &[u8],
     from: impl FnOnce(&HeaderMap) -> SocketAddr,
@@ -79,7 +79,7 @@ fn accept(
     for Header { name, value } in &*request.headers {
         let name = HeaderName::from_bytes(name.as_bytes());
         let pair = name.ok().zip(HeaderValue::from_bytes(value).ok());
-        let (name, value) = pair.ok_or_else(|| bad_request("a header can't be read"))?;
+        let (name, value) = pair.ok_or_else(|| bad_request("the request has an invalid header"))?;
         headers.append(name, value);
     }
     let key = key(&headers).map_err(|error| AdmissionError {
@@ -100,7 +100,8 @@ fn accept(
     Ok(Handshake { headers, from, response: response.into_bytes(), request_data, length })
 }
 
-/// The key of the request. GatewayWorker asks for nothing else but the version, and home-made clients rely on that.
+/// The WebSocket key of the request. GatewayWorker requires only the key and the version, and hand-written clients rely
+/// on that.
 fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     match (text(SEC_WEBSOCKET_KEY), text(SEC_WEBSOCKET_VERSION)) {
@@ -109,13 +110,13 @@ fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
     }
 }
 
-/// The first protocol that the client names. Browsers give up if they name some and none is chosen.
+/// The first subprotocol that the client offers. Browsers fail the connection if they offer some and none is selected.
 fn subprotocol(headers: &HeaderMap) -> Option<&str> {
     let offered = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
     offered.split(',').map(str::trim).find(|protocol| !protocol.is_empty())
 }
 
-/// The array that PHP code gets: `get`, `server` and `cookie`.
+/// Serializes the array that PHP code gets: `get`, `server` and `cookie`.
 fn serialize_request(
     request: &Request<'_, '_>,
     headers: &HeaderMap,
@@ -126,7 +127,7 @@ fn serialize_request(
     let query = path.split_once('?').map_or("", |(_, query)| query);
     let text = |name: &str| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let host = String::from_utf8_lossy(text("host"));
-    // The part behind the last colon is a port, unless that colon is a part of an IPv6 address.
+    // The part after the last colon is a port, unless that colon belongs to an IPv6 address.
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => &host,
@@ -183,7 +184,8 @@ mod tests {
 
     #[test]
     fn the_worker_gets_the_request_data() {
-        let handshake = parse_str(&format!("{REQUEST}more")).expect("whole").expect("a handshake");
+        let handshake =
+            parse_str(&format!("{REQUEST}more")).expect("complete").expect("a handshake");
         assert_eq!(handshake.length, REQUEST.len());
         assert!(
             handshake.response.starts_with(b"HTTP/1.1 101 ")
@@ -209,7 +211,7 @@ mod tests {
     fn minimal_handshakes_and_subprotocols_are_accepted() {
         let request = "GET / HTTP/1.1\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: 5f3a\r\n\
             Sec-WebSocket-Protocol: chat, other\r\n\r\n";
-        let response = parse_str(request).expect("whole").expect("a handshake").response;
+        let response = parse_str(request).expect("complete").expect("a handshake").response;
         let response = String::from_utf8(response).expect("text");
         assert!(response.contains("\r\nsec-websocket-protocol: chat\r\n"), "{response}");
     }
@@ -217,7 +219,7 @@ mod tests {
     #[test]
     fn invalid_requests_are_rejected_with_a_reason() {
         assert!(parse_str(&REQUEST[..REQUEST.len() - 1]).is_none());
-        let refused = |request: &str| parse_str(request).expect("whole").expect_err("refused");
+        let refused = |request: &str| parse_str(request).expect("complete").expect_err("refused");
         let plain_http = refused("GET / HTTP/1.1\r\n\r\n");
         assert_eq!(plain_http.status, StatusCode::UPGRADE_REQUIRED);
         let response = String::from_utf8(plain_http.to_http_response()).expect("text");

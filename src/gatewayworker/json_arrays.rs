@@ -1,5 +1,5 @@
-//! Lists in the JSON that PHP sends. PHP writes an array as a list or as an object, depending on its keys, and names
-//! of users and groups as texts, numbers or whatever else the application has.
+//! Arrays in the JSON that PHP sends. PHP encodes an array as a list or as an object, depending on its keys. User and
+//! group names may be strings, numbers, or whatever else the application passes.
 use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// The values of an array. Nothing at all counts as an empty one.
+/// The values of a PHP array. `null` counts as an empty array.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ArrayValues<T>(pub(super) Vec<T>);
 
@@ -29,7 +29,7 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for ArrayVisitor<T> {
     type Value = ArrayValues<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array of PHP, or null")
+        f.write_str("a PHP array or null")
     }
 
     fn visit_unit<E>(self) -> Result<ArrayValues<T>, E> {
@@ -53,7 +53,7 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for ArrayVisitor<T> {
     }
 }
 
-/// The name of a user or group. Other values count as the key that PHP makes of them in an array.
+/// The name of a user or group. Values other than strings are coerced as PHP coerces array keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JsonName(pub(super) String);
 
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(numbers(r#"{"7":7,"9":9}"#).expect("an object"), [7, 9]);
         assert_eq!(numbers("[7,9]").expect("a list"), [7, 9]);
         assert!(numbers("[]").expect("a list").is_empty());
-        assert!(numbers("null").expect("nothing").is_empty());
+        assert!(numbers("null").expect("null").is_empty());
         assert!(numbers(r#""7""#).is_err() && numbers("[-1]").is_err());
     }
 

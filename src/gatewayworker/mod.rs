@@ -1,17 +1,18 @@
-//! Serves applications of GatewayWorker, a framework for PHP, in place of its Register and Gateway processes. Its
-//! clients connect over WebSocket; its workers and GatewayClients connect to one more address.
+//! Serves applications built on GatewayWorker, a PHP framework, and replaces its Register and Gateway processes.
+//! Clients connect over WebSocket; workers and GatewayClients connect to a second address.
 //!
-//! - Without sockets: [`frame`] and `request` (what PHP sends), [`directory`] (who is in which group, and who gets a
-//!   message), `router` (which worker gets a client's events), `register` (the addresses of all gateways), `handshake`
-//!   and `query_string` (what workers are told about a request), `connect_hook` (whether the operator's backend lets a client in),
-//!   `php` (values of PHP), [`backup`] (who tells workers of the clients of a dead node), `peer_gateways` (the nodes that PHP
-//!   takes for one gateway), `unauthenticated` (who hasn't said who they are), `error_log` (what the log tells of PHP's mistakes).
-//! - [`bridge`]: what joins these clients with all others: groups are channels, and users have their inboxes.
-//! - [`event_loop`]: the sockets, with `write_buffer` for what waits to be written, and `batching`, which tells when to wait for more.
-//!   `announce` is for Registers in PHP.
+//! - Without I/O: [`frame`] and `request` (the protocol that PHP speaks), [`directory`] (users, groups, and the
+//!   recipients of a message), `router` (which worker gets a client's events), `register` (the addresses of all
+//!   gateways), `handshake` and `query_string` (what workers learn about an HTTP request), `connect_hook` (whether the
+//!   backend admits a client), `php` (serialized PHP values), [`backup`] (`onClose` for the clients of a dead node),
+//!   `peer_gateways` (the nodes that PHP sees as one gateway), `unauthenticated` (limits for new connections),
+//!   `error_log` (rate-limited logging of errors of PHP processes).
+//! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
+//! - [`event_loop`] owns the sockets. `write_buffer` holds pending writes, and `batching` decides when to wait for more
+//!   input. `announce` registers this node with PHP Registers.
 //!
-//! One thread does all of it, so commands take effect in the order in which they came. It uses the WebSocket codec and
-//! the limits of [`crate::gateway`].
+//! Everything runs on one thread, so commands take effect in arrival order. It uses the WebSocket codec and the limits
+//! of [`crate::gateway`].
 mod announce;
 pub mod backup;
 mod batching;
@@ -68,51 +69,52 @@ pub use event_loop::Pings;
 pub use register::GATEWAYS_MAX;
 pub use unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX};
 
-/// Orders of the node that may wait.
+/// Capacity of the queue of commands from the node.
 const COMMANDS_MAX: usize = 64;
-/// Letters of other nodes that may wait. Those that find no room are written again.
+/// Capacity of the queue of envelopes from other nodes. If it is full, envelopes are dropped and their senders
+/// retransmit.
 const ENVELOPES_MAX: usize = 4096;
-/// Letters that are read in one turn.
+/// Maximum number of envelopes handled in one turn.
 const ENVELOPE_BATCH_LEN: usize = 64;
-/// Pause between two looks at workers, at strangers, and at what siblings haven't confirmed.
+/// Interval between checks of worker availability, handshake timeouts, and unacknowledged messages to peer gateways.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
-/// Time between two signs of life to workers.
+/// Interval between heartbeats to workers.
 const WORKER_PING_INTERVAL: Duration = Duration::from_secs(25);
-/// Pause after a failed accept. Trying again at once would only take processor time from the connections that could
-/// close some files.
+/// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
+/// descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// A leaving node closes some clients, and then waits for so long.
+/// Interval between the batches of clients that a draining node closes.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a leaving node waits for clients that read nothing.
+/// How long a draining node waits for clients that don't read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits until its keeper knows that they are gone: long enough to tell it twice.
+/// How long a draining node waits for its backup node to learn that the clients are gone. It allows for one retry.
 const BACKUP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
-/// PHP processes that come before this node knows the others wait for so long.
+/// How long PHP processes wait at most if they connect before this node has joined the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause before the cores are asked again for what they have refused.
+/// Interval between retries of subscriptions that the state machines have rejected.
 const SUBSCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The settings.
+/// Settings of the GatewayWorker frontend.
 #[derive(Debug, Clone)]
 pub struct GatewayWorkerSettings {
-    /// The address at which PHP processes reach this node. It is a part of each client's id.
+    /// The address at which PHP processes reach this node. It is part of each `client_id`.
     pub node_address: SocketAddrV4,
     /// The port for clients.
     pub port: u16,
-    /// The secret key that PHP processes must know; empty = none.
+    /// The secret key that PHP processes must present; empty = none.
     pub secret: String,
     /// Whether clients get messages in binary frames.
     pub binary: bool,
-    /// How silent clients are treated.
+    /// Pings and timeouts for idle clients.
     pub pings: Pings,
-    /// Registers in PHP that list this node, too.
+    /// PHP Registers with which this node also registers.
     pub registers: Vec<SocketAddr>,
-    /// How long the thread may wait to handle more together. A shorter time than a millisecond counts as one.
+    /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.
     pub linger: Duration,
 }
 
 impl GatewayWorkerSettings {
-    /// A message as clients get it.
+    /// Encodes a message as a WebSocket frame for clients.
     fn encode_frame(&self, message: &[u8]) -> Bytes {
         if self.binary { ws::binary(message) } else { ws::text(message) }
     }
@@ -127,52 +129,52 @@ pub struct Sockets {
     pub workers: std::net::TcpListener,
 }
 
-/// The parts of the node that it uses.
+/// The components of the node that this frontend uses.
 pub struct Dependencies {
     /// This node.
     pub local_node: Incarnation,
-    /// Lets clients in.
+    /// Admission control for clients.
     pub admission: AdmissionControl,
-    /// How much memory there is.
+    /// The node's memory budget.
     pub memory: MemoryBudget,
-    /// Brings letters to other nodes.
+    /// Sends envelopes to other nodes.
     pub transport: Arc<dyn NodeTransport>,
-    /// The nodes that serve applications of GatewayWorker.
+    /// The nodes that serve GatewayWorker applications.
     pub cluster: watch::Receiver<Cluster>,
-    /// Tells the other nodes of the gateways in PHP that are registered here.
+    /// Advertises to the other nodes which PHP gateways are registered here.
     pub gateways: watch::Sender<Vec<SocketAddrV4>>,
-    /// New shortcuts to those at this node's address.
+    /// New direct links to the nodes that share this node's address.
     pub direct_links: mpsc::Receiver<DirectLink>,
-    /// The way to the cores, if groups are channels.
+    /// Access to the state machines, if groups are bridged to channels.
     pub bridge_context: Option<BridgeContext>,
 }
 
-/// Serves in a thread of its own, until this is dropped.
+/// The handle of the frontend's thread. The thread runs until this is dropped.
 #[derive(Debug)]
 pub struct GatewayWorker {
     commands: mpsc::Sender<ThreadCommand>,
     envelopes: mpsc::Sender<(Incarnation, Bytes)>,
 }
 
-/// An order of the node to the thread.
+/// A command from the node to the thread.
 enum ThreadCommand {
-    /// To close all clients within a time, and to tell when that is done.
+    /// Closes all clients within the given time, and signals when that is done.
     Drain(Duration, oneshot::Sender<()>),
-    /// To go by other settings of groups.
+    /// Applies new bridge settings.
     Reconfigure(Box<BridgeConfig>),
 }
 
-/// Brings letters to other nodes. They may get lost.
+/// Sends envelopes to other nodes. They may be lost.
 pub trait NodeTransport: Send + Sync {
-    /// Never waits. Returns whether the letter is on its way.
+    /// Never blocks. Returns whether the envelope was sent.
     fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
 }
 
-/// Takes letters of other nodes, as [`NodeTransport`] brings them.
+/// Receives the envelopes that other nodes send through [`NodeTransport`].
 pub type EnvelopeHandler = Arc<dyn Fn(Incarnation, Bytes) + Send + Sync>;
 
 impl GatewayWorker {
-    /// Begins to serve.
+    /// Starts the thread.
     pub fn start(
         settings: GatewayWorkerSettings,
         sockets: Sockets,
@@ -198,38 +200,38 @@ impl GatewayWorker {
         })?;
         started
             .recv()
-            .map_err(|_| io::Error::other("the thread for GatewayWorker has ended"))??;
+            .map_err(|_| io::Error::other("the GatewayWorker thread exited during startup"))??;
         Ok(Self { commands, envelopes })
     }
 
-    /// Stops accepting clients, closes all connections, spread evenly over `period`, and returns when all are gone.
+    /// Stops accepting clients, closes all connections, spread evenly over `period`, and returns when all are closed.
     pub async fn drain(&self, period: Duration) {
         let (done, drained) = oneshot::channel();
-        // Errors mean that the thread has ended, with all connections.
+        // An error means that the thread has exited, which closed all connections.
         let _closed = self.commands.send(ThreadCommand::Drain(period, done)).await;
         let _closed = drained.await;
     }
 
-    /// Goes by other settings of the channels that are groups. Without effect if there were none at the start.
+    /// Applies new settings for the channels that groups map to. Has no effect if the bridge was off at startup.
     pub async fn reconfigure(&self, config: BridgeConfig) {
-        // An error means that the thread has ended.
+        // An error means that the thread has exited.
         let _closed = self.commands.send(ThreadCommand::Reconfigure(Box::new(config))).await;
     }
 
-    /// Takes letters of other nodes.
+    /// Returns the callback for envelopes from other nodes.
     pub fn envelope_handler(&self) -> EnvelopeHandler {
-        // The thread ends when nobody can write to it any more.
+        // A weak sender, because the thread exits when all senders are dropped.
         let envelopes = self.envelopes.downgrade();
         Arc::new(move |from, envelope| {
             if let Some(envelopes) = envelopes.upgrade() {
-                // Without room it is lost, and the other node writes again.
+                // If the queue is full, the envelope is dropped and the other node retransmits.
                 let _lost = envelopes.try_send((from, envelope));
             }
         })
     }
 }
 
-/// The listeners for clients and for PHP processes, and the runtime to which they belong.
+/// Builds the thread's runtime, and registers the listeners for clients and PHP processes with it.
 fn build_runtime(
     sockets: Sockets,
     linger: Duration,
@@ -266,7 +268,7 @@ async fn serve(
     let ping_check_interval = settings.pings.check_interval();
     for register in &settings.registers {
         let announcer = announce(*register, settings.node_address, settings.secret.clone());
-        tasks::local::spawn_critical("register", announcer);
+        tasks::local::spawn_critical("GatewayWorker registration", announcer);
     }
     let (bridge, mailbox) = bridge_context
         .map(|bridge_context| Bridge::new(bridge_context, settings.node_address, admission.clone()))
@@ -280,41 +282,45 @@ async fn serve(
             run_periodically(Some(period), event_loop.clone(), work),
         );
     };
-    tasks::local::spawn_critical("answers to PHP", flush_after_turns(event_loop.clone()));
+    tasks::local::spawn_critical("GatewayWorker flush", flush_after_turns(event_loop.clone()));
     if let Some(mailbox) = mailbox {
         tasks::local::spawn_critical(
-            "channels of PHP",
+            "GatewayWorker bridge",
             receive_from_state_machines(event_loop.clone(), mailbox),
         );
         spawn_periodic(
-            "questions of PHP",
+            "GatewayWorker subscription retries",
             SUBSCRIBE_RETRY_INTERVAL,
             EventLoop::retry_subscriptions,
         );
     }
     let accept_task = tasks::local::spawn_background(
-        "door of PHP clients",
+        "GatewayWorker client listener",
         accept(clients, event_loop.clone(), serve_client),
     );
     tasks::local::spawn_critical(
-        "door of PHP workers",
+        "GatewayWorker worker listener",
         accept_workers(workers, event_loop.clone()),
     );
-    // Without pings it ends at once.
+    // This task finishes at once if pings are off.
     tasks::local::spawn_background(
-        "pings of PHP clients",
+        "GatewayWorker client pings",
         run_periodically(ping_check_interval, event_loop.clone(), EventLoop::check_idle_clients),
     );
-    spawn_periodic("pings of PHP workers", WORKER_PING_INTERVAL, EventLoop::ping_workers);
-    // After each turn, letters are written, too.
-    spawn_periodic("letters of PHP", MAINTENANCE_INTERVAL, EventLoop::check_workers);
-    spawn_periodic("strangers of PHP", MAINTENANCE_INTERVAL, EventLoop::expire_unauthenticated);
+    spawn_periodic("GatewayWorker worker pings", WORKER_PING_INTERVAL, EventLoop::ping_workers);
+    // Each turn also sends the envelopes that are due.
+    spawn_periodic("GatewayWorker maintenance", MAINTENANCE_INTERVAL, EventLoop::check_workers);
+    spawn_periodic(
+        "GatewayWorker handshake timeouts",
+        MAINTENANCE_INTERVAL,
+        EventLoop::expire_unauthenticated,
+    );
     tasks::local::spawn_critical(
-        "clients of PHP",
+        "GatewayWorker backup reports",
         report_to_backup(event_loop.clone(), local_node, cluster.clone()),
     );
     tasks::local::spawn_critical(
-        "heirs of PHP",
+        "GatewayWorker dead node detection",
         watch_for_dead_nodes(event_loop.clone(), local_node, cluster.clone()),
     );
     cluster.mark_changed();
@@ -338,7 +344,7 @@ async fn serve(
                 }
                 Some(ThreadCommand::Drain(period, done)) => {
                     accept_task.abort();
-                    tasks::local::spawn_background("end of PHP clients", close_all(event_loop.clone(), period, done));
+                    tasks::local::spawn_background("GatewayWorker drain", close_all(event_loop.clone(), period, done));
                 }
                 None => return,
             },
@@ -362,7 +368,7 @@ async fn accept(
     }
 }
 
-/// Does something again and again.
+/// Runs `work` once every `period`. Returns at once if there is no period.
 async fn run_periodically(
     period: Option<Duration>,
     event_loop: EventLoopRef,
@@ -371,7 +377,7 @@ async fn run_periodically(
     let Some(period) = period else { return };
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The first tick comes at once.
+    // The first tick completes immediately.
     ticks.tick().await;
     loop {
         ticks.tick().await;
@@ -379,7 +385,7 @@ async fn run_periodically(
     }
 }
 
-/// Accepts PHP processes as soon as this node knows the others. Before that, their commands would reach only clients here.
+/// Accepts PHP processes once this node knows its peers. Before that, their commands would reach only local clients.
 async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
     let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
     accept(listener, event_loop, serve_link).await;
@@ -398,7 +404,8 @@ async fn close_all(event_loop: EventLoopRef, period: Duration, done: oneshot::Se
         event_loop.drop_all_clients();
         event_loop.send_buffered_close_events();
     });
-    // Workers hear of the last ones before the node may end, and so does the keeper. It would tell workers a second time.
+    // Workers and the backup node must learn of the last closed clients before this node exits. Otherwise the backup
+    // node would send `onClose` a second time.
     flush_all(&event_loop);
     let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, backup_synced(&event_loop)).await;
     let _sent = done.send(());

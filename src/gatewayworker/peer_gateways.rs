@@ -1,8 +1,8 @@
-//! Siblings: the other nodes that workers reach at the same address, each beside its own PHP processes. PHP takes all of
-//! them for one gateway. So a node does what PHP asks for at its own clients, and hands it on to those siblings whose
-//! clients it concerns. For that, each node tells its siblings which numbers, users and groups its clients have.
+//! Peer gateways: the other nodes that workers reach at the same address, each next to its own PHP processes. PHP sees
+//! all of them as one gateway. So a node executes a command on its own clients, and forwards it to the peers whose
+//! clients it affects. For that, each node advertises the IDs, users and groups of its clients to its peers.
 //!
-//! It knows where everything is, and what waits to be told. It has no sockets; see `event_loop/peer_gateways.rs`.
+//! This module holds the routing tables and the outgoing queues. It does no I/O; see `event_loop/peer_gateways.rs`.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -29,14 +29,14 @@ pub(super) use client_ids::block_of;
 pub(super) use message::{PeerMessage, WorkerStatus};
 use pending_tags::PendingTags;
 
-/// With more bytes waiting for a sibling, it is told everything anew.
+/// With a larger backlog for a peer, the backlog is dropped and a full sync starts.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// A sibling to which letters don't get lost should confirm something within this time, however busy it is.
+/// On a reliable transport, a peer should acknowledge something within this time, however busy it is.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Tags in one word.
+/// Maximum number of tags in one message.
 const TAGS_PER_MESSAGE: usize = 16 * 1024;
 
-/// Stands for the name of a user or group. If two names have the same one, a sibling gets a command for nothing.
+/// The hash of a user or group name. On a collision, a peer gets a command that it doesn't need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct Tag(u64);
 
@@ -50,27 +50,27 @@ impl Tag {
     }
 }
 
-/// The content of a letter to a sibling.
+/// A packet of the reliable channel to a peer gateway.
 pub(super) type PeerPacket = Packet<PeerMessage>;
 
-/// Some of the siblings. Most commands are for one client.
+/// A list of peers. Most commands affect a single client.
 pub(super) type NodeList = SmallVec<[Incarnation; 2]>;
 
-/// See the module.
+/// The routing state and the channels for all peer gateways.
 #[derive(Debug)]
 pub(super) struct PeerGateways {
     local_node: Incarnation,
-    /// Counts all lines.
+    /// The last generation given to any channel.
     last_generation: u64,
     peers: BTreeMap<Incarnation, PeerGateway>,
     ids: IdAllocator,
-    /// The siblings that use blocks of numbers.
+    /// The peer that owns each block of client IDs.
     block_owners: BTreeMap<u16, Incarnation>,
-    /// The siblings that have clients with a user or group.
+    /// The peers that have clients with a user or group.
     peers_by_tag: HashMap<Tag, NodeList>,
-    /// How many users and groups of this node's clients have a tag.
+    /// For each tag, how many users and groups of local clients have it.
     local_tags: HashMap<Tag, u32>,
-    /// The workers of this node, as the siblings know them.
+    /// The status of the local workers, as last advertised.
     workers: WorkerStatus,
 }
 
@@ -81,14 +81,14 @@ struct PeerGateway {
     pending_tags: PendingTags,
 }
 
-/// The content of a letter that has come.
+/// The result of handling a packet from a peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerEvent {
-    /// Words that aren't about the sibling itself.
+    /// The messages for the caller to handle. Those that describe the peer itself are already applied.
     pub(super) messages: Vec<PeerMessage>,
-    /// Blocks of numbers that this node must give up, because the sibling uses them, too.
+    /// Blocks of client IDs that this node must release, because the peer uses them, too.
     pub(super) lost_blocks: Vec<u16>,
-    /// Whether the sibling knows nothing any more of what it was asked.
+    /// Whether either side of the channel was reset, so that pending queries to the peer won't be answered.
     pub(super) was_reset: bool,
 }
 
@@ -114,12 +114,12 @@ impl PeerGateways {
         self.peers.contains_key(&node)
     }
 
-    /// Whether each has told what it has.
+    /// Whether the initial state of every peer has arrived.
     pub(super) fn are_synced(&self) -> bool {
         self.peers.values().all(|peer| peer.channel.is_synced())
     }
 
-    /// Sets who they are, and returns those who have gone.
+    /// Sets the peers, and returns those that were removed.
     pub(super) fn set_nodes(
         &mut self,
         nodes: &BTreeSet<Incarnation>,
@@ -150,7 +150,7 @@ impl PeerGateways {
         removed
     }
 
-    /// Forgets what a sibling has told.
+    /// Removes a peer's entries from the routing tables.
     fn forget(&mut self, node: Incarnation) {
         self.block_owners.retain(|_, owner| *owner != node);
         self.peers_by_tag.retain(|_, nodes| {
@@ -159,7 +159,7 @@ impl PeerGateways {
         });
     }
 
-    /// Begins a new line to a sibling, and tells it everything.
+    /// Resets the channel to a peer, and sends it the full state.
     fn start_full_sync(&mut self, node: Incarnation) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         self.last_generation += 1;
@@ -174,7 +174,7 @@ impl PeerGateways {
         }
     }
 
-    /// The number of a new client.
+    /// Allocates the ID of a new client.
     pub(super) fn allocate_id(&mut self) -> u32 {
         let id = self.ids.allocate(|block| self.block_owners.contains_key(&block));
         self.reserve_id_block();
@@ -188,7 +188,7 @@ impl PeerGateways {
         }
     }
 
-    /// A client has gone.
+    /// Releases the ID of a disconnected client.
     pub(super) fn release_id(&mut self, id: u32) {
         if self.ids.release(id) {
             self.broadcast(&PeerMessage::Blocks {
@@ -198,7 +198,7 @@ impl PeerGateways {
         }
     }
 
-    /// Notes which users and groups this node's clients have.
+    /// Advertises the changes of the users and groups that have local clients.
     pub(super) fn sync_names(&mut self, directory: &mut Directory) {
         if self.peers.is_empty() {
             return;
@@ -226,7 +226,7 @@ impl PeerGateways {
         }
     }
 
-    /// Notes how this node's workers are.
+    /// Advertises the status of the local workers, if it has changed.
     pub(super) fn set_workers(&mut self, workers: WorkerStatus) {
         if self.workers != workers {
             self.workers = workers;
@@ -240,14 +240,14 @@ impl PeerGateways {
         }
     }
 
-    /// Has a word brought to a sibling.
+    /// Queues a message for a peer.
     pub(super) fn send(&mut self, to: Incarnation, message: PeerMessage) {
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.channel.push(message);
         }
     }
 
-    /// Hands a command on to a sibling.
+    /// Forwards a command to a peer.
     pub(super) fn forward_command(
         &mut self,
         to: Incarnation,
@@ -267,12 +267,12 @@ impl PeerGateways {
         }
     }
 
-    /// Whether a sibling has confirmed nothing for some seconds, though it should have.
+    /// Whether messages are in flight and the peer has acknowledged none for some seconds.
     pub(super) fn is_stalled(&self, node: Incarnation, now: Instant) -> bool {
         self.peers.get(&node).is_some_and(|it| it.channel.is_stalled(now, STALL_TIMEOUT))
     }
 
-    /// The letters that are due. `is_reliable`: whether letters to a sibling don't get lost on the way.
+    /// The packets that are due. `is_reliable` says whether the transport to a peer never loses packets.
     pub(super) fn due_packets(
         &mut self,
         now: Instant,
@@ -288,14 +288,14 @@ impl PeerGateways {
         packets
     }
 
-    /// Brings again, at once, what a sibling hasn't confirmed.
+    /// Retransmits at once what a peer hasn't acknowledged.
     pub(super) fn retransmit(&mut self, node: Incarnation) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.channel.retransmit();
         }
     }
 
-    /// Takes a letter.
+    /// Handles a packet from a peer.
     pub(super) fn handle_packet(
         &mut self,
         from: Incarnation,
@@ -335,7 +335,8 @@ impl PeerGateways {
         event
     }
 
-    /// Returns the blocks that this node must give up. One of two nodes does so: each knows which.
+    /// Applies a peer's block changes. Returns the blocks that this node must release; in a conflict, both nodes agree
+    /// on which one does so.
     fn apply_blocks(&mut self, from: Incarnation, acquired: &[u16], released: &[u16]) -> Vec<u16> {
         for block in released {
             if self.block_owners.get(block) == Some(&from) {
@@ -344,7 +345,7 @@ impl PeerGateways {
         }
         let mut lost = Vec::new();
         for block in acquired {
-            // The node that comes first in the order of nodes keeps it. The others give it up.
+            // The node with the lowest incarnation keeps the block. The others release it.
             let owner = if self.ids.owns(*block) {
                 Some(&self.local_node)
             } else {
@@ -378,17 +379,17 @@ impl PeerGateways {
         }
     }
 
-    /// Bytes that wait for siblings.
+    /// The total size of the backlogs for all peers.
     pub(super) fn bytes(&self) -> usize {
         self.peers.values().map(|peer| peer.channel.unacked_bytes()).sum()
     }
 
-    /// Bytes that wait for one of them.
+    /// The size of the backlog for one peer.
     pub(super) fn backlog_bytes(&self, node: Incarnation) -> usize {
         self.peers.get(&node).map_or(0, |peer| peer.channel.unacked_bytes())
     }
 
-    /// Gives up what waits for siblings that are too slow, and returns these.
+    /// Drops the backlogs that exceed the limit, starts a full sync with those peers, and returns them.
     pub(super) fn reset_overflowed(&mut self) -> Vec<Incarnation> {
         let slow =
             self.peers.iter().filter(|(_, it)| it.channel.unacked_bytes() > BACKLOG_BYTES_MAX);
@@ -397,7 +398,7 @@ impl PeerGateways {
         slow
     }
 
-    /// A sibling whose workers can take events, if possible one that has time for it.
+    /// A peer whose workers can take events, preferably one that is neither draining nor congested.
     pub(super) fn with_workers(&self) -> Option<Incarnation> {
         let candidates = self.peers.iter().filter(|(_, it)| it.workers.available);
         let load = |it: &PeerGateway| {
@@ -407,8 +408,8 @@ impl PeerGateways {
         least_loaded.map(|(node, _)| *node)
     }
 
-    /// Whether workers at a sibling go on serving a client. If the sibling leaves, they do so only if there are no others,
-    /// neither elsewhere nor `here`.
+    /// Whether a peer's workers can continue to serve a client. If the peer is draining, they do so only if there are
+    /// no other workers, either local or at another peer.
     pub(super) fn can_keep_serving(
         &self,
         node: Incarnation,
@@ -424,7 +425,7 @@ impl PeerGateways {
         }
     }
 
-    /// Whether so much waits for a sibling or its workers that its senders must wait, too.
+    /// Whether the backlog for a peer or its workers is so large that senders must pause.
     pub(super) fn is_congested(&self, node: Incarnation, bytes_max: usize) -> bool {
         let congested =
             |it: &PeerGateway| it.workers.congested || it.channel.unacked_bytes() >= bytes_max;

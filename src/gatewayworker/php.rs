@@ -1,4 +1,4 @@
-//! Values of PHP applications: [`graph`] reads one, [`merge`] unites two of them, and [`json`] turns one into JSON.
+//! Serialized PHP values: [`graph`] parses one, [`merge`] merges two, and [`json`] converts one to JSON.
 pub(super) mod graph;
 pub(super) mod json;
 pub(super) mod merge;

@@ -1,18 +1,18 @@
-//! Parameters of a request as PHP sees them: `a[x][]=1` is an array within an array. Cookies are read in the same way.
+//! Parses query strings as PHP does: `a[x][]=1` is an array within an array. Cookies are parsed in the same way.
 use percent_encoding::percent_decode;
 
 use crate::php::PhpWriter;
 
-/// Most parameters that are read. PHP has the same limit.
+/// Maximum number of parameters. PHP has the same limit.
 const PARAMETERS_MAX: usize = 1000;
-/// Deepest nesting. PHP has the same limit.
+/// Maximum nesting depth. PHP has the same limit.
 const DEPTH_MAX: usize = 64;
 
-/// An array of texts and arrays, in the order in which PHP has it.
+/// A PHP array of strings and arrays, in insertion order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Parameters {
     entries: Vec<(Vec<u8>, Parameter)>,
-    /// The next number that `[]` stands for.
+    /// The next index that `[]` stands for.
     next_index: usize,
 }
 
@@ -23,7 +23,7 @@ enum Parameter {
 }
 
 impl Parameters {
-    /// Reads `NAME=VALUE` pairs. In a query they are separated by `&`, in a header with cookies by `;`.
+    /// Parses `NAME=VALUE` pairs. The separator is `&` in a query string, and `;` in a cookie header.
     pub(super) fn parse(text: &str, separator: char) -> Self {
         let mut all = Self::default();
         for pair in text
@@ -42,7 +42,7 @@ impl Parameters {
         all
     }
 
-    /// `key`: `None` = the next number.
+    /// A `key` of `None` stands for the next index.
     fn set(&mut self, key: Option<&[u8]>, nested_keys: &[Option<&[u8]>], value: Vec<u8>) {
         let key = key.map_or_else(|| self.next_index.to_string().into_bytes(), <[u8]>::to_vec);
         let number = std::str::from_utf8(&key).ok().and_then(|key| key.parse::<usize>().ok());
@@ -81,7 +81,7 @@ fn url_decode(text: &str) -> Vec<u8> {
     percent_decode(text.replace('+', " ").as_bytes()).collect()
 }
 
-/// Splits `name[key][]` into the name and its keys. PHP has no dots and spaces in names.
+/// Splits `name[key][]` into the name and its keys. Like PHP, it replaces dots and spaces in the name with underscores.
 fn split_keys(name: &[u8]) -> (Vec<u8>, Vec<Option<&[u8]>>) {
     let open =
         name.iter().position(|byte| *byte == b'[').filter(|open| name[*open..].contains(&b']'));
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn parameters_are_parsed_as_in_php() {
-        // As `parse_str` of PHP 8.2 reads them.
+        // The expected values are those of `parse_str` in PHP 8.2.
         for (text, array) in [
             ("", "a:0:{}"),
             ("a=1&b=x%20y+z&a=2", r#"a:2:{s:1:"a";s:1:"2";s:1:"b";s:5:"x y z";}"#),

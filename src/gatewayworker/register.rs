@@ -1,4 +1,4 @@
-//! The Register's part: it tells PHP processes the addresses of all gateways. Both sides write lines of JSON.
+//! The Register protocol: gives PHP processes the addresses of all gateways. Both sides send lines of JSON.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
@@ -7,35 +7,35 @@ use subtle::ConstantTimeEq as _;
 use thiserror::Error;
 use tokio::sync::watch;
 
-/// Longest line from a PHP process.
+/// Maximum length of a line from a PHP process.
 pub(super) const LINE_BYTES_MAX: usize = 4096;
-/// Most gateways in PHP that may register here. Each node tells all others of its own, in gossip.
+/// Maximum number of PHP gateways that may register here. Each node gossips its own list to all others.
 pub const GATEWAYS_MAX: usize = 1024;
 
-/// A line of a PHP process to the Register.
+/// A line from a PHP process to the Register.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RegisterLine {
-    /// A gateway in PHP can be reached at this address, as long as it is connected.
+    /// A PHP gateway is reachable at this address while it stays connected.
     Gateway(SocketAddrV4),
-    /// A worker or a GatewayClient wants the list of addresses.
+    /// A worker or a GatewayClient subscribes to the list of addresses.
     Worker,
     Ping,
 }
 
-/// Why the Register ends a connection.
+/// Why the Register closes a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum RegisterError {
-    #[error("a line that isn't JSON with an `event`: {0}")]
+    #[error("expected a line of JSON with an `event` field: {0}")]
     Json(String),
     #[error("the event {0:?} is unknown")]
     UnknownEvent(String),
     #[error(
-        "{GATEWAYS_MAX} gateways in PHP are registered at this node, which is the most: let some register at another one"
+        "{GATEWAYS_MAX} PHP gateways are registered at this node, which is the limit: register some at another node"
     )]
     TooManyGateways,
-    #[error("wrong secret key: it must be that of `gatewayworker.secret`")]
+    #[error("wrong secret key: it must match `gatewayworker.secret`")]
     WrongSecret,
-    #[error("a gateway names {0:?}, which isn't an IPv4 address with a port")]
+    #[error("a gateway registered as {0:?}, which isn't an IPv4 address with a port")]
     InvalidAddress(String),
 }
 
@@ -66,7 +66,7 @@ impl RegisterLine {
     }
 }
 
-/// Whether a PHP process knows the secret key.
+/// Compares a presented key with the secret key in constant time.
 pub(super) fn secret_matches(presented: &str, secret: &str) -> bool {
     presented.as_bytes().ct_eq(secret.as_bytes()).into()
 }
@@ -74,16 +74,16 @@ pub(super) fn secret_matches(presented: &str, secret: &str) -> bool {
 /// The addresses of all gateways.
 #[derive(Debug, Default)]
 pub(super) struct GatewayAddresses {
-    /// Those of this node and of the others in its cluster, and those in PHP that are registered at others.
+    /// The addresses of this node, of the other nodes, and of the PHP gateways that are registered at those.
     nodes: BTreeSet<SocketAddrV4>,
-    /// Those in PHP that are registered here, by the number of the connection that told it.
+    /// The PHP gateways that are registered here, by connection ID.
     php: BTreeMap<u64, SocketAddrV4>,
-    /// Tells the other nodes of these.
+    /// Advertises these to the other nodes.
     advertised: watch::Sender<Vec<SocketAddrV4>>,
 }
 
 impl GatewayAddresses {
-    /// `told` tells the other nodes of the gateways in PHP that are registered here.
+    /// `advertised` passes the locally registered PHP gateways on to the other nodes.
     pub(super) fn new(
         local_address: SocketAddrV4,
         advertised: watch::Sender<Vec<SocketAddrV4>>,
@@ -91,14 +91,14 @@ impl GatewayAddresses {
         Self { nodes: [local_address].into(), php: BTreeMap::new(), advertised }
     }
 
-    /// Sets the addresses of the nodes, and what they tell. Returns whether the list has changed.
+    /// Sets the addresses of the nodes and of the gateways that they advertise. Returns whether the list has changed.
     pub(super) fn set_nodes(&mut self, nodes: BTreeSet<SocketAddrV4>) -> bool {
         let changed = self.nodes != nodes;
         self.nodes = nodes;
         changed
     }
 
-    /// A gateway in PHP has registered on a connection.
+    /// Registers a PHP gateway for a connection.
     pub(super) fn add(
         &mut self,
         connection: u64,
@@ -112,7 +112,7 @@ impl GatewayAddresses {
         Ok(())
     }
 
-    /// Returns the address of the gateway that was on this connection.
+    /// Unregisters the gateway of a connection, and returns its address.
     pub(super) fn remove(&mut self, connection: u64) -> Option<SocketAddrV4> {
         let removed = self.php.remove(&connection)?;
         self.advertise();
@@ -124,7 +124,7 @@ impl GatewayAddresses {
         self.advertised.send_replace(all.into_iter().collect());
     }
 
-    /// The line that tells them.
+    /// Encodes the `broadcast_addresses` line with all addresses.
     pub(super) fn broadcast_line(&self) -> Vec<u8> {
         #[derive(Serialize)]
         struct Broadcast {
@@ -133,7 +133,7 @@ impl GatewayAddresses {
         }
         let addresses = self.nodes.iter().chain(self.php.values()).copied().collect();
         let broadcast = Broadcast { event: "broadcast_addresses", addresses };
-        let mut line = serde_json::to_vec(&broadcast).expect("addresses are text");
+        let mut line = serde_json::to_vec(&broadcast).expect("addresses always serialize");
         line.push(b'\n');
         line
     }
@@ -172,7 +172,7 @@ mod tests {
         let address = |text: &str| text.parse::<SocketAddrV4>().expect("an address");
         let (advertised, gossiped) = watch::channel(Vec::new());
         let mut addresses = GatewayAddresses::new(address("10.0.0.1:1236"), advertised);
-        addresses.add(7, address("10.0.0.9:2900")).expect("a place");
+        addresses.add(7, address("10.0.0.9:2900")).expect("below the limit");
         assert_eq!(*gossiped.borrow(), [address("10.0.0.9:2900")]);
         let nodes = ["10.0.0.1:1236", "10.0.0.2:1236"].map(address);
         assert!(addresses.set_nodes(nodes.into()) && !addresses.set_nodes(nodes.into()));

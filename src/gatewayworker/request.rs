@@ -1,4 +1,4 @@
-//! Reads the requests in frames from PHP.
+//! Parses frames from PHP into requests.
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -9,25 +9,25 @@ use super::json_arrays::{ArrayValues, JsonName};
 /// A request in a frame from PHP.
 #[derive(Debug, PartialEq)]
 pub(super) enum PhpRequest<'a> {
-    /// A worker introduces itself on its lasting connection.
+    /// The first frame on a worker's persistent connection.
     WorkerHello(PhpHello),
-    /// Another connection of a worker or a GatewayClient introduces itself.
+    /// The first frame on a GatewayClient's connection, or on an additional connection of a worker.
     GatewayClientHello(PhpHello),
     /// A message for clients.
     Send(Recipients, PhpMessage<'a>),
-    /// Sends the client the last words, if there are any, and ends its connection.
+    /// Sends the client a last message, if there is one, and closes its connection.
     Kick(u32, Option<PhpMessage<'a>>),
-    /// Ends the client's connection at once.
+    /// Closes the client's connection at once.
     Destroy(u32),
-    /// Changes what is known of a client.
+    /// Changes a client's user, groups or session.
     Change(u32, ClientChange<'a>),
-    /// All members leave the group.
+    /// Removes all members from the group.
     Ungroup(&'a [u8]),
-    /// Wants an answer.
+    /// A request that expects a response.
     Query(PhpQuery<'a>),
 }
 
-/// How a connection introduces itself.
+/// The credentials with which a connection identifies itself.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct PhpHello {
     /// The worker's name and number.
@@ -44,7 +44,7 @@ pub(super) enum Recipients {
     All {
         except: Vec<u32>,
     },
-    /// The clients with these numbers.
+    /// The clients with these IDs.
     Listed(Vec<u32>),
     Users(Vec<JsonName>),
     Groups {
@@ -60,7 +60,7 @@ pub(super) struct PhpMessage<'a> {
     pub(super) body: &'a [u8],
 }
 
-/// A change of what is known of a client.
+/// A change of a client's user, groups or session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientChange<'a> {
     BindUser(&'a [u8]),
@@ -71,7 +71,7 @@ pub(super) enum ClientChange<'a> {
     UpdateSession(&'a [u8]),
 }
 
-/// Each is answered with one value.
+/// A query from PHP. Its response is one serialized value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PhpQuery<'a> {
     /// The sessions of all clients.
@@ -87,7 +87,7 @@ pub(super) enum PhpQuery<'a> {
     Select(Select),
 }
 
-/// A question for some fields of some clients.
+/// A query for selected fields of the clients that match a filter.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Select {
     pub(super) fields: ArrayValues<SelectedField>,
@@ -103,7 +103,7 @@ pub(super) enum SelectedField {
     Session,
 }
 
-/// The clients that fit any of these lists.
+/// Matches the clients that are in any of these lists.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct SelectFilter {
@@ -113,7 +113,7 @@ pub(super) struct SelectFilter {
     pub(super) clients: ArrayValues<u32>,
 }
 
-/// An empty array means all clients.
+/// Deserializes a filter. An empty array means all clients.
 fn condition<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SelectFilter>, D::Error> {
@@ -129,18 +129,18 @@ fn condition<'de, D: serde::Deserializer<'de>>(
     })
 }
 
-/// A frame that is skipped. A question among them gets an empty answer.
+/// Why a frame is skipped. A skipped query gets an empty response.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum RequestError {
-    /// Later versions may have more commands.
+    /// Later versions of GatewayWorker may have more commands.
     #[error("command {0} is unknown")]
     UnknownCommand(u8),
-    #[error("command {command} has JSON that can't be read: {error}")]
+    #[error("command {command} has invalid JSON: {error}")]
     InvalidJson { command: u8, error: String },
 }
 
 impl RequestError {
-    /// Whether PHP waits for an answer.
+    /// Whether PHP waits for a response.
     pub(super) fn expects_response(&self) -> bool {
         matches!(self, Self::InvalidJson { command: 16 | 25 | 28, .. })
     }

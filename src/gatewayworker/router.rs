@@ -1,37 +1,38 @@
-//! Chooses the worker that gets the events of a client: always the same one, as long as it is connected. Without workers
-//! at this node, a sibling chooses one of its own.
+//! Routes the events of a client to a worker: always the same one while it is connected. If this node has no workers, a
+//! peer gateway chooses one of its own.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use super::peer_gateways::PeerGateways;
 use crate::protocol::ids::Incarnation;
 
-/// A worker's address, and what it calls itself.
+/// A worker's IP address and its self-reported name.
 pub(super) type WorkerName = Rc<str>;
 
-/// See the module.
+/// Assigns each client to the least loaded worker.
 #[derive(Debug, Default)]
 pub(super) struct WorkerRouter {
     workers: BTreeMap<WorkerName, Worker>,
-    /// Those that are connected, by the number of their clients.
+    /// The connected workers, ordered by their number of clients.
     by_load: BTreeSet<(usize, WorkerName)>,
-    /// Clients of siblings whose events go to workers here.
+    /// Clients of peer gateways whose events go to local workers.
     peer_clients: HashMap<u32, PeerClient>,
 }
 
-/// The choice of a worker for a client. It stays the same as long as that worker is connected, and its node doesn't leave.
+/// The worker that is assigned to a client. It stays the same while that worker is connected and its node isn't
+/// draining.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
-    /// A worker of this node. The router counts its clients.
+    /// A local worker. The router counts its clients.
     pub(super) local: Option<WorkerName>,
-    /// The sibling that has chosen one of its workers. Then there is none here.
+    /// The peer gateway that has chosen one of its workers. If set, there is no local worker for this client.
     peer: Option<Incarnation>,
 }
 
-/// Where an event goes.
+/// The destination of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
-    /// To a worker, over its link.
+    /// A local worker, by connection ID.
     Local(u64),
     Peer(Incarnation),
 }
@@ -44,15 +45,15 @@ struct PeerClient {
 
 #[derive(Debug, Default)]
 struct Worker {
-    /// The number of its lasting connection; `None` while it isn't connected.
+    /// The ID of its persistent connection; `None` while it is disconnected.
     connection: Option<u64>,
-    /// Clients whose events it gets.
+    /// The number of clients whose events it gets.
     clients: usize,
 }
 
 impl WorkerRouter {
-    /// Where the events of a client go: to a worker of this node if there is one, otherwise to a sibling with workers;
-    /// `None` if there are none anywhere.
+    /// Routes the events of a client: to a local worker if there is one, otherwise to a peer gateway with workers.
+    /// Returns `None` if there are no workers anywhere.
     pub(super) fn route(
         &mut self,
         assignment: &mut Assignment,
@@ -71,7 +72,7 @@ impl WorkerRouter {
         assignment.peer.map(Route::Peer)
     }
 
-    /// Where the events of a client went so far, if they can go on doing so.
+    /// The route that a client's events have taken so far, if it is still usable.
     pub(super) fn current_route(
         &self,
         assignment: &Assignment,
@@ -85,13 +86,13 @@ impl WorkerRouter {
         assignment.peer.filter(|it| peers.can_keep_serving(*it, || self.least_loaded().is_some()))
     }
 
-    /// Where an event goes that no worker in particular must get.
+    /// A route for an event that any worker may get.
     pub(super) fn any_route(&self, peers: &PeerGateways) -> Option<Route> {
         let local = self.least_loaded().map(Route::Local);
         local.or_else(|| peers.with_workers().map(Route::Peer))
     }
 
-    /// The connection to the worker here that gets an event of a sibling's client; `None` if there is no worker.
+    /// The connection of the local worker that gets an event of a peer gateway's client; `None` if there is no worker.
     pub(super) fn route_peer_event(
         &mut self,
         peer: Incarnation,
@@ -109,28 +110,29 @@ impl WorkerRouter {
         connection
     }
 
-    /// Forgets the clients of siblings that have gone, or choose other workers.
+    /// Removes the clients of peer gateways that are gone, or that route to other workers.
     pub(super) fn remove_peer_clients(&mut self, matches_peer: impl Fn(Incarnation) -> bool) {
         let removed: Vec<_> =
             self.peer_clients.extract_if(|_, peer_client| matches_peer(peer_client.peer)).collect();
         removed.iter().for_each(|(_, peer_client)| self.release(Some(&peer_client.worker)));
     }
 
-    /// A worker has connected. Returns the connection that this one replaces.
+    /// Adds a connected worker. Returns the connection that the new one replaces.
     pub(super) fn add_worker(&mut self, key: &WorkerName, connection: u64) -> Option<u64> {
         self.workers.entry(key.clone()).or_default();
         self.update(key, |worker| worker.connection.replace(connection))?
     }
 
-    /// A worker's connection has ended. Its clients come back to it if it is there again before their next event.
+    /// Records that a worker has disconnected. Its clients stay assigned to it if it reconnects before their next
+    /// event.
     pub(super) fn remove_worker(&mut self, key: &WorkerName, connection: u64) {
         self.update(key, |worker| {
             worker.connection = worker.connection.filter(|it| *it != connection)
         });
     }
 
-    /// The connection to the worker of a client. If that has gone, the client gets the one with the fewest clients;
-    /// `None` if there is no worker.
+    /// The connection of a client's worker. If that worker is disconnected, the client is assigned to the one with the
+    /// fewest clients. Returns `None` if there is no worker.
     fn route_local(&mut self, assignment: &mut Option<WorkerName>) -> Option<u64> {
         let current = assignment.as_ref().and_then(|key| self.workers.get(key)?.connection);
         if current.is_some() {
@@ -146,13 +148,13 @@ impl WorkerRouter {
         connection
     }
 
-    /// The connection to the worker with the fewest clients.
+    /// The connection of the worker with the fewest clients.
     pub(super) fn least_loaded(&self) -> Option<u64> {
         let (_, key) = self.by_load.first()?;
         self.connection(key)
     }
 
-    /// The connections to all workers.
+    /// The connections of all workers.
     pub(super) fn connections(&self) -> impl Iterator<Item = u64> {
         self.workers.values().filter_map(|worker| worker.connection)
     }
@@ -161,14 +163,14 @@ impl WorkerRouter {
         self.workers.get(key)?.connection
     }
 
-    /// A client has gone.
+    /// Releases a client's assignment.
     pub(super) fn release(&mut self, assignment: Option<&WorkerName>) {
         if let Some(key) = assignment {
             self.update(key, |worker| worker.clients -= 1);
         }
     }
 
-    /// Changes a worker that is known. Without a connection and clients, it is forgotten.
+    /// Updates a known worker. A worker without a connection and without clients is removed.
     fn update<T>(&mut self, key: &WorkerName, change: impl FnOnce(&mut Worker) -> T) -> Option<T> {
         let worker = self.workers.get_mut(key)?;
         self.by_load.remove(&(worker.clients, key.clone()));
@@ -191,14 +193,14 @@ mod tests {
         let mut router = WorkerRouter::default();
         let (a, b): (WorkerName, WorkerName) = ("10.0.0.1:Chat:0".into(), "10.0.0.1:Chat:1".into());
         let mut ann = None;
-        assert_eq!(router.route_local(&mut ann), None, "no worker is there");
+        assert_eq!(router.route_local(&mut ann), None, "no worker is connected");
         assert_eq!((router.add_worker(&a, 1), router.add_worker(&b, 2)), (None, None));
         let (mut bob, mut eve) = (None, None);
         let first = [&mut ann, &mut bob].map(|client| router.route_local(client));
         assert_eq!(first, [Some(1), Some(2)], "each gets the one with fewer clients");
         router.remove_worker(&a, 1);
         assert_eq!(router.add_worker(&a, 3), None);
-        assert_eq!(router.route_local(&mut ann), Some(3), "back before the next event");
+        assert_eq!(router.route_local(&mut ann), Some(3), "reconnected before the next event");
         router.remove_worker(&a, 3);
         assert_eq!(router.route_local(&mut ann), Some(2));
         router.add_worker(&a, 4);

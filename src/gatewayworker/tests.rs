@@ -1,4 +1,4 @@
-//! The running thread between a worker written here and WebSocket clients of another library.
+//! Tests the running thread with a fake PHP worker and the WebSocket clients of another library.
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
@@ -13,7 +13,7 @@ use super::*;
 
 mod nodes;
 
-/// Longer than anything here takes, even on a busy machine.
+/// Longer than any step takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Fixture {
@@ -26,10 +26,10 @@ struct Fixture {
 
 const LOCAL_NODE: Incarnation = Incarnation(1);
 
-/// The nodes that can reach each other as siblings.
+/// The nodes that can reach each other.
 type Network = Arc<Mutex<BTreeMap<Incarnation, EnvelopeHandler>>>;
 
-/// Brings letters to other nodes, and shows them to a test.
+/// Delivers envelopes to other nodes, and passes a copy to the test.
 struct TestTransport {
     local_node: Incarnation,
     envelopes: mpsc::UnboundedSender<envelope::Envelope>,
@@ -38,8 +38,8 @@ struct TestTransport {
 
 impl NodeTransport for TestTransport {
     fn send(&self, to: Incarnation, envelope: Bytes) -> bool {
-        let decoded = envelope::Envelope::decode(&envelope).expect("a letter");
-        // The test may have ended.
+        let decoded = envelope::Envelope::decode(&envelope).expect("an envelope");
+        // The test may have finished.
         let _unread = self.envelopes.send(decoded);
         let handler = self.network.lock().expect("no panic").get(&to).cloned();
         handler.map(|handler| handler(self.local_node, envelope)).is_some()
@@ -102,14 +102,14 @@ fn fixture_with_cluster(
     Fixture { frontend, clients, workers, cluster, envelopes: envelope_rx }
 }
 
-/// A connection as PHP makes it.
+/// A connection of a fake PHP process.
 struct PhpProcess(TcpStream);
 
 impl PhpProcess {
     fn connect(to: SocketAddr) -> Self {
         let socket = TcpStream::connect(to).expect("connected");
         socket.set_read_timeout(Some(TIMEOUT)).expect("set");
-        // As workers do. Otherwise a command may leave after a later question on another connection.
+        // Real workers do the same. Otherwise a command may be sent after a later query on another connection.
         socket.set_nodelay(true).expect("set");
         Self(socket)
     }
@@ -121,7 +121,7 @@ impl PhpProcess {
     fn worker_named(name: &str, fixture: &Fixture) -> Self {
         let mut php = Self::connect(fixture.workers);
         php.send(200, 0, "", &format!(r#"{{"worker_key":"{name}","secret_key":"s"}}"#));
-        // Its answer shows that the worker is known.
+        // The response shows that the worker is registered.
         assert_eq!(Self::caller(fixture).query(11, 0, ""), "i:0;");
         php
     }
@@ -154,7 +154,7 @@ impl PhpProcess {
         String::from_utf8(self.read_bytes(length)).expect("text")
     }
 
-    /// The next event: its number, the client, the session and the body.
+    /// Reads the next event: its command code, the client, the session and the body.
     fn next_event(&mut self) -> (u8, u32, String, String) {
         let length = self.read_length();
         let frame = [&(length as u32).to_be_bytes()[..], &self.read_bytes(length - 4)].concat();
@@ -163,7 +163,7 @@ impl PhpProcess {
         (frame.command, frame.client, text(frame.ext), text(frame.body))
     }
 
-    /// Whether the other side has ended the connection.
+    /// Whether the node has closed the connection.
     fn is_closed(&mut self) -> bool {
         match self.0.read_to_end(&mut Vec::new()) {
             Ok(_) => true,
@@ -188,7 +188,7 @@ fn browser(fixture: &Fixture) -> Browser {
     tungstenite::client("ws://localhost/chat?a=1", socket).expect("a handshake").0
 }
 
-/// A browser, and the number of its connection.
+/// Connects a browser, and returns it with its client ID.
 fn connect_client(fixture: &Fixture, worker: &mut PhpProcess) -> (Browser, u32) {
     let browser = browser(fixture);
     let (connect, client, ..) = worker.next_event();
@@ -286,10 +286,10 @@ fn a_kicked_client_gets_the_last_message() {
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     worker.send(7, client, "", "bye");
-    assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:0;", "gone at once");
+    assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:0;", "removed at once");
     assert_eq!(worker.next_event(), (4, client, String::new(), String::new()));
     assert_eq!(read_text(&mut browser), "bye");
-    assert!(browser.read().is_err(), "ended without a close frame");
+    assert!(browser.read().is_err(), "closed without a close frame");
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn abrupt_disconnects_do_not_affect_other_clients() {
     let (browser, client) = connect_client(&fixture, &mut worker);
     drop(browser);
     assert_eq!(worker.next_event().0, 4);
-    // One that is gone before its handshake.
+    // A client that disconnects before its handshake.
     drop(TcpStream::connect(fixture.clients).expect("connected"));
     assert_eq!([worker.next_event().0, worker.next_event().0], [1, 4]);
     let (_browser, other) = connect_client(&fixture, &mut worker);
@@ -333,7 +333,7 @@ fn partial_messages_count_towards_the_memory_limit() {
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     let frame = [&[0x82, 0xff][..], &(8_u64 << 20).to_be_bytes(), &[0; 4]].concat();
     browser.get_mut().write_all(&frame).expect("written");
-    // The node may close the connection before it has read all.
+    // The node may close the connection before it has read everything.
     let _closed = browser.get_mut().write_all(&vec![0; 7 << 20]);
     assert_eq!(worker.next_event().0, 4);
     assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:0;");
@@ -354,13 +354,13 @@ fn commands_without_the_secret_are_rejected() {
     assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:1;");
 }
 
-/// Other systems may refuse a limit of open files as high as the hard limit.
+/// Other operating systems may refuse to raise the open file limit to the hard limit.
 #[cfg(target_os = "linux")]
 #[test]
 fn unauthenticated_connections_lock_nobody_out() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-    // Each needs two files of this process.
+    // Each connection needs two file descriptors in this process.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("allowed");
     let fixture = fixture(|_| {});
@@ -375,7 +375,7 @@ fn unauthenticated_connections_lock_nobody_out() {
         };
         let mut connections: Vec<PhpProcess> =
             (0..=unauthenticated::UNAUTHENTICATED_MAX).map(connect).collect();
-        assert!(connections[0].is_closed(), "the first one makes room");
+        assert!(connections[0].is_closed(), "the oldest one is evicted");
         open_connections.extend(connections);
     }
     let _another = self::browser(&fixture);
@@ -405,7 +405,7 @@ fn clients_outlive_a_restart_of_the_workers() {
     let ((mut staying_browser, staying), (leaving_browser, leaving), (_kicked, kicked)) =
         (connect(), connect(), connect());
     drop(worker);
-    // The answer shows that the node has noticed.
+    // The response shows that the node has noticed the disconnect.
     assert_eq!(PhpProcess::caller(&fixture).query(11, staying, ""), "i:1;");
     staying_browser.send(Message::text("still there")).expect("sent");
     drop(leaving_browser);
@@ -413,7 +413,7 @@ fn clients_outlive_a_restart_of_the_workers() {
     caller.send(8, kicked, "", "");
     assert_eq!(caller.query(11, kicked, ""), "i:0;");
     std::thread::scope(|scope| {
-        // The same person may be back before the workers are.
+        // The same user may reconnect before the workers do.
         scope.spawn(|| browser(&fixture));
         let mut worker = PhpProcess::worker(&fixture);
         let closed = |client| (4, client, String::new(), String::new());
@@ -479,13 +479,13 @@ async fn a_client_that_does_not_read_does_not_block_a_drain() {
     let fixture = fixture(|_| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (_browser, client) = connect_client(&fixture, &mut worker);
-    // Some of it finds no room in the system.
+    // Part of this doesn't fit into the socket buffers.
     let long = "x".repeat(event_loop::CLIENT_BACKLOG_MAX);
     (0..20).for_each(|_| worker.send(5, client, "", &long));
     assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:1;");
     let start = std::time::Instant::now();
     let drained = tokio::time::timeout(TIMEOUT, fixture.frontend.drain(Duration::ZERO)).await;
-    assert!(drained.is_ok(), "it waits for the client");
+    assert!(drained.is_ok(), "the drain waits for the client");
     crate::timing::assert_within(4 * CLOSE_TIMEOUT, start.elapsed(), "the drain");
     assert_eq!(worker.next_event(), (4, client, String::new(), String::new()));
 }

@@ -1,8 +1,8 @@
-//! The connections of those who haven't said who they are: clients before the end of their handshakes, and PHP processes
-//! before they have shown the secret key. There are few places for them, for a short time.
+//! Limits unauthenticated connections in number and duration: clients before the end of their handshake, and PHP
+//! processes before they have presented the secret key.
 //!
-//! When all places are taken, the host with the most of them loses its oldest one. So no host keeps another out, and many
-//! connections from one host, such as those of a proxy, find places as long as each soon says who it is.
+//! At the limit, the oldest connection of the host with the most of them is evicted. So no host can lock out another,
+//! and many connections from one host, such as a proxy, succeed as long as each authenticates quickly.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -13,21 +13,20 @@ use tokio::time::Instant;
 
 use crate::gateway::client_network;
 
-/// Places of clients, and as many of PHP processes.
+/// Maximum number of unauthenticated clients. The same limit applies separately to PHP processes.
 pub const UNAUTHENTICATED_MAX: usize = 1024;
-/// How long each may be taken.
+/// How long a connection may stay unauthenticated.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module. `Id` is the number of a connection.
+/// A set of unauthenticated connections. `Id` identifies a connection.
 #[derive(Debug, Default)]
 pub(super) struct Unauthenticated<Id> {
-    /// In the order in which they came.
+    /// Keyed by sequence number, so in arrival order.
     by_seq: BTreeMap<u64, Entry<Id>>,
-    /// Their places in this order.
     seq_by_id: HashMap<Id, u64>,
     by_host: HashMap<IpAddr, BTreeSet<u64>>,
     next_seq: u64,
-    /// Nobody's time began before this.
+    /// No connection's timeout starts before this instant.
     restarted_at: Option<Instant>,
 }
 
@@ -47,7 +46,7 @@ impl<Id: Copy + Eq + Hash> Unauthenticated<Id> {
         self.by_host.entry(host).or_default().insert(seq);
     }
 
-    /// One has said who it is, or has gone. Returns whether it was a stranger.
+    /// Removes a connection that has authenticated or closed. Returns whether it was in the set.
     pub(super) fn remove(&mut self, id: Id) -> bool {
         let seq = self.seq_by_id.remove(&id);
         let Some((seq, entry)) = seq.and_then(|it| Some((it, self.by_seq.remove(&it)?))) else {
@@ -66,7 +65,7 @@ impl<Id: Copy + Eq + Hash> Unauthenticated<Id> {
         self.by_seq.len()
     }
 
-    /// The one that must go, if there are too many.
+    /// The connection to evict, if there are too many.
     pub(super) fn next_to_evict(&self) -> Option<Id> {
         if self.by_seq.len() <= UNAUTHENTICATED_MAX {
             return None;
@@ -76,7 +75,7 @@ impl<Id: Copy + Eq + Hash> Unauthenticated<Id> {
         Some(self.by_seq.get(busiest_host.first()?)?.id)
     }
 
-    /// One whose time is over.
+    /// A connection that has timed out.
     pub(super) fn next_expired(&self, now: Instant) -> Option<Id> {
         let (_, oldest) = self.by_seq.first_key_value()?;
         let start =
@@ -84,7 +83,7 @@ impl<Id: Copy + Eq + Hash> Unauthenticated<Id> {
         (now.saturating_duration_since(start) >= AUTH_TIMEOUT).then_some(oldest.id)
     }
 
-    /// Begins everybody's time anew: they couldn't be heard so far.
+    /// Restarts all timeouts, because the connections weren't being read.
     pub(super) fn restart_timeouts(&mut self, now: Instant) {
         self.restarted_at = Some(now);
     }
@@ -110,7 +109,7 @@ mod tests {
                 evicted.push(id);
             }
         }
-        assert_eq!(evicted, (1..=100).collect::<Vec<_>>(), "its oldest, and nobody else's");
+        assert_eq!(evicted, (1..=100).collect::<Vec<_>>(), "only that host's oldest connections");
         assert!(connections.remove(0) && !connections.remove(0) && !connections.remove(1));
         assert_eq!(connections.count(), UNAUTHENTICATED_MAX - 1);
     }

@@ -1,4 +1,4 @@
-//! The bytes that wait to be written to one socket.
+//! The write buffer of one socket.
 use std::io;
 use std::net::Shutdown;
 use std::rc::Rc;
@@ -9,13 +9,13 @@ use tokio::net::TcpStream;
 
 use crate::gateway::backlog::{Backlog, Full};
 
-/// See the module.
+/// A socket with the bytes that wait to be written to it.
 #[derive(Debug)]
 pub(super) struct WriteBuffer {
     pub(super) socket: Rc<TcpStream>,
     backlog: Backlog,
     state: State,
-    /// The memory that its connection was last seen to take.
+    /// The memory use of its connection, as last accounted.
     pub(super) accounted_bytes: usize,
 }
 
@@ -23,11 +23,11 @@ pub(super) struct WriteBuffer {
 enum State {
     /// Nothing may be written yet.
     Corked,
-    /// It may be written to.
+    /// The socket may be written to, and no flush is scheduled.
     Idle,
-    /// It will be written to at the end of this turn.
+    /// A flush is scheduled for the end of this turn.
     Scheduled,
-    /// The socket has no room. A task waits for that.
+    /// The socket isn't writable. A task waits until it is.
     Blocked,
 }
 
@@ -36,12 +36,12 @@ impl WriteBuffer {
         Self { socket, backlog: Backlog::default(), state: State::Idle, accounted_bytes: 0 }
     }
 
-    /// A pipe that keeps everything until [`WriteBuffer::uncork`].
+    /// Creates a buffer that holds back all output until [`WriteBuffer::uncork`].
     pub(super) fn corked(socket: Rc<TcpStream>) -> Self {
         Self { state: State::Corked, ..Self::new(socket) }
     }
 
-    /// Writes `first` before what waits already.
+    /// Allows writing, and puts `first` before the buffered bytes.
     pub(super) fn uncork(&mut self, first: Bytes) -> Result<(), Full> {
         let buffered = std::mem::take(&mut self.backlog);
         self.backlog.try_push_reply(first)?;
@@ -50,22 +50,23 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Drops everything that waits.
+    /// Drops all buffered bytes.
     pub(super) fn clear(&mut self) {
         self.backlog = Backlog::default();
     }
 
     pub(super) fn push(&mut self, bytes: Bytes) -> Result<(), Full> {
-        // Each caller has limits of its own. The backlog would refuse a message that is longer than most may be.
+        // Each caller enforces its own limits. The backlog's regular push would refuse a message above the usual size
+        // limit.
         self.backlog.try_push_reply(bytes)
     }
 
-    /// Bytes that wait.
+    /// The number of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         self.backlog.bytes()
     }
 
-    /// Returns whether the caller must see to it that this is written at the end of the turn.
+    /// Marks an idle buffer as scheduled. Returns whether it did; the caller must then flush it at the end of the turn.
     pub(super) fn try_schedule(&mut self) -> bool {
         let is_idle = self.state == State::Idle;
         if is_idle {
@@ -74,25 +75,25 @@ impl WriteBuffer {
         is_idle
     }
 
-    /// Ends the connection at once. Tasks that wait for the socket are woken.
+    /// Shuts the connection down at once. This wakes the tasks that wait for the socket.
     pub(super) fn shutdown(&self) {
-        // An error means that it has ended.
+        // An error means that it is already closed.
         let _closed = SockRef::from(&*self.socket).shutdown(Shutdown::Both);
     }
 
-    /// The socket has room again.
+    /// Records that the socket is writable again.
     pub(super) fn unblock(&mut self) {
         if self.is_blocked() {
             self.state = State::Idle;
         }
     }
 
-    /// Whether the socket has no room. Somebody must wait for that, and then call [`WriteBuffer::unblock`].
+    /// Whether the socket isn't writable. A task must wait until it is, and then call [`WriteBuffer::unblock`].
     pub(super) fn is_blocked(&self) -> bool {
         self.state == State::Blocked
     }
 
-    /// Writes as much as there is room for. Returns whether nothing waits any more.
+    /// Writes as much as the socket accepts. Returns whether the buffer is empty.
     pub(super) fn flush(&mut self) -> io::Result<bool> {
         if matches!(self.state, State::Corked | State::Blocked) {
             return Ok(false);
@@ -100,7 +101,7 @@ impl WriteBuffer {
         self.state = State::Idle;
         while !self.backlog.is_empty() {
             let written = self.backlog.write_with(|slices| match slices {
-                // Costs the system a little less.
+                // A plain write is slightly cheaper than a vectored one.
                 [single] => self.socket.try_write(single),
                 many => self.socket.try_write_vectored(many),
             });

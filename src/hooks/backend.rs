@@ -1,4 +1,4 @@
-//! One backend: the calls that wait for it, and the log of what goes wrong.
+//! The client for one backend: queues its calls, sends them and logs failures.
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,34 +25,34 @@ use crate::log::LogRateLimiter;
 use crate::tasks::{self, lock};
 use crate::traces::TRACEPARENT;
 
-/// Calls of one hook that are under way at the same time, if the backend answers so many in time.
+/// Maximum number of concurrent calls to one hook. It is reached only if the backend responds in time.
 pub(super) const CONCURRENCY_MAX: usize = 256;
-/// Bytes of all calls of one hook that are under way or wait for it.
+/// Maximum total size of one hook's queued and in-flight calls, in bytes.
 pub(super) const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Which part of the node's memory they may take, if that is less.
+/// These calls may also use at most 1/N of the node's memory.
 const MEMORY_DIVISOR: u64 = 16;
-/// Bytes that a call takes beside its content.
+/// Memory overhead of a call in bytes, in addition to its content.
 const CALL_OVERHEAD_BYTES: usize = 1024;
-/// The header that names the trace of a request.
+/// The header that carries a request's trace context.
 const TRACE_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
-/// How long SDKs wait for an answer, unless the application tells them to wait longer.
+/// How long SDKs wait for a reply, unless the application configures a longer timeout.
 const SDK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The part of that time in which no call has its turn any more: the answer would come too late.
+/// A call isn't sent in this last part of the SDK's timeout, because the response would arrive too late.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
-/// Part of the time for an answer in which any answer counts as quick.
+/// A response within 1/N of the timeout always counts as fast.
 const FAST_DIVISOR: u32 = 8;
-/// Times in a row that a backend can't be reached, before it is left alone. Fewer happen while it restarts.
+/// Consecutive connection failures that open the circuit breaker. A restarting backend causes fewer.
 const CONNECT_FAILURES_MAX: u32 = 5;
 
-/// The verdict of a backend, or why there is none.
+/// The decision of a backend, or the reason why there is none.
 pub type HookResult = Result<Decision, HookError>;
 
 /// A call that is ready to be sent.
 #[derive(Debug)]
 pub struct HookCall {
-    /// The connection that asks; empty = a service does.
+    /// The ID of the calling connection; empty if the caller is the server API.
     pub(super) client: Box<str>,
-    /// The method that is called; empty = the question is another one.
+    /// The RPC method; empty for other kinds of request.
     pub(super) method: Box<str>,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
@@ -60,22 +60,22 @@ pub struct HookCall {
 }
 
 impl HookCall {
-    /// Roughly the memory that it takes. Clients may have long cookies.
+    /// Approximate memory usage in bytes. It includes the headers, because cookies can be large.
     fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         self.body.len() + self.method.len() + headers.sum::<usize>() + CALL_OVERHEAD_BYTES
     }
 }
 
-/// See the module.
+/// The client for the endpoint of one hook.
 #[derive(Debug)]
 pub struct Backend {
     hook: Hook,
-    /// The headers of every request.
+    /// The headers that are sent with every request.
     headers: HeaderMap,
     transport: HookTransport,
     runtime: Handle,
-    /// Leaves the backend alone if it can't be reached.
+    /// Opens when the backend is unreachable.
     breaker: CircuitBreaker,
     bulkheads: Bulkheads,
     permits: Semaphore,
@@ -86,10 +86,10 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Requests run on the runtime of the caller. `memory`: bytes that the node may use.
+    /// Requests run on the caller's runtime. `memory` is the node's memory limit in bytes.
     pub(super) fn new(hook: &Hook, tls: ClientConfig, stats: &HookStats, memory: u64) -> Self {
         let key = hook.secret.as_ref().map(|secret| SigningKey::new(secret.expose()));
-        let url = hook.url.parse().expect("the configuration has checked the address");
+        let url = hook.url.parse().expect("the URL was validated with the configuration");
         let agent = concat!("orbweb/", env!("CARGO_PKG_VERSION"));
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
@@ -114,22 +114,22 @@ impl Backend {
         }
     }
 
-    /// Whether the node decides as if there were no hook if this backend gives no verdict.
+    /// Whether the node proceeds as if there were no hook when this backend returns no decision.
     pub fn is_skipped_on_failure(&self) -> bool {
         self.hook.on_failure == OnFailure::Skip
     }
 
-    /// How long an answer may take.
+    /// The response timeout.
     pub(super) fn timeout(&self) -> Duration {
         self.hook.timeout
     }
 
-    /// Whether payloads may be other bytes than JSON.
+    /// Whether payloads may be arbitrary bytes instead of JSON.
     pub fn accepts_binary(&self) -> bool {
         self.hook.binary_encoding
     }
 
-    /// Makes a call out of what a client wants.
+    /// Encodes a request and its headers as a call.
     pub fn prepare(
         &self,
         request: &HookRequest<'_>,
@@ -147,8 +147,8 @@ impl Backend {
         Ok(HookCall { client, method, headers, body, idempotent: request.idempotent })
     }
 
-    /// Sends a call. The answer comes by the channel. If nobody waits there any more when the call's turn comes, it
-    /// isn't sent.
+    /// Queues a call and returns a receiver for its result. If the receiver is dropped while the call is queued, the
+    /// call isn't sent.
     pub fn send(self: &Arc<Self>, call: HookCall) -> oneshot::Receiver<HookResult> {
         let (mut reply_tx, reply_rx) = oneshot::channel();
         let size = call.bytes();
@@ -178,7 +178,7 @@ impl Backend {
         reply_rx
     }
 
-    /// Sends news, to which no verdict is needed. The caller sends one request after the other, and finds its own pace.
+    /// Posts a webhook, which needs no decision. The caller sends one request at a time and does its own throttling.
     pub(super) async fn post_webhook(
         &self,
         body: &Bytes,
@@ -191,7 +191,7 @@ impl Backend {
         self.record_result(result.unwrap_or(Err(HookError::Timeout(self.hook.timeout)))).map(drop)
     }
 
-    /// `None` if the client was gone before its turn.
+    /// Waits for a permit and sends the call. Returns `None` if the caller went away while the call was queued.
     async fn execute<T>(
         &self,
         call: &HookCall,
@@ -225,7 +225,7 @@ impl Backend {
         Some(response)
     }
 
-    /// Learns from the end of a call how much the backend can do.
+    /// Reports the outcome of a call to the circuit breakers and the concurrency limiter.
     fn record_outcome(
         &self,
         bulkhead: &Bulkhead,
@@ -233,7 +233,7 @@ impl Backend {
         sent_at: Instant,
         error: Option<&HookError>,
     ) {
-        // A call that waited long for its turn has less time for its answer. The backend may be well.
+        // A call that was queued for long has less time for its response, so the backend may be healthy.
         if matches!(error, Some(HookError::Timeout(_))) && sent_at.elapsed() < self.hook.timeout / 2
         {
             return;
@@ -255,7 +255,7 @@ impl Backend {
         }
     }
 
-    /// Counts and logs the end of a call.
+    /// Counts the result of a call, and logs it if it is an error.
     fn record_result<T>(&self, result: Result<T, HookError>) -> Result<T, HookError> {
         match &result {
             Ok(_) => &self.metrics.answered,
@@ -271,12 +271,12 @@ impl Backend {
         result
     }
 
-    /// Logs a failure, unless a line has told the same within the last minute.
+    /// Logs an error, unless the same error was logged within the last minute.
     pub fn log_error(&self, error: &HookError) {
         self.log(&error.to_string());
     }
 
-    /// Logs a part of an answer that has no effect.
+    /// Logs something that has no effect, such as an ignored part of a response.
     pub fn log_ignored(&self, reason: &str) {
         self.log(reason);
     }

@@ -1,5 +1,5 @@
-//! The lanes of a hook. Each method that clients call has a lane of its own, so that a slow one doesn't concern the
-//! others. All other questions of a hook are of one kind, and share a lane.
+//! Bulkheads isolate the calls of a hook. Each RPC method has its own concurrency limiter and circuit breaker, so a
+//! slow method doesn't affect the others. All other requests of the hook share one bulkhead.
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,14 +9,14 @@ use crate::tasks::lock;
 use super::circuit_breaker::CircuitBreaker;
 use super::limiter::Limiter;
 
-/// Lanes of one hook. Clients choose the names of methods, so further ones share the common lane.
+/// Maximum number of bulkheads per hook. Clients choose the method names, so further methods use the shared one.
 const BULKHEADS_MAX: usize = 64;
-/// Longest name of a method that has a lane of its own, in bytes.
+/// Maximum length in bytes of a method name that gets its own bulkhead.
 const METHOD_BYTES_MAX: usize = 128;
-/// Times in a row that a lane gets no answer, before it is left alone.
+/// Consecutive calls without a response that open a bulkhead's circuit breaker.
 const FAILURES_MAX: u32 = 3;
 
-/// See the module.
+/// The bulkheads of one hook.
 #[derive(Debug)]
 pub(super) struct Bulkheads {
     limit: usize,
@@ -26,22 +26,22 @@ pub(super) struct Bulkheads {
     methods: Mutex<BTreeMap<Box<str>, Arc<Bulkhead>>>,
 }
 
-/// Questions of one kind.
+/// The limiter and the circuit breaker for one kind of request.
 #[derive(Debug)]
 pub(super) struct Bulkhead {
     pub(super) limiter: Arc<Limiter>,
-    /// Leaves the backend alone with this kind, if it answers none.
+    /// Opens when the backend responds to no request of this kind.
     pub(super) breaker: CircuitBreaker,
 }
 
 impl Bulkheads {
-    /// At most `limit` questions are under way in all lanes together. See [`Limiter::new`] for the rest.
+    /// At most `limit` requests are in flight in all bulkheads together. See [`Limiter::new`] for the other parameters.
     pub(super) fn new(limit: usize, fast_threshold: Duration, lifo_after: Duration) -> Self {
         let shared = Bulkhead::new(limit, fast_threshold, lifo_after);
         Self { limit, fast_threshold, lifo_after, shared, methods: Mutex::default() }
     }
 
-    /// The lane for questions about this method; empty = they are about something else.
+    /// The bulkhead for this RPC method. `method` is empty for requests that aren't RPCs.
     pub(super) fn for_method(&self, method: &str) -> Arc<Bulkhead> {
         if method.is_empty() || method.len() > METHOD_BYTES_MAX {
             return self.shared.clone();
@@ -56,7 +56,7 @@ impl Bulkheads {
         if methods.len() >= BULKHEADS_MAX {
             return self.shared.clone();
         }
-        // No method takes all places.
+        // No method may take all permits.
         let bulkhead = Bulkhead::new(self.limit / 2, self.fast_threshold, self.lifo_after);
         methods.insert(method.into(), bulkhead.clone());
         bulkhead
@@ -82,7 +82,7 @@ mod tests {
             (1..BULKHEADS_MAX).map(|n| bulkheads.for_method(&n.to_string())).collect();
         assert!(
             Arc::ptr_eq(&bulkheads.for_method("one more"), &bulkheads.for_method("")),
-            "all lanes are in use"
+            "all bulkheads are in use"
         );
         assert!(Arc::ptr_eq(
             &bulkheads.for_method(&"m".repeat(1 << 16)),
@@ -91,7 +91,7 @@ mod tests {
         drop(busy);
         assert!(
             !Arc::ptr_eq(&bulkheads.for_method("one more"), &bulkheads.for_method("")),
-            "idle ones make room"
+            "idle ones are evicted"
         );
         assert!(Arc::ptr_eq(&bulkheads.for_method("report"), &report));
     }

@@ -1,5 +1,5 @@
-//! Leaves an address alone that doesn't answer. After some failures in a row, nothing is sent to it for a pause.
-//! Then single requests try whether it is back.
+//! A circuit breaker. After several consecutive failures it opens, and no requests are sent during a cooldown. Then
+//! single probe requests test whether the endpoint has recovered.
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use tokio::time::Instant;
 
 use crate::tasks::lock;
 
-/// The pause. Clients of a backend that is back wait for no longer.
+/// How long the breaker blocks all requests. After a backend has recovered, clients wait at most this long.
 const COOLDOWN: Duration = Duration::from_secs(2);
-/// The pause between two requests that try. The first may be slow for reasons of its own.
+/// The interval between probes. The first probe may be slow for unrelated reasons.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The circuit breaker of one backend or bulkhead.
 #[derive(Debug)]
 pub(super) struct CircuitBreaker {
-    /// Failures in a row before the first pause.
+    /// The number of consecutive failures that opens the breaker.
     threshold: u32,
     state: Mutex<BreakerState>,
 }
@@ -23,11 +23,11 @@ pub(super) struct CircuitBreaker {
 #[derive(Debug, Default)]
 struct BreakerState {
     failures: u32,
-    /// When the last failure was noted.
+    /// When the last failure was recorded.
     last_failure: Option<Instant>,
-    /// When the next request may try, if there is a pause. The pause goes on until a request has succeeded.
+    /// When the next probe may be sent, if the breaker is open. It stays open until a request succeeds.
     next_probe: Option<Instant>,
-    /// When a request was last answered.
+    /// When the last request succeeded.
     last_success: Option<Instant>,
 }
 
@@ -48,8 +48,8 @@ impl CircuitBreaker {
         is_due
     }
 
-    /// Notes that a request wasn't answered. If others were answered since it was sent, the address is well, and only
-    /// this request was hard. Those that were under way together count as one.
+    /// Records a failed request. It is ignored if another request has succeeded since it was sent: the endpoint is
+    /// healthy, and only this request was a problem. Requests that were in flight together count as one failure.
     pub(super) fn record_failure(&self, sent_at: Instant) {
         let state = &mut *lock(&self.state);
         if state.last_success.max(state.last_failure).is_some_and(|latest| latest > sent_at) {
@@ -62,7 +62,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// Notes a request that was answered. Returns whether that ended a pause.
+    /// Records a successful request. Returns whether that closed the breaker.
     pub(super) fn record_success(&self) -> bool {
         let state = &mut *lock(&self.state);
         let last_success = Some(Instant::now());
@@ -91,17 +91,17 @@ mod tests {
             assert!(breaker.allows_request());
             fail(&breaker);
         }
-        assert!(!breaker.allows_request(), "it rests");
+        assert!(!breaker.allows_request(), "the breaker is open");
         advance(COOLDOWN).await;
-        assert!(breaker.allows_request() && !breaker.allows_request(), "one tries");
+        assert!(breaker.allows_request() && !breaker.allows_request(), "one probe is allowed");
         fail(&breaker);
         advance(PROBE_INTERVAL).await;
-        assert!(!breaker.allows_request(), "it rests again");
+        assert!(!breaker.allows_request(), "the breaker is open again");
         advance(COOLDOWN).await;
         assert!(breaker.allows_request() && !breaker.allows_request());
         advance(PROBE_INTERVAL).await;
-        assert!(breaker.allows_request(), "the first one may be slow");
-        assert!(breaker.record_success(), "that was the end of a pause");
+        assert!(breaker.allows_request(), "the first probe may be slow");
+        assert!(breaker.record_success(), "the success closes the breaker");
         assert!(breaker.allows_request() && breaker.allows_request());
     }
 
@@ -119,9 +119,9 @@ mod tests {
         let sent_together = Instant::now();
         advance(COOLDOWN).await;
         (0..3 * FAILURES_MAX).for_each(|_| breaker.record_failure(sent_together));
-        assert!(breaker.allows_request(), "they show no more than one does");
+        assert!(breaker.allows_request(), "concurrent failures count as one");
         (0..FAILURES_MAX).for_each(|_| fail(&breaker));
-        assert!(!breaker.allows_request(), "nobody is answered now");
+        assert!(!breaker.allows_request(), "all requests fail");
     }
 
     #[tokio::test(start_paused = true)]

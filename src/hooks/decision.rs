@@ -1,4 +1,4 @@
-//! The answer of a backend, in the shape that Centrifugo's HTTP proxies expect: a result, an error or a disconnect.
+//! Parses a backend's response in the format of Centrifugo's HTTP proxies: a result, an error or a disconnect.
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -6,16 +6,16 @@ use serde_json::value::RawValue;
 use super::lenient_json::{normalize, normalize_result};
 use crate::traces::TraceContext;
 
-/// The codes with which a backend may close a connection. SDKs give other ones meanings of their own.
+/// The close codes that a backend may use. SDKs give other codes their own meanings.
 const CLOSE_CODES: std::ops::RangeInclusive<u32> = 3000..=4999;
-/// Longest reason for closing in bytes: a close frame of WebSocket has room for no more.
+/// Maximum length of a close reason in bytes: the most that fits in a WebSocket close frame.
 const REASON_BYTES_MAX: usize = 123;
 
 /// The decision of a backend.
 #[derive(Debug)]
 pub enum Decision {
-    /// The client may do it. The JSON says how; `None` = as it wanted. What comes of it belongs to the trace, if the
-    /// backend has named one.
+    /// The action is allowed. The JSON has the details; `None` means as requested. The action's effects belong to the
+    /// trace, if the backend returned one.
     Allowed(Option<Box<RawValue>>, Option<TraceContext>),
     /// The client gets this error.
     Refused(BackendError),
@@ -28,15 +28,15 @@ pub enum Decision {
     },
 }
 
-/// An error that a backend has chosen.
+/// An error that a backend returns for a client.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct BackendError {
-    /// Its number.
+    /// The error code.
     pub code: u32,
-    /// Its text.
+    /// The error message.
     pub message: String,
-    /// Whether SDKs try again by themselves.
+    /// Whether SDKs retry automatically.
     pub temporary: bool,
 }
 
@@ -58,9 +58,9 @@ struct DisconnectBody {
 }
 
 impl Decision {
-    /// Reads the body of an answer; an error says what is wrong with it.
+    /// Parses a response body. The error says what is wrong with it.
     pub(super) fn parse(body: &[u8]) -> Result<Self, String> {
-        // A list of values would be read as fields, too.
+        // Serde would also deserialize an array into a struct.
         if body.trim_ascii_start().first() != Some(&b'{') {
             return Err("it isn't a JSON object".to_owned());
         }
@@ -75,7 +75,8 @@ impl Decision {
         }
         match parse_field("error", body.error)? {
             Some(BackendError { code: 0, .. }) => {
-                Err("`error.code` must be a number from 1, best from 400 to 1999".to_owned())
+                Err("`error.code` must be a positive number, preferably from 400 to 1999"
+                    .to_owned())
             }
             Some(error) => Ok(Self::Refused(error)),
             None => {
@@ -88,7 +89,7 @@ impl Decision {
         }
     }
 
-    /// This verdict, with the trace that came beside it.
+    /// Attaches the trace context from the response's headers.
     pub(super) fn with_trace(self, trace: Option<TraceContext>) -> Self {
         match self {
             Self::Allowed(result, _) => Self::Allowed(result, trace),
@@ -97,7 +98,7 @@ impl Decision {
     }
 }
 
-/// Reads a part of the answer.
+/// Parses one top-level field of the response.
 fn parse_field<T: DeserializeOwned>(
     name: &str,
     value: Option<&RawValue>,

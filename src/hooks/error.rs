@@ -1,44 +1,44 @@
-//! The ways in which a call to a backend can fail.
+//! Errors of calls to a backend.
 use std::time::Duration;
 
 use thiserror::Error;
 
 use super::transport::RESPONSE_BYTES_MAX;
 
-/// Why a backend gave no verdict.
+/// Why a backend returned no decision.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum HookError {
-    /// Too much waits for it already. Nothing was sent.
-    #[error("too many bytes of calls wait for it already")]
+    /// The pending calls have reached their memory limit. Nothing was sent.
+    #[error("the queue of calls to the backend has reached its memory limit")]
     QueueFull,
-    /// It failed several times in a row, and is left alone for a moment. Nothing was sent.
-    #[error("it is left alone for some seconds, because it failed several times in a row")]
+    /// The circuit breaker is open after several consecutive failures. Nothing was sent.
+    #[error("the circuit breaker is open for a few seconds, because several calls in a row failed")]
     CircuitOpen,
-    /// The time was over before the call's turn came. Nothing was sent.
-    #[error("it answers fewer questions than clients ask: some had no turn within {0:?}")]
+    /// The call timed out in the queue. Nothing was sent.
+    #[error("the backend can't keep up with the clients: some calls were still queued after {0:?}")]
     QueueTimeout(Duration),
-    /// It took too long.
-    #[error("it didn't answer within {0:?}")]
+    /// The response timed out.
+    #[error("the backend didn't respond within {0:?}")]
     Timeout(Duration),
-    /// There is no connection.
-    #[error("it can't be reached: {0}")]
+    /// Connecting failed.
+    #[error("the backend is unreachable: {0}")]
     Unreachable(String),
-    /// The connection ended before the answer.
-    #[error("it gave no answer: {0}")]
+    /// The connection closed before the response arrived.
+    #[error("the connection closed without a response: {0}")]
     ConnectionLost(String),
-    /// It answered with another status than 200.
-    #[error("it answered with status {0}; 200 is expected, and no redirect")]
+    /// The backend responded with a status other than 200.
+    #[error("the backend responded with status {0}; expected 200 (redirects aren't followed)")]
     Status(u16),
-    /// The answer isn't whole.
-    #[error("its answer was cut off, or has more than {RESPONSE_BYTES_MAX} bytes")]
+    /// The response is truncated or too large.
+    #[error("the response is truncated or larger than {RESPONSE_BYTES_MAX} bytes")]
     Truncated,
-    /// The answer isn't one.
-    #[error("its answer can't be used: {0}")]
+    /// The response isn't valid.
+    #[error("invalid response: {0}")]
     InvalidResponse(String),
 }
 
 impl HookError {
-    /// Whether other questions of the same kind would probably fail, too.
+    /// Whether other requests of the same kind would probably fail, too.
     pub(super) fn is_outage(&self) -> bool {
         match self {
             Self::Timeout(_) | Self::Unreachable(_) | Self::ConnectionLost(_) => true,
@@ -47,7 +47,7 @@ impl HookError {
         }
     }
 
-    /// Whether the backend may have too much to do.
+    /// Whether the backend may be overloaded.
     pub(super) fn is_overload(&self) -> bool {
         self.is_outage() || *self == Self::Status(429)
     }

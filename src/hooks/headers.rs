@@ -1,14 +1,14 @@
-//! The headers of a client that backends may get, kept as long as the client is connected: those of its handshake,
-//! such as cookies, and those that its SDK sends in the connect command, because browsers can't add any to a
-//! WebSocket.
+//! Client headers that may be forwarded to backends. They are stored while the client is connected. There are two
+//! sources: the handshake (cookies, for example), and the connect command. SDKs send such *emulated* headers there
+//! because browsers can't add headers to a WebSocket.
 //!
-//! Headers that name the client's address are written by the node, which knows it: a client could claim any.
+//! The node itself writes the headers that contain the client's address, because a client could spoof them.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// Headers that belong to one connection alone, or that the node writes itself.
+/// Headers that are never forwarded: hop-by-hop headers, and those that the node sets itself.
 const RESERVED: [HeaderName; 12] = [
     header::CONNECTION,
     header::CONTENT_ENCODING,
@@ -23,14 +23,14 @@ const RESERVED: [HeaderName; 12] = [
     super::signature::HEADER,
     HeaderName::from_static("keep-alive"),
 ];
-/// Headers that name the client's address.
+/// Headers that contain the client's address.
 const ADDRESS_HEADERS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
-/// Bytes of the headers that a connect command may bring. A handshake has a limit of its own.
+/// Maximum total size of the headers in a connect command, in bytes. A handshake has its own limit.
 const EMULATED_BYTES_MAX: usize = 16 * 1024;
-/// Bytes that a header takes beside its name and its value.
+/// Memory overhead of a header in bytes, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 128;
 
-/// See the module.
+/// The headers of one client that may be forwarded to backends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientHeaders {
     handshake: HeaderMap,
@@ -38,7 +38,7 @@ pub struct ClientHeaders {
 }
 
 impl ClientHeaders {
-    /// Bytes of memory that they take.
+    /// Memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let all = self.handshake.iter().chain(&self.emulated);
         let sizes =
@@ -46,7 +46,8 @@ impl ClientHeaders {
         size_of::<Self>() + sizes.sum::<usize>()
     }
 
-    /// Those of a handshake that are listed; `None` if there are none. `address` is the client's own.
+    /// Captures the handshake headers that are in the allowlist; `None` if there are none. `address` is the client's IP
+    /// address.
     pub(super) fn from_handshake(
         headers: &HeaderMap,
         address: IpAddr,
@@ -63,7 +64,7 @@ impl ClientHeaders {
         (!captured.handshake.is_empty()).then(|| Box::new(captured))
     }
 
-    /// Adds those of a connect command that are listed. Others, and those that can't be headers, are left out.
+    /// Adds the headers of a connect command that are in the allowlist. Other and invalid headers are ignored.
     pub(super) fn add_emulated(
         sent: &BTreeMap<String, String>,
         allowlist: &[String],
@@ -83,8 +84,8 @@ impl ClientHeaders {
         }
     }
 
-    /// Adds to a request what its hook names. A header of the handshake counts more than one of the connect
-    /// command, because a proxy in front of the node can vouch for it. Both replace what every request has.
+    /// Adds the headers that a hook lists to a request. A handshake header takes precedence over an emulated one,
+    /// because a proxy in front of the node can vouch for it. Both override the hook's static headers.
     pub(super) fn add_to(&self, request: &mut HeaderMap, http: &[String], emulated: &[String]) {
         for (headers, allowlist) in [(&self.emulated, emulated), (&self.handshake, http)] {
             for name in allowlist {
@@ -100,7 +101,7 @@ impl ClientHeaders {
     }
 }
 
-/// The value by which this header names an address.
+/// Formats an address as the value of this header.
 fn address_value(header: &str, address: IpAddr) -> HeaderValue {
     let text = match address.to_canonical() {
         IpAddr::V6(address) if header == "forwarded" => format!("for=\"[{address}]\""),

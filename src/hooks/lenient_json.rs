@@ -1,10 +1,10 @@
-//! Reads the objects of backends as Centrifugo does, which is written in Go: names in any letter case, and `null` for a
-//! field that is left out.
+//! Normalizes JSON from backends so that it parses as in Centrifugo, which is written in Go: field names are
+//! case-insensitive, and `null` means that a field is absent.
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-/// The object with its names in small letters, and without fields that are `null`. Other values stay as they are.
+/// Lowercases an object's field names and removes its `null` fields. Other values are unchanged.
 pub(super) fn normalize(value: &str) -> serde_json::Result<String> {
     if !value.trim_start().starts_with('{') {
         return Ok(value.to_owned());
@@ -15,11 +15,11 @@ pub(super) fn normalize(value: &str) -> serde_json::Result<String> {
     serde_json::to_string(&lowercased.collect::<BTreeMap<_, _>>())
 }
 
-/// The same for a result, with what it says of subscriptions.
+/// Normalizes a result, including its nested subscription options.
 pub(super) fn normalize_result(value: &str) -> serde_json::Result<String> {
     map_fields(value, |name, value| match name {
         "override" => map_fields(value, |_, flag| normalize(flag)),
-        // The names in it are those of channels.
+        // The keys are channel names, so they keep their case.
         "subs" if value.starts_with('{') => {
             let subs: BTreeMap<String, &RawValue> = serde_json::from_str(value)?;
             let subs = subs.into_iter().map(|(channel, options)| {
@@ -31,7 +31,7 @@ pub(super) fn normalize_result(value: &str) -> serde_json::Result<String> {
     })
 }
 
-/// A plain object whose values `transform` has changed.
+/// Normalizes an object, then applies `transform` to each field's value.
 fn map_fields(
     value: &str,
     transform: impl Fn(&str, &str) -> serde_json::Result<String>,

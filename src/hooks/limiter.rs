@@ -1,7 +1,7 @@
-//! The turns of questions to a backend. As many are under way as it answers in time. That number is found as TCP finds
-//! its window: quick answers widen it, late ones halve it. The other questions wait, and the clients that wait have
-//! their turns in rounds, so that one with many questions holds nobody up. If that takes so long that answers would come
-//! too late, those who have come last go first.
+//! An adaptive concurrency limiter for the requests to a backend. The limit works like TCP's congestion window (AIMD):
+//! fast responses increase it, and timeouts halve it. Further requests are queued and served round-robin by client, so
+//! a client with many requests doesn't delay the others. If the wait gets so long that responses would arrive too late,
+//! the newest requests go first (adaptive LIFO).
 #[cfg(test)]
 mod tests;
 mod window;
@@ -17,28 +17,28 @@ use crate::tasks::lock;
 
 use window::Window;
 
-/// See the module.
+/// Hands out permits for requests, up to the current limit.
 #[derive(Debug)]
 pub(super) struct Limiter(Mutex<LimiterState>);
 
-/// The right to have a question under way. It ends when it is dropped.
+/// Permission to have one request in flight. Dropping it releases it.
 #[derive(Debug)]
 pub(super) struct Permit(Arc<Limiter>);
 
 #[derive(Debug)]
 struct LimiterState {
     window: Window,
-    /// How long questions wait in order.
+    /// The queueing delay after which the order changes from FIFO to LIFO.
     lifo_after: Duration,
     in_flight: usize,
     waiters: BTreeMap<QueueKey, Waiter>,
-    /// The last round of each client that waits, and how many questions of it do.
+    /// For each client with queued requests: the round of its last request, and their number.
     clients: BTreeMap<Box<str>, (u64, usize)>,
     round: u64,
     sequence: u64,
 }
 
-/// A round, and the number of the question.
+/// A request's round and sequence number.
 type QueueKey = (u64, u64);
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ struct Waiter {
     permit_tx: oneshot::Sender<Permit>,
 }
 
-/// A question that waits. It leaves the queue when it is dropped.
+/// A pending `acquire`. Dropping it removes the request from the queue.
 struct Acquire<'a> {
     limiter: &'a Limiter,
     key: QueueKey,
@@ -56,8 +56,8 @@ struct Acquire<'a> {
 }
 
 impl Limiter {
-    /// At most `limit` questions are under way. Answers within `fast_threshold` never count as slow. After `lifo_after` in the queue,
-    /// an answer may come too late.
+    /// At most `limit` requests are in flight. Responses within `fast_threshold` never count as slow. After
+    /// `lifo_after` in the queue, a request may get its response too late.
     pub(super) fn new(limit: usize, fast_threshold: Duration, lifo_after: Duration) -> Arc<Self> {
         let window = Window::new(limit, fast_threshold);
         let (waiters, clients) = (BTreeMap::new(), BTreeMap::new());
@@ -73,7 +73,7 @@ impl Limiter {
         Arc::new(Self(Mutex::new(state)))
     }
 
-    /// Waits for the turn of a client's question. Those without a client have their turns as if each had its own.
+    /// Waits for a permit for a client's request. Requests without a client are each treated as from a separate client.
     pub(super) async fn acquire(self: &Arc<Self>, client: &str) -> Permit {
         let mut pending = {
             let mut state = lock(&self.0);
@@ -87,27 +87,27 @@ impl Limiter {
         };
         (&mut pending.permit_rx)
             .await
-            .expect("only the question itself leaves the queue without a turn")
+            .expect("a request leaves the queue without a permit only when it is cancelled")
     }
 
-    /// Gives turns to those who wait, as many as there is room for.
+    /// Grants permits to queued requests until the limit is reached.
     fn grant(self: &Arc<Self>) {
         loop {
             let Some(next) = lock(&self.0).dequeue() else { return };
-            // If the question is gone, its turn ends here, and the next one has it.
+            // If the request was cancelled, the permit is dropped here and goes to the next one.
             drop(next.send(Permit(self.clone())));
         }
     }
 }
 
 impl Permit {
-    /// Notes that a question was answered that was sent at this time.
+    /// Records a response to a request that was sent at this time.
     pub(super) fn record_success(&self, sent_at: Instant) {
         let state = &mut *lock(&self.0.0);
         state.window.record_success(sent_at, state.in_flight, !state.waiters.is_empty());
     }
 
-    /// Notes that it wasn't, or not in time.
+    /// Records that a request failed or timed out.
     pub(super) fn record_failure(&self, sent_at: Instant) {
         lock(&self.0.0).window.record_failure(sent_at);
     }

@@ -1,13 +1,14 @@
-//! Hooks: the node asks a backend about clients by HTTP, in the shapes of Centrifugo's proxies. The gateway asks
-//! here on behalf of its clients, and never waits: it gets the verdict when it is there.
+//! Hooks: HTTP calls from the node to an application's backend, in the format of Centrifugo's proxies. The gateway
+//! makes these calls for its clients and never blocks on them: the decision arrives asynchronously.
 //!
-//! - `request` and `decision`: the two sides of the conversation.
-//! - [`webhooks`]: tells a backend what has happened.
-//! - `headers`: those of the client that go with a question.
-//! - `backend`: one address, with the calls that wait for it.
-//! - `limiter` finds out how much a backend can do at the same time, and `bulkhead` has the kinds of questions apart.
-//! - `circuit_breaker` leaves an address alone that doesn't answer, `transport` sends requests, and `signature` signs them.
-//!   None of these knows what a hook is for.
+//! - `request` and `decision`: the bodies of a request and of its response.
+//! - [`webhooks`]: sends events to backends.
+//! - `headers`: the client headers that are forwarded with a request.
+//! - `backend`: one endpoint and its pending calls.
+//! - `limiter` adapts the number of concurrent calls to the backend, and `bulkhead` isolates RPC methods from each
+//!   other.
+//! - `circuit_breaker` stops calls to an endpoint that doesn't respond, `transport` sends requests, and `signature`
+//!   signs them. None of these three knows what a hook is for.
 mod backend;
 mod bulkhead;
 mod circuit_breaker;
@@ -42,24 +43,24 @@ pub use headers::ClientHeaders;
 pub use request::{HookRequest, NotJson};
 pub use stats::HookStats;
 
-/// All backends of a node. A clone has the same ones.
+/// All backends of a node. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Hooks {
     backends: BTreeMap<String, Arc<Backend>>,
-    /// For what concerns no channel.
+    /// The hooks that don't belong to a channel.
     connect: HookName,
     refresh: HookName,
     rpc: HookName,
     send: HookName,
     gatewayworker: HookName,
-    /// The headers of handshakes that any backend gets, in small letters.
+    /// The handshake headers that are forwarded to at least one backend, in lowercase.
     forwarded_headers: Vec<String>,
     /// The same for the headers in connect commands.
     emulated_headers: Vec<String>,
 }
 
 impl Hooks {
-    /// The hooks of a configuration. Must be called on the runtime that shall send the requests.
+    /// Creates the hooks of a configuration. Must be called on the runtime that will send the requests.
     pub fn new(config: &Config, stats: &HookStats) -> anyhow::Result<Self> {
         let hooks = &config.hooks.0;
         if hooks.is_empty() {
@@ -89,42 +90,43 @@ impl Hooks {
         })
     }
 
-    /// Whether the node asks nobody.
+    /// Whether no hook is configured.
     pub fn is_empty(&self) -> bool {
         self.backends.is_empty()
     }
 
-    /// The backend of a hook that a channel's options name.
+    /// The backend of the hook with this name, such as one from a channel's options.
     pub fn get(&self, name: &HookName) -> Option<&Arc<Backend>> {
         self.backends.get(name.get()?)
     }
 
-    /// The backend that says who a client without a token is.
+    /// The backend that authenticates clients without a token.
     pub fn connect(&self) -> Option<&Arc<Backend>> {
         self.get(&self.connect)
     }
 
-    /// The backend that is asked when a connection ends.
+    /// The backend that is called when a connection expires.
     pub fn refresh(&self) -> Option<&Arc<Backend>> {
         self.get(&self.refresh)
     }
 
-    /// The backend that answers methods.
+    /// The backend that handles RPCs.
     pub fn rpc(&self) -> Option<&Arc<Backend>> {
         self.get(&self.rpc)
     }
 
-    /// The backend that gets messages without an answer.
+    /// The backend that receives one-way messages from clients.
     pub fn send(&self) -> Option<&Arc<Backend>> {
         self.get(&self.send)
     }
 
-    /// The backend that is asked whether a client of GatewayWorker may come in.
+    /// The backend that decides whether a GatewayWorker client may connect.
     pub fn gatewayworker(&self) -> Option<&Arc<Backend>> {
         self.get(&self.gatewayworker)
     }
 
-    /// The headers of a handshake that some backend gets; `None` if there are none. `address` is the client's own.
+    /// Captures the handshake headers that are forwarded to some backend; `None` if there are none. `address` is the
+    /// client's IP address.
     pub fn capture_headers(
         &self,
         headers: &HeaderMap,
@@ -133,7 +135,7 @@ impl Hooks {
         ClientHeaders::from_handshake(headers, address, &self.forwarded_headers)
     }
 
-    /// Adds the headers of a connect command that some backend gets.
+    /// Adds the headers of a connect command that are forwarded to some backend.
     pub fn add_emulated_headers(
         &self,
         headers: &BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! The body of a request to a backend, in the shape that Centrifugo's HTTP proxies give it.
+//! The body of a request to a backend, in the format of Centrifugo's HTTP proxies.
 use std::str::from_utf8;
 
 use base64::Engine as _;
@@ -9,43 +9,43 @@ use thiserror::Error;
 
 use crate::traces::TraceContext;
 
-/// Something that a client wants, as the gateway knows it. Fields that don't belong to the event stay empty.
+/// The input of a hook call. Fields that don't apply to the kind of hook stay empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HookRequest<'a> {
-    /// The connection.
+    /// The connection's ID.
     pub client: &'a str,
-    /// The name of its transport.
+    /// The name of the connection's transport.
     pub transport: &'static str,
-    /// The format of its messages: `json` or `protobuf`.
+    /// The format of the connection's messages: `json` or `protobuf`.
     pub protocol: &'static str,
-    /// The user, who may be anonymous; `None` = the backend is to say who it is.
+    /// The user, who may be anonymous; `None` if the backend has to identify the user.
     pub user: Option<&'a str>,
-    /// The name that the SDK or the application gives itself.
+    /// The name that the SDK or the application reports.
     pub name: &'a str,
-    /// The version that the application gives itself.
+    /// The version that the application reports.
     pub version: &'a str,
-    /// The channels that a connecting client names.
+    /// The channels in the client's connect command.
     pub channels: &'a [&'a str],
-    /// The channel that it is about.
+    /// The channel that the request is about.
     pub channel: &'a str,
-    /// The method that the client calls.
+    /// The RPC method that the client calls.
     pub method: &'a str,
-    /// JSON that belongs to the connection and that no client sees.
+    /// The connection's JSON metadata, which no client sees.
     pub meta: Option<&'a str>,
     /// The payload, as the client sent it.
     pub data: &'a [u8],
     /// The trace to which the request belongs.
     pub trace: Option<TraceContext>,
-    /// Whether the backend may get it twice: it only asks, and nothing happens because of it.
+    /// Whether the request has no side effects, so that it may be sent twice.
     pub idempotent: bool,
 }
 
-/// The payload doesn't fit into a request in JSON.
+/// The payload can't be embedded in a JSON request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the payload isn't JSON, and the hook has no `binary_encoding`")]
 pub struct NotJson;
 
-/// The body, with the names and the order of Centrifugo's fields.
+/// The JSON body, with Centrifugo's field names and order.
 #[derive(Serialize)]
 struct RequestBody<'a> {
     client: &'a str,
@@ -73,7 +73,7 @@ struct RequestBody<'a> {
 }
 
 impl HookRequest<'_> {
-    /// The body for a hook with these options.
+    /// Encodes the body for a hook with these options.
     pub(super) fn encode(&self, binary: bool, with_meta: bool) -> Result<Vec<u8>, NotJson> {
         let json = |text| serde_json::from_str::<&RawValue>(text).ok();
         let data = match self.data {

@@ -1,8 +1,8 @@
-//! Signatures, by which a backend knows that a request comes from a node of this cluster, and when it was made.
+//! HMAC signatures of requests. They prove to a backend that a request comes from this cluster, and when it was made.
 use axum::http::{HeaderName, HeaderValue};
 use ring::hmac;
 
-/// The header that has the signature.
+/// The header that carries the signature.
 pub(super) const HEADER: HeaderName = HeaderName::from_static("x-orbweb-signature");
 
 /// The key that the nodes and the backend share.
@@ -14,7 +14,7 @@ impl SigningKey {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()))
     }
 
-    /// The value of the header: `t=LATENCY_BUCKETS,v1=HEX`. The signed text is the seconds, a dot, and the body.
+    /// Returns the header value `t=LATENCY_BUCKETS,v1=HEX`. The signed message is the seconds, a dot and the body.
     pub(super) fn sign(&self, unix_seconds: u64, body: &[u8]) -> HeaderValue {
         let mut context = hmac::Context::with_key(&self.0);
         context.update(format!("{unix_seconds}.").as_bytes());
@@ -22,7 +22,7 @@ impl SigningKey {
         let signature = context.sign();
         let hex: String = signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         let value = HeaderValue::from_str(&format!("t={unix_seconds},v1={hex}"));
-        value.expect("digits and letters are a header's value")
+        value.expect("digits and letters are a valid header value")
     }
 }
 

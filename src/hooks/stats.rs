@@ -1,4 +1,4 @@
-//! Counts what backends are asked, and how long they take.
+//! Metrics of hook calls: their number, results and latency.
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -6,7 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// Upper ends of the classes of answer times, in seconds.
+/// Upper bounds of the latency histogram's buckets, in seconds.
 const LATENCY_BUCKETS: [f64; 10] = [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -31,13 +31,13 @@ pub struct HookStats {
 /// The metrics of one hook.
 #[derive(Clone, Debug)]
 pub(super) struct HookMetrics {
-    /// Calls that got an answer, that failed, and that were never sent.
+    /// Calls that got a response, that failed, and that were never sent.
     pub(super) answered: Counter,
     pub(super) failed: Counter,
     pub(super) unsent: Counter,
-    /// Calls that wait for an answer now.
+    /// Calls that are waiting for a response.
     pub(super) pending: Gauge,
-    /// How long answers took.
+    /// Response latency in seconds.
     pub(super) latency: Histogram,
 }
 
@@ -50,15 +50,15 @@ impl Default for HookStats {
 }
 
 impl HookStats {
-    /// Makes the metrics and enters them into the registry.
+    /// Creates the metrics and registers them.
     pub fn register(registry: &mut Registry) -> Self {
         let stats = Self::default();
-        let help = "Calls of hooks by result. Any that failed or are unsent: your backend is down or slow, see \
+        let help = "Hook calls by result. Any failed or unsent calls: your backend is down or slow, see \
                     hook.failed in the log";
         registry.register("orbweb_hook_calls", help, stats.calls.clone());
-        let help = "Calls of hooks that wait for an answer now. Growing: your backend is slower than clients ask";
+        let help = "Hook calls waiting for a response. Growing: your backend can't keep up with the clients";
         registry.register("orbweb_hook_waiting", help, stats.pending.clone());
-        let help = "Seconds until your backend answered a hook. Clients wait that long, too. Growing: it is overloaded";
+        let help = "Response time of hook calls in seconds. Clients wait that long, too. Growing: it is overloaded";
         registry.register("orbweb_hook_seconds", help, stats.latency.clone());
         stats
     }

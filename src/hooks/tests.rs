@@ -1,4 +1,4 @@
-//! Backends that behave well and badly, on loopback. All times are those of [`crate::stepped_clock`].
+//! Tests against healthy and faulty backends on loopback. All durations are measured by [`crate::stepped_clock`].
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -25,16 +25,16 @@ use crate::protocol::ids::Slot;
 use crate::protocol::time::wall_time;
 use crate::root_cas::client_config_with_roots;
 
-/// The reaction of a server to a request.
+/// How the mock server reacts to a request.
 #[derive(Clone, Copy, Debug)]
 enum Reply {
-    /// Answers with this status line and body.
+    /// Responds with this status line and body.
     Respond(&'static str, &'static str),
     /// Closes the connection.
     Close,
-    /// Never answers.
+    /// Never responds.
     Hang,
-    /// Allows it after a while.
+    /// Allows the request after a delay.
     Slow,
 }
 use Reply::{Close, Hang, Respond, Slow};
@@ -42,14 +42,14 @@ use Reply::{Close, Hang, Respond, Slow};
 const TIMEOUT: Duration = Duration::from_millis(100);
 const ALLOW: Reply = Respond("200 OK", r#"{"result":{}}"#);
 
-/// Everything that a server has seen.
+/// What the mock server has received.
 #[derive(Default, Debug)]
 struct Received {
     connections: usize,
     requests: Vec<String>,
 }
 
-/// A server that handles each request by the next of `replies`, and all others by the last.
+/// Starts a mock server that uses `replies` in order and then repeats the last one.
 async fn mock_server(replies: &[Reply]) -> (SocketAddr, Arc<Mutex<Received>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
@@ -92,7 +92,7 @@ async fn serve(
                 stream
                     .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}")
                     .await
-                    .expect("it reads");
+                    .expect("the client reads");
             }
             Close => return,
             Hang => std::future::pending().await,
@@ -114,7 +114,7 @@ async fn read_request(stream: &mut TcpStream) -> Option<String> {
     }
 }
 
-/// The backend at an address, with more fields of its hook.
+/// A backend at this address. `extra` has further fields of the hook's configuration.
 fn backend(address: SocketAddr, extra: &str) -> Arc<Backend> {
     crate::stepped_clock::start();
     let list = format!(r#"[{{ name = "test", url = "http://{address}/hook", {extra} }}]"#);
@@ -126,7 +126,7 @@ fn backend(address: SocketAddr, extra: &str) -> Arc<Backend> {
 async fn send_call(backend: &Arc<Backend>, idempotent: bool) -> HookResult {
     let request = HookRequest { client: "c", idempotent, ..HookRequest::default() };
     let call = backend.prepare(&request, None).expect("no payload");
-    backend.send(call).await.expect("an answer")
+    backend.send(call).await.expect("a result")
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,12 +165,12 @@ async fn only_idempotent_requests_are_retried_after_a_connection_closes() {
 async fn invalid_responses_are_errors() {
     let long: &'static str = "1".repeat(2 << 20).leak();
     for (reply, expected) in [
-        (Respond("302 Found", ""), "status 302; 200 is expected, and no redirect"),
+        (Respond("302 Found", ""), "status 302; expected 200 (redirects aren't followed)"),
         (Respond("500 Oops", ""), "status 500"),
-        (Respond("200 OK", long), "has more than 1048576 bytes"),
-        (Respond("200 OK", "<html>"), "can't be used"),
-        (Close, "it gave no answer"),
-        (Hang, "didn't answer within 100ms"),
+        (Respond("200 OK", long), "larger than 1048576 bytes"),
+        (Respond("200 OK", "<html>"), "invalid response"),
+        (Close, "closed without a response"),
+        (Hang, "didn't respond within 100ms"),
     ] {
         let (address, received) = mock_server(&[reply]).await;
         let response = send_call(&backend(address, r#"timeout = "100ms""#), false).await;
@@ -189,7 +189,7 @@ async fn an_unreachable_backend_opens_the_circuit_breaker() {
     let mut errors = Vec::new();
     while errors.last() != Some(&HookError::CircuitOpen) {
         assert!(errors.len() < 20, "{errors:?}");
-        errors.push(send_call(&backend, true).await.expect_err("nobody is there"));
+        errors.push(send_call(&backend, true).await.expect_err("nothing listens"));
     }
     assert!(matches!(errors[0], HookError::Unreachable(_)) && errors.len() > 2, "{errors:?}");
 }
@@ -199,7 +199,7 @@ async fn the_call_queue_is_bounded() {
     let (address, _received) = mock_server(&[Hang]).await;
     let backend = backend(address, r#"timeout = "10s""#);
     let body = Bytes::from(vec![b' '; 1 << 19]);
-    let cookie = HeaderValue::from_str(&"x".repeat(1 << 19)).expect("visible letters");
+    let cookie = HeaderValue::from_str(&"x".repeat(1 << 19)).expect("visible ASCII");
     let call = || HookCall {
         client: "c".into(),
         method: "".into(),
@@ -238,13 +238,13 @@ async fn a_slow_method_does_not_affect_the_others() {
     };
     let slow: Vec<_> = (0..4).map(|_| call("report")).collect();
     for response in slow {
-        assert_eq!(response.await.expect("an answer").err(), Some(HookError::Timeout(TIMEOUT)));
+        assert_eq!(response.await.expect("a result").err(), Some(HookError::Timeout(TIMEOUT)));
     }
-    assert!(call("like").await.expect("an answer").is_ok());
+    assert!(call("like").await.expect("a result").is_ok());
     assert_eq!(received.lock().expect("no panic").requests.len(), 5);
 }
 
-/// A backend that is told everything.
+/// An endpoint that receives all events.
 fn endpoint(backend: Arc<Backend>) -> WebhookEndpoint {
     WebhookEndpoint {
         backend,
@@ -265,18 +265,18 @@ async fn refused_events_are_resent_in_smaller_requests() {
             ago_ms: 0,
         };
         let (number, events) = (slot.into(), (0..4).map(event).collect());
-        batch_tx.try_send(EventBatch { slot: Slot(slot), number, events }).expect("room");
+        batch_tx.try_send(EventBatch { slot: Slot(slot), number, events }).expect("capacity");
     }
     let (core, mut core_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
     let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
     let acknowledged = async {
         for _ in 0..32 {
-            core_rx.recv().await.expect("the backend takes all");
+            core_rx.recv().await.expect("the backend accepts all batches");
         }
     };
     tokio::select! {
-        () = dispatcher => panic!("the cores are there"),
+        () = dispatcher => panic!("the dispatcher stopped early"),
         () = acknowledged => {}
     }
     let requests = std::mem::take(&mut received.lock().expect("no panic").requests);
@@ -284,7 +284,7 @@ async fn refused_events_are_resent_in_smaller_requests() {
     assert_eq!(
         sizes,
         [64, 32, 16, 32, 64, 16],
-        "all are told once, after those that were too long"
+        "each event is delivered once, after two requests that were too large"
     );
 }
 
@@ -297,19 +297,19 @@ async fn a_refused_event_does_not_block_the_others() {
     for slot in 0..64 {
         let (id, kind) = (slot.to_string(), EventKind::Dropped { count: 1 });
         let events = vec![BackendEvent { id, kind, ago_ms: 0 }];
-        batch_tx.try_send(EventBatch { slot: Slot(slot), number: 1, events }).expect("room");
+        batch_tx.try_send(EventBatch { slot: Slot(slot), number: 1, events }).expect("capacity");
     }
     let (core, mut core_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
     let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
     let acknowledged = async {
         for _ in 0..63 {
-            core_rx.recv().await.expect("the backend takes them");
+            core_rx.recv().await.expect("the backend accepts the other batches");
         }
     };
     tokio::select! {
-        () = dispatcher => panic!("the cores are there"),
+        () = dispatcher => panic!("the dispatcher stopped early"),
         () = acknowledged => {}
-        () = sleep(Duration::from_secs(6)) => panic!("the pauses grow"),
+        () = sleep(Duration::from_secs(6)) => panic!("the backoff must not grow"),
     }
 }

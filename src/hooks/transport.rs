@@ -1,5 +1,5 @@
-//! Sends requests to one address and reads the answers. Connections are kept for the next request. Redirects aren't
-//! followed, so nothing but this address is ever asked.
+//! The HTTP client for one URL, with a pool of keep-alive connections. It doesn't follow redirects, so it never
+//! contacts another URL.
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -16,13 +16,13 @@ use super::signature::{self, SigningKey};
 use crate::protocol::time;
 use crate::traces::{TRACEPARENT, TraceContext};
 
-/// Longest answer in bytes. It may have data for each channel of a client.
+/// Maximum size of a response body in bytes. A response may contain data for each of a client's channels.
 pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// How long a connection is kept without a request. Gunicorn closes its own after 2 s, Node.js and uvicorn after
-/// 5 s. A request that goes out just then would be lost.
+/// How long an idle connection stays in the pool. Gunicorn closes idle connections after 2 s, Node.js and uvicorn after
+/// 5 s. A request that is sent at that moment would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// See the module.
+/// Signs requests and posts them to one URL.
 #[derive(Debug)]
 pub(super) struct HookTransport {
     client: Client<HttpsConnector<HttpConnector>, Body>,
@@ -30,16 +30,16 @@ pub(super) struct HookTransport {
     key: Option<SigningKey>,
 }
 
-/// An answer with a good status.
+/// A response with a success status.
 #[derive(Debug)]
 pub(super) struct HookResponse {
     pub(super) body: Bytes,
-    /// The trace that its header names.
+    /// The trace context from the `traceparent` header.
     pub(super) trace: Option<TraceContext>,
 }
 
 impl HookTransport {
-    /// A transport that keeps up to `connections`. `key` signs the requests.
+    /// Creates a transport that pools up to `connections` idle connections. `key` signs the requests.
     pub(super) fn new(
         url: Uri,
         key: Option<SigningKey>,
@@ -58,8 +58,8 @@ impl HookTransport {
         Self { client, url, key }
     }
 
-    /// Sends JSON, and returns the answer. If a connection closes before the request is on its way,
-    /// another one carries it. After that, it is sent again only if it is `idempotent`.
+    /// Posts JSON and returns the response. If a connection closes before the request is written, another connection is
+    /// used. If it closes later, the request is retried only if it is `idempotent`.
     pub(super) async fn post(
         &self,
         headers: &HeaderMap,
@@ -73,7 +73,7 @@ impl HookTransport {
         let response = result.map_err(|error| {
             let variant =
                 if error.is_connect() { HookError::Unreachable } else { HookError::ConnectionLost };
-            // With its causes, which say what is wrong.
+            // Include the error's sources, which have the details.
             variant(format!("{:#}", anyhow::Error::new(error)))
         })?;
         if !response.status().is_success() {

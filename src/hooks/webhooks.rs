@@ -1,8 +1,9 @@
-//! Tells backends what has happened. The cores keep each event until all backends that want it have confirmed it.
+//! Webhooks: sends events to backends. The state machines keep each event until every backend that wants it has
+//! acknowledged it.
 //!
-//! - [`WebhookFormat`] writes events as a backend wants them, and `plain` as hooks do.
-//! - `dispatcher` gives each backend its part of what the cores tell.
-//! - `sender` sends one backend what it hasn't taken yet, and `backlog` has that.
+//! - A [`WebhookFormat`] encodes events for a backend. `native` is Orbweb's own format.
+//! - `dispatcher` fans the state machines' events out to the backends.
+//! - `sender` posts events to one backend, and `backlog` stores those that it hasn't accepted yet.
 //! - [`LocalEvents`] are events that only this node knows.
 mod backlog;
 mod dispatcher;
@@ -30,32 +31,33 @@ pub use backlog::BATCHES_MAX;
 pub use local_events::{LocalEvent, LocalEvents};
 pub use native::NativeFormat;
 
-/// The form in which a backend wants events.
+/// The format in which a backend receives events.
 pub trait WebhookFormat: fmt::Debug + Send + Sync {
-    /// An event in JSON; `None` if this backend isn't told of it.
+    /// Encodes an event as JSON; `None` if this backend doesn't receive it.
     fn encode_event(&self, event: &BackendEvent, time_ms: u64) -> Option<String>;
 
-    /// Whether the backend is told that events are missing.
+    /// Whether the backend is notified of dropped events.
     fn reports_dropped(&self) -> bool;
 
-    /// The body of a request and its own headers. `events` is an object that has only the list `events`.
+    /// Builds the body and the additional headers of a request. `events` is a JSON object whose only field is the array
+    /// `events`.
     fn build_request(&self, events: &Bytes, _now_ms: u64) -> (Bytes, HeaderMap) {
         (events.clone(), HeaderMap::new())
     }
 }
 
-/// A backend that is told something.
+/// A backend that receives webhooks.
 #[derive(Debug)]
 pub struct WebhookEndpoint {
     /// The backend.
     pub backend: Arc<Backend>,
-    /// The form of its events.
+    /// The format of its events.
     pub format: Arc<dyn WebhookFormat>,
-    /// The name of the reports that it gets, if it gets any.
+    /// The name of its queue of local events, if it receives any.
     pub local_queue: Option<Arc<str>>,
 }
 
-/// Sends each backend what concerns it, one request after the other. Runs until the cores end.
+/// Sends each backend its events, one request at a time. Runs until the state machines stop.
 pub async fn dispatch(
     batches: mpsc::Receiver<EventBatch>,
     endpoints: Vec<WebhookEndpoint>,
@@ -75,14 +77,14 @@ pub async fn dispatch(
         );
     }
     tokio::select! {
-        // So a desk has all that is there before it sends the first request.
+        // Poll the dispatcher first, so that a sender has all available events before its first request.
         biased;
         () = Dispatcher::new(batches, handles, ack_rx, local_events, core, wall_clock).run() => {}
         _ = join_all(senders) => {}
     }
 }
 
-/// Milliseconds of the Unix epoch.
+/// The Unix time in milliseconds.
 fn now_ms(wall_clock: WallClock) -> u64 {
     u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,22 +1,22 @@
-//! The addresses on which a node listens, one for everybody and one for operators, and how bytes travel there.
+//! Imports the client and admin listen addresses, and their TLS and compression settings.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::draft::Draft;
 use super::old_config::{OldConfig, OldSetting};
 use super::values::{ValueKind, is_disabled, parse_integer, parse_string};
 
-/// Where Centrifugo listens unless it is told otherwise.
+/// Centrifugo's default port.
 const PORT_DEFAULT: u16 = 8000;
-/// Longer texts are certificates or keys, not paths.
+/// Longer strings are inline certificates or keys, not paths.
 const PATH_BYTES_MAX: usize = 255;
 const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-/// Settings that switch pages for operators on.
+/// Settings that enable admin endpoints.
 const ADMIN_ENDPOINTS: [&str; 2] = ["admin.enabled", "prometheus.enabled"];
-/// The usual port for operators, and another one if clients have that.
+/// The usual admin port, and a fallback in case clients use that port.
 const ADMIN_PORTS: [u16; 2] = [9000, 9001];
-const ADMIN_ENDPOINTS_EXPOSED: &str = "/admin and /metrics answer here, too, and /metrics needs no key: if others can reach the port, set `admin_listen`, which gives them and the server API a port of their own";
-const NO_TLS: &str = "`admin_listen`, where the server API, metrics and health checks are, has no TLS: call it by http://, and keep it on a private network";
-const NO_CLIENT_CA: &str = "clients aren't asked for certificates, so anybody may try to connect: let a proxy ask for them";
+const ADMIN_ENDPOINTS_EXPOSED: &str = "it also serves /admin and /metrics, and /metrics needs no key: if others can reach the port, set `admin_listen`, which moves them and the server API to a separate port";
+const NO_TLS: &str = "`admin_listen`, which serves the server API, metrics and health checks, has no TLS: call it over http://, and keep it on a private network";
+const NO_CLIENT_CA: &str = "Orbweb doesn't request client certificates, so anyone can try to connect: verify them in a proxy";
 
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     import_certificate(source, draft);
@@ -41,7 +41,7 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     let names: Vec<&str> =
         [host, port].into_iter().flatten().map(|setting| &*setting.name).collect();
     let names = match names.is_empty() {
-        true => "as Centrifugo listens unless told otherwise".to_owned(),
+        true => "Centrifugo's default".to_owned(),
         false => names.join(", "),
     };
     draft.set("listen", address.to_string().into(), &names);
@@ -64,12 +64,12 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
         draft.note_breaking(&tls.name, NO_TLS);
     }
     if let Some(external) = source.get("http_api.external") {
-        let reason = "the server API is at `admin_listen` alone: send calls there, or leave `admin_listen` out";
+        let reason = "the server API is served only on `admin_listen`: send calls there, or leave `admin_listen` out";
         draft.note_if_enabled(&external.name, &external.value, reason, true);
     }
 }
 
-/// The address for operators, if Centrifugo has another one for them, and the setting that says so.
+/// Centrifugo's internal address, if it is separate from the client address, and the setting that defines it.
 fn admin_address<'a>(
     source: &'a OldConfig,
     clients: SocketAddr,
@@ -89,7 +89,8 @@ fn admin_address<'a>(
     (!is_shared).then_some((admin, &first.name))
 }
 
-/// The address for operators alone, where Centrifugo had nothing for them. `disabled` is the setting that says so.
+/// Picks a separate admin address for endpoints that were disabled in Centrifugo. `disabled` is the setting that disabled
+/// them.
 fn separate_admin_address(
     clients: SocketAddr,
     disabled: &OldSetting,
@@ -98,21 +99,21 @@ fn separate_admin_address(
     let port = ADMIN_PORTS.into_iter().find(|port| *port != clients.port());
     let admin = SocketAddr::new(clients.ip(), port.unwrap_or_default());
     draft.note_breaking(&disabled.name, &format!(
-        "/admin and /metrics can't be switched off, so they have a port of their own, {}, with the server API: let your services call it there, and keep clients away",
+        "/admin and /metrics can't be disabled, so they move to a separate port, {}, with the server API: let your backends call it there, and block clients from it",
         admin.port()
     ));
     admin
 }
 
-/// Notes what others reach that Centrifugo only serves if it is told to.
+/// Notes endpoints that become publicly reachable, although Centrifugo serves them only if they are enabled.
 fn note_exposed_endpoints(source: &OldConfig, clients: SocketAddr, draft: &mut Draft) {
     if !clients.ip().is_loopback() && ADMIN_ENDPOINTS.iter().any(|key| source.get(key).is_none()) {
         draft.note("the port for clients", ADMIN_ENDPOINTS_EXPOSED, false);
     }
 }
 
-/// The settings that give the listener for operators TLS in Centrifugo, if it has any: the same as for clients, unless that is
-/// for them alone.
+/// The setting that enables TLS on Centrifugo's internal listener, if any. That listener inherits the client TLS
+/// settings, unless they are marked as external.
 fn internal_tls(source: &OldConfig) -> Option<&OldSetting> {
     let enabled =
         |key: &str| source.get(&format!("http_server.{key}")).filter(|it| !is_disabled(&it.value));
@@ -121,7 +122,7 @@ fn internal_tls(source: &OldConfig) -> Option<&OldSetting> {
     own.or_else(|| shared().filter(|_| enabled("tls_external").is_none()))
 }
 
-/// Takes the files of the certificate that clients see. Centrifugo also takes what is in such files.
+/// Imports the paths of the server certificate and its key. Centrifugo also accepts their contents inline.
 fn import_certificate(source: &OldConfig, draft: &mut Draft) {
     let setting = |part: &str| {
         let setting = source.get(&format!("http_server.tls.{part}"));
@@ -147,13 +148,13 @@ fn import_certificate(source: &OldConfig, draft: &mut Draft) {
     }
 }
 
-/// The IP address of a host. Of names, only the one for this machine has one that is certain.
+/// Parses a host as an IP address. The only host name with a known address is localhost.
 fn parse_ip(setting: &OldSetting, draft: &mut Draft) -> IpAddr {
     let host = parse_string(&setting.value).unwrap_or_default();
     let host = host.trim().trim_matches(['[', ']']);
     host.parse().unwrap_or_else(|_| {
         if host != "localhost" {
-            let reason = "a node listens on an IP address: put it in place of 127.0.0.1, which only this machine reaches";
+            let reason = "a node needs an IP address to listen on: put it in place of 127.0.0.1, which only this machine can reach";
             draft.note_breaking(&setting.name, reason);
         }
         Ipv4Addr::LOCALHOST.into()
@@ -163,10 +164,7 @@ fn parse_ip(setting: &OldSetting, draft: &mut Draft) -> IpAddr {
 fn parse_port(setting: &OldSetting, draft: &mut Draft) -> u16 {
     let port = parse_integer(&setting.value).and_then(|port| u16::try_from(port).ok());
     port.unwrap_or_else(|| {
-        draft.note_breaking(
-            &setting.name,
-            "it isn't the number of a port, so the usual one was taken",
-        );
+        draft.note_breaking(&setting.name, "it isn't a port number, so the default port is used");
         PORT_DEFAULT
     })
 }

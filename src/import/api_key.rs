@@ -1,4 +1,4 @@
-//! The key of the server API.
+//! Imports the key of the server API.
 use super::draft::Draft;
 use super::old_config::OldConfig;
 use super::values::is_disabled;
@@ -14,7 +14,7 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
         None => draft.set("api.keys", vec![key].into(), &setting.name),
         Some(allowed) => draft.note_breaking(
             &setting.name,
-            &format!("set `api.keys`, and give your services the new key: it must be {allowed}"),
+            &format!("set `api.keys`, and give your backends the new key: it must be {allowed}"),
         ),
     }
 }

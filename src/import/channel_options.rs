@@ -1,4 +1,4 @@
-//! Options of channels. Several of Centrifugo's become one of ours, and some of them need others.
+//! Imports channel options. Several Centrifugo options may map to one Orbweb option, and some options require others.
 use std::time::Duration;
 
 use serde_json::Value;
@@ -14,7 +14,7 @@ use super::values::{
 };
 use super::{legacy, pro};
 
-/// Options with the same name and meaning, and the one of ours that each needs.
+/// Options with the same name and meaning in Orbweb, each with its prerequisite.
 const SAME_NAME: [(&str, Prerequisite); 13] = [
     ("allow_subscribe_for_client", Prerequisite::NoSubscribeProxy),
     ("allow_subscribe_for_anonymous", Prerequisite::NoSubscribeProxy),
@@ -31,31 +31,29 @@ const SAME_NAME: [(&str, Prerequisite); 13] = [
     ("allow_history_for_anonymous", Prerequisite::History),
 ];
 
-/// An option has no effect without this.
+/// A condition without which an option has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Prerequisite {
     Nothing,
     Presence,
     History,
-    /// If a backend decides about subscriptions, the option isn't asked.
+    /// If a backend authorizes subscriptions, the option is ignored.
     NoSubscribeProxy,
     /// The same for publications.
     NoPublishProxy,
 }
 
-const NO_STREAM: &str =
-    "publications don't come from your backend as a stream: let it publish them by the server API";
-const NO_SUBSCRIPTION_TYPES: &str =
-    "channels have streams of publications, and no other subscription type";
-const NO_CACHE: &str = "a subscriber doesn't get the latest publication by itself: let clients read it, with `history({limit: 1, reverse: true})`";
+const NO_STREAM: &str = "Orbweb doesn't read a stream of publications from your backend: publish them through the server API";
+const NO_SUBSCRIPTION_TYPES: &str = "channels support only the stream subscription type";
+const NO_CACHE: &str = "a subscriber doesn't receive the latest publication automatically: let clients read it with `history({limit: 1, reverse: true})`";
 
-/// Options without an equal, and whether somebody notices.
+/// Options without an equivalent: the name, whether that is breaking, and the note.
 const UNSUPPORTED: [(&str, bool, &str); 6] = [
     ("auto_cache_recover", true, NO_CACHE),
     (
         "channel_regex",
         true,
-        "names of channels aren't compared with a pattern: clients can use any name that the other options allow",
+        "channel names aren't checked against a pattern: clients can use any name that the other options allow",
     ),
     ("map_clients_presence_channel_prefix", true, NO_SUBSCRIPTION_TYPES),
     ("map_users_presence_channel_prefix", true, NO_SUBSCRIPTION_TYPES),
@@ -63,7 +61,7 @@ const UNSUPPORTED: [(&str, bool, &str); 6] = [
     ("subscribe_stream_proxy_bidirectional", false, NO_STREAM),
 ];
 
-/// Options that are read together, or that only serve others.
+/// Options that are evaluated together, or that only support other options.
 const HANDLED_SEPARATELY: [&str; 25] = [
     "allow_positioning",
     "allow_recovery",
@@ -100,7 +98,7 @@ pub(super) fn is_known(option: &str) -> bool {
         || option == "subscribe_stream_proxy_name"
 }
 
-/// Takes the options of a group of channels into a table of the new file. `place` is where they stand in the old one.
+/// Imports the options of a group of channels into a table of the new file. `place` is their location in the old file.
 pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft: &mut Draft) {
     let mut group = ChannelGroup { table, key_prefix, options, draft };
     let history = group.import_history();
@@ -121,7 +119,8 @@ pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft:
         }
     }
     if group.is_enabled("allowed_delta_types") {
-        // There is one type. Here, all publications of the channel come so, whatever `delta_publish` says.
+        // There is only one delta type. Orbweb applies it to all publications of the channel, regardless of
+        // `delta_publish`.
         group.set("delta", true, "allowed_delta_types");
     }
     group.import_join_leave(presence);
@@ -150,27 +149,27 @@ impl ChannelGroup<'_> {
         self.options.get(option).is_some_and(|value| !is_disabled(value))
     }
 
-    /// Whether the options decide about an event, and no backend.
+    /// Whether the options, rather than a backend, authorize an event.
     fn is_unproxied(&self, event: &str) -> bool {
         proxy_for(self.options, event).is_none()
             && !self.is_enabled("subscribe_stream_proxy_enabled")
     }
 
-    /// Whether an option is true. Any other value must not give anybody a right, so it counts as false.
+    /// Whether an option is true. An invalid value must not grant a permission, so it counts as false.
     fn is_true(&mut self, option: &str) -> bool {
         let Some(value) = self.options.get(option) else { return false };
         parse_bool(value).unwrap_or_else(|| {
-            self.note(option, "must be true or false, and was taken as false", true);
+            self.note(option, "must be true or false, and is treated as false", true);
             false
         })
     }
 
-    /// The first of these options that is on.
+    /// The first of these options that is enabled.
     fn first_enabled(&self, options: &[&'static str]) -> Option<&'static str> {
         options.iter().copied().find(|option| self.is_enabled(option))
     }
 
-    /// Sets an option of ours; `from` is the one of Centrifugo, which becomes a comment if it is another.
+    /// Sets an Orbweb option. `from` is Centrifugo's option, which becomes a comment if its name differs.
     fn set(&mut self, option: &str, value: impl Into<toml::Value>, from: &str) {
         let key = format!("{}.{option}", self.table);
         let name = if from == option { key.clone() } else { from.to_owned() };
@@ -181,7 +180,7 @@ impl ChannelGroup<'_> {
         self.draft.note(&self.key_prefix.key(option), reason, breaking);
     }
 
-    /// The value of an option, or the default if it isn't set; `None` if it can't be read, which is noted.
+    /// The value of an option, or the default if it is unset. Adds a note and returns `None` if the value is invalid.
     fn value<T: Default>(
         &mut self,
         option: &str,
@@ -196,7 +195,7 @@ impl ChannelGroup<'_> {
         value
     }
 
-    /// Takes size and time of the history; false if there is none.
+    /// Imports the history size and TTL. Returns false if there is no history.
     fn import_history(&mut self) -> bool {
         let size = self.value("history_size", parse_integer, "must be a whole number");
         let ttl = self.value(
@@ -225,7 +224,7 @@ impl ChannelGroup<'_> {
         true
     }
 
-    /// Clients recover if the server makes them, or if they ask for it and may.
+    /// In Centrifugo, clients recover if the server forces it, or if they request it and are allowed to.
     fn import_recovery(&mut self) {
         let options = [
             "force_recovery",
@@ -240,7 +239,8 @@ impl ChannelGroup<'_> {
         }
     }
 
-    /// Centrifugo tells subscribers of others only if it must, or if they ask for it and may use presence.
+    /// Centrifugo sends join and leave events only if forced to, or to subscribers that request them and may use
+    /// presence.
     fn import_join_leave(&mut self, presence: bool) {
         if !self.is_enabled("join_leave") {
             return;
@@ -250,10 +250,11 @@ impl ChannelGroup<'_> {
             self.set("join_leave", true, "force_push_join_leave");
         } else if presence && self.first_enabled(&presence_options).is_some() {
             self.set("join_leave", true, "join_leave");
-            let reason = "all subscribers are told when others join and leave, not only those that ask for it";
+            let reason =
+                "all subscribers receive join and leave events, not only those that request them";
             self.note("join_leave", reason, false);
         } else {
-            let reason = "nobody was told when others join and leave, because no client could ask for it: set `join_leave = true` if some were told by their tokens";
+            let reason = "no client received join and leave events, because none could request them: set `join_leave = true` if some received them through their tokens";
             self.note("join_leave", reason, false);
         }
     }

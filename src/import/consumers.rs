@@ -1,4 +1,5 @@
-//! Consumers: tables and queues from which Centrifugo takes calls of its server API. Nodes read one table of PostgreSQL.
+//! Imports consumers: the tables and queues from which Centrifugo reads server API calls. Orbweb reads one PostgreSQL
+//! table.
 use serde_json::{Map, Value};
 
 use super::draft::Draft;
@@ -6,17 +7,16 @@ use super::old_config::OldConfig;
 use super::tree::Tree;
 use super::values::{ValueKind, is_disabled, parse_string};
 
-const NO_QUEUES: &str = "nodes read no queue, only a table of PostgreSQL: let a service of yours take what comes, and call the server API";
-const ONE_TABLE: &str =
-    "nodes read one table: let your application write the rows of the others into it, too";
+const NO_QUEUES: &str = "Orbweb reads no message queues, only a PostgreSQL table: let your own backend consume the messages and call the server API";
+const ONE_TABLE: &str = "Orbweb reads only one table: let your application write the rows of the other tables into it, too";
 const DISABLED: &str =
     "left out, because `enabled` isn't true, so Centrifugo doesn't read it either";
 const CLIENT_CERTIFICATE: &str =
-    "nodes show the database no certificate of their own: give their user a password";
+    "nodes present no client certificate to the database: give their database user a password";
 const CA_NEEDS_FILE: &str =
-    "the authority of the database's certificate must be in a file: name it in `outbox.ca`";
+    "the CA of the database's certificate must be in a file: name it in `outbox.ca`";
 
-/// Takes the first table that is read, and notes all other consumers.
+/// Imports the first enabled PostgreSQL consumer, and adds a note for every other consumer.
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     let Some(setting) = source.get("consumers") else { return };
     let mut has_table = false;
@@ -47,7 +47,7 @@ fn import_outbox_table(name: &str, consumer: &Tree, draft: &mut Draft) {
         draft.import_value(key, &name, &value, ValueKind::String);
         Some(value)
     };
-    // Nodes listen at the address that they read from, and a pooler may not pass that on.
+    // Nodes use one URL for both `LISTEN` and queries, and a connection pooler may not forward notifications.
     let direct = import_option("outbox.database", "partition_notification_dsn");
     if direct.is_none() {
         import_option("outbox.database", "dsn");
@@ -66,7 +66,7 @@ fn import_outbox_table(name: &str, consumer: &Tree, draft: &mut Draft) {
     }
 }
 
-/// Takes the file with the authority of the database's certificate.
+/// Imports the CA file for the database's certificate.
 fn import_ca(name: &str, tls: &Map<String, Value>, draft: &mut Draft) {
     for (option, value) in tls.iter().filter(|(_, value)| !is_disabled(value)) {
         let key = format!("{name}.{option}");

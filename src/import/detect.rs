@@ -1,4 +1,4 @@
-//! Tells a file of this program from one of Centrifugo: both have sections such as `client`.
+//! Distinguishes an Orbweb configuration from a Centrifugo one. Both have sections such as `client`.
 use serde_json::Value;
 
 use super::tree::Tree;
@@ -6,9 +6,9 @@ use super::v5_keys::{is_section, v6_key};
 use super::{Schema, settings};
 
 pub(super) const ALREADY_ORBWEB: &str =
-    "it is a configuration of Orbweb already: `orbweb config check` checks it";
+    "it is already an Orbweb configuration: `orbweb config check` checks it";
 
-/// Whether this program reads more of a file than Centrifugo does.
+/// Whether Orbweb understands more keys of a file than Centrifugo does.
 pub(super) fn is_orbweb_config(tree: &Tree, schema: &dyn Schema) -> bool {
     let known = |table: &str, inner: &Tree| {
         inner.keys().filter(|part| schema.has_setting(&format!("{table}.{part}"))).count()

@@ -1,11 +1,11 @@
-//! Reads the `.env` file of an application. Unlike the files of Docker, it may have comments behind values, values of
-//! several lines, and `${NAME}` for the value of an earlier variable.
+//! Parses an application's `.env` file. Unlike Docker's env files, it may have trailing comments, multi-line values,
+//! and `${NAME}` references to earlier variables.
 use super::env_vars::ProcessVariables;
 
-/// Longest value in bytes that is put together of others. A few lines could otherwise double it again and again.
+/// Maximum length of an expanded value in bytes. Otherwise a few lines could grow it exponentially.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// The variables of the file. Lines that set none are left out.
+/// Parses the variables of the file. Lines that set none are skipped.
 pub(super) fn read(text: &str) -> ProcessVariables {
     let mut variables = ProcessVariables::new();
     for line in text.lines().map(str::trim) {
@@ -26,7 +26,7 @@ pub(super) fn read(text: &str) -> ProcessVariables {
     variables
 }
 
-/// A value with those of the variables that it names. Other names stay as they are.
+/// Expands the references to known variables in a value. Other references stay unchanged.
 fn expand(mut value: &str, variables: &ProcessVariables) -> String {
     let mut expanded = String::new();
     while let Some((before, after)) = value.split_once("${") {

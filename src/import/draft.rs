@@ -1,5 +1,5 @@
-//! The configuration that an import makes: values with the places that they came from, and notes on what has no
-//! equal. Each value is checked as loading a file would.
+//! The result of an import: values with their origins, and notes on settings without an equivalent. Each value is
+//! validated as it would be when a file is loaded.
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::values::{
     ValueKind, convert, duration_from_toml, duration_to_toml, find_placeholder, is_disabled,
 };
 
-/// Something that the new configuration doesn't have as it was.
+/// A difference between the old and the new configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
-    /// The keys as the file has them.
+    /// The affected keys, as written in the old file.
     pub names: Vec<String>,
-    /// The difference, with what to do about it.
+    /// What differs, and what to do about it.
     pub reason: String,
-    /// Whether clients or services notice if nobody does anything.
+    /// Whether clients or backends are affected unless the operator acts.
     pub breaking: bool,
 }
 
@@ -34,21 +34,21 @@ impl fmt::Display for Difference {
 pub struct Assignment {
     /// The value.
     pub value: toml::Value,
-    /// The old name of the setting, if it is another one.
+    /// The old name of the setting, if it differs.
     pub old_name: Option<String>,
 }
 
-/// See the module.
+/// The new configuration while it is being imported.
 pub struct Draft {
-    /// The server that reads the old file.
+    /// The name of the server that the old file is for.
     pub server: String,
-    /// By key, with dots for tables.
+    /// The values by dotted key.
     pub assignments: BTreeMap<String, Assignment>,
-    /// Namespaces, with options or without.
+    /// All namespaces, with or without options.
     pub namespaces: BTreeSet<String>,
     /// The differences, in the order of the old file's keys.
     pub notes: Vec<Difference>,
-    /// The names that a note has, with its place: there may be very many.
+    /// Pairs of note index and key, to deduplicate quickly: a note may list very many keys.
     noted: HashSet<(usize, String)>,
     pub(super) schema: &'static dyn Schema,
 }
@@ -59,7 +59,8 @@ impl Draft {
         Self { server, assignments, namespaces, notes: Vec::new(), noted: HashSet::new(), schema }
     }
 
-    /// Sets `key` to a value of the file, or notes that the value doesn't fit. An empty text sets nothing, as in Centrifugo.
+    /// Sets `key` to a value from the old file, or notes that the value is invalid. An empty string sets nothing, as in
+    /// Centrifugo.
     pub(super) fn import_value(&mut self, key: &str, name: &str, value: &Value, kind: ValueKind) {
         if value.as_str().is_some_and(|text| text.trim().is_empty()) {
             return;
@@ -69,13 +70,13 @@ impl Draft {
         }
     }
 
-    /// The text of a setting that will become `key`.
+    /// The string value of an old setting that will become `key`.
     pub(super) fn read_string(&mut self, key: &str, setting: &OldSetting) -> Option<String> {
         let text = self.convert_or_note(key, &setting.name, &setting.value, ValueKind::String)?;
         text.as_str().map(str::to_owned)
     }
 
-    /// A value for `key`; `None` if it isn't one, which is noted.
+    /// Converts a value for `key`. Adds a note and returns `None` if that fails.
     fn convert_or_note(
         &mut self,
         key: &str,
@@ -96,7 +97,7 @@ impl Draft {
         converted.map_err(|expected| self.note_breaking(name, &format!("must be {expected}"))).ok()
     }
 
-    /// Sets `key` to a value that came from `name`, which becomes a comment if it is another name.
+    /// Sets `key` to a value that came from `name`. If the names differ, the old one becomes a comment.
     pub(super) fn set(&mut self, key: &str, value: toml::Value, name: &str) {
         match self.schema.violated_rule(key, &value) {
             None => {
@@ -104,12 +105,12 @@ impl Draft {
                 let old_name = (last(name) != last(key)).then(|| name.to_owned());
                 self.assignments.insert(key.to_owned(), Assignment { value, old_name });
             }
-            // The default of either program is meant.
+            // Zero means the default, in either program.
             Some(_) if value.as_integer() == Some(0) => {}
             Some(allowed) => {
-                let mut reason = format!("here it is `{key}`, which must be {allowed}");
+                let mut reason = format!("in Orbweb this is `{key}`, which must be {allowed}");
                 if let Some(nearest) = self.nearest_allowed(key, &value) {
-                    reason = format!("{reason}, so {nearest} was taken");
+                    reason = format!("{reason}, so {nearest} is used");
                     self.set(key, nearest, name);
                 }
                 self.note_breaking(name, &reason);
@@ -117,11 +118,12 @@ impl Draft {
         }
     }
 
-    /// The number or time nearest to one that `key` doesn't take. It loses less than the default, which lies within.
+    /// The allowed number or duration that is nearest to one that `key` rejects. It deviates less than the default,
+    /// which is within the range.
     pub(super) fn nearest_allowed(&self, key: &str, value: &toml::Value) -> Option<toml::Value> {
         self.schema.violated_rule(key, value)?;
         let as_number = |value: i64| value.into();
-        // Some times must be whole seconds.
+        // Some durations must be whole seconds.
         let as_duration =
             |seconds: i64| duration_to_toml(Duration::from_secs(seconds.unsigned_abs()));
         let (mut refused, to_toml): (_, fn(i64) -> toml::Value) = match value.as_integer() {
@@ -139,12 +141,12 @@ impl Draft {
         Some(to_toml(accepted))
     }
 
-    /// Notes that something is missing, which somebody will notice.
+    /// Notes a difference that affects clients or backends.
     pub fn note_breaking(&mut self, name: &str, reason: &str) {
         self.note(name, reason, true);
     }
 
-    /// Notes a difference. All keys with the same one are in one note.
+    /// Notes a difference. Keys with the same difference share one note.
     pub(super) fn note(&mut self, name: &str, reason: &str, breaking: bool) {
         let same = |note: &Difference| note.reason == reason && note.breaking == breaking;
         let index = self.notes.iter().position(same).unwrap_or_else(|| {
@@ -156,7 +158,7 @@ impl Draft {
         }
     }
 
-    /// Notes what a setting can't be here, unless it switches nothing on.
+    /// Notes an unsupported setting, unless its value is disabled.
     pub(super) fn note_if_enabled(
         &mut self,
         name: &str,

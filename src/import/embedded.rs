@@ -1,5 +1,5 @@
-//! Finds Centrifugo's configuration in a file that starts it: a compose file, manifests of Kubernetes, values of a
-//! Helm chart, or a list of variables. There it stands in variables, in texts that become files, or in a table `config`.
+//! Finds Centrifugo's configuration in a deployment file: a Compose file, Kubernetes manifests, Helm values, or an env
+//! file. It may be in environment variables, in embedded files, or in a `config` table.
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -14,40 +14,40 @@ use super::tree::{OldFile, Tree};
 use orbweb_reading::text::read_text;
 
 const PROGRAM: &str = "centrifugo";
-const CONFIG_NOT_EMBEDDED: &str = "it starts Centrifugo, but doesn't hold its configuration: import the file that Centrifugo reads, such as config.json";
-/// The ends of the names that files for Centrifugo have.
+const CONFIG_NOT_EMBEDDED: &str = "it starts Centrifugo, but doesn't contain its configuration: import the file that Centrifugo reads, such as config.json";
+/// The extensions of Centrifugo's configuration files.
 const EXTENSIONS: [&str; 4] = ["json", "yaml", "yml", "toml"];
-/// Secrets in the values of older Helm charts, and the variables that the chart makes of them.
+/// Secrets in the values of older Helm charts, each with the variable that the chart maps it to.
 const HELM_SECRETS: [(&str, &str); 3] = [
     ("tokenhmacsecretkey", "CENTRIFUGO_TOKEN_HMAC_SECRET_KEY"),
     ("apikey", "CENTRIFUGO_API_KEY"),
     ("redisaddress", "CENTRIFUGO_REDIS_ADDRESS"),
 ];
 
-/// The configuration that a file holds.
+/// The configuration found in a deployment file.
 #[derive(Default)]
 pub(super) struct EmbeddedConfig {
     pub(super) tree: Tree,
     pub(super) variables: Variables,
-    /// The values that a compose file finds beside it.
+    /// The variables from the `.env` file next to a Compose file.
     pub(super) environment: ProcessVariables,
-    /// Files that Centrifugo would see, by their paths, and that aren't here.
+    /// Files that Centrifugo would read, but that can't be read here, each with its path.
     pub(super) unreadable_files: Vec<String>,
-    /// Where such files are sought.
+    /// The directory that relative paths start from.
     dir: PathBuf,
-    /// The fault of a file that couldn't be read.
+    /// The error from an embedded file that couldn't be parsed.
     error: Option<String>,
     version: u8,
-    /// Whether variables count only where Centrifugo is started: other programs have some of their own for it.
+    /// Whether to skip other containers, which may have their own `CENTRIFUGO_` variables.
     centrifugo_only: bool,
-    /// Whether something here starts it.
+    /// Whether the file starts Centrifugo.
     starts_centrifugo: bool,
-    /// Whether two dollar signs mean one.
+    /// Whether this is a Compose file, in which `$$` means `$`.
     is_compose: bool,
 }
 
-/// Searches everything that isn't a key of Centrifugo. `None` if there is nothing; an error names the fault of a file
-/// in this one. `dir` has the files that it mounts.
+/// Searches all keys that aren't Centrifugo's own. Returns `None` if it finds nothing, and an error if an embedded file
+/// is invalid. Mounted files are relative to `dir`.
 pub(super) fn find(tree: &Tree, version: u8, dir: &Path) -> Result<Option<EmbeddedConfig>, String> {
     let other_keys = tree.iter().filter(|(key, _)| !is_top_level_key(key));
     let other_keys: Tree = other_keys.map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -118,7 +118,7 @@ impl EmbeddedConfig {
         if let (Some(from), Some(to), "volumes") = (text("source"), text("target"), key) {
             return self.add_mount(from, to);
         }
-        // A file that the compose file has under `configs`.
+        // A file that the Compose file lists under `configs`.
         if let Some(file) = text("file").filter(|file| has_config_extension(file)) {
             return self.read_file(&self.dir.join(file));
         }
@@ -148,7 +148,7 @@ impl EmbeddedConfig {
         }
     }
 
-    /// Takes a variable. One without a value gets it from elsewhere.
+    /// Adds a variable. One without a value inherits it from the environment.
     fn add_variable(&mut self, name: &str, value: Option<&Value>) {
         let name = name.to_uppercase();
         let value = match value {
@@ -163,7 +163,7 @@ impl EmbeddedConfig {
         self.variables.entry(name).or_insert(value);
     }
 
-    /// Takes a file of this machine that Centrifugo sees at the path `to`, or the usual one in a folder.
+    /// Reads a local file that is mounted at `to`, or the default configuration file in a mounted directory.
     fn add_mount(&mut self, from: &str, to: &str) {
         let from = self.dir.join(from);
         let default_paths = EXTENSIONS.map(|extension| from.join(format!("config.{extension}")));
@@ -174,7 +174,7 @@ impl EmbeddedConfig {
         }
     }
 
-    /// Takes a file that Centrifugo gets.
+    /// Reads a file that Centrifugo would read.
     fn read_file(&mut self, path: &Path) {
         match OldFile::read(path).and_then(|file| file.tree(self.version)) {
             Ok(tree) => self.add_tree(tree),
@@ -182,7 +182,7 @@ impl EmbeddedConfig {
         }
     }
 
-    /// Takes a text that becomes a file for Centrifugo.
+    /// Parses a string that becomes a file for Centrifugo, such as a ConfigMap entry.
     fn add_embedded_file(&mut self, name: &str, text: &str) {
         if !text.contains('\n') && !text.trim_start().starts_with('{') {
             return;
@@ -190,13 +190,13 @@ impl EmbeddedConfig {
         match OldFile::new(Path::new(name), text.to_owned()).tree(self.version) {
             Ok(tree) => self.add_tree(tree),
             Err(error) if name.ends_with(".json") => {
-                self.error = Some(format!("{name} in it: {error}"));
+                self.error = Some(format!("embedded {name}: {error}"));
             }
             Err(_) => {}
         }
     }
 
-    /// Takes what a file has, if it is a configuration or a list of variables.
+    /// Adds the contents of a file, if it is a configuration or a list of variables.
     fn add_tree(&mut self, tree: Tree) {
         if tree.keys().any(|key| is_top_level_key(key)) {
             return self.merge(tree);
@@ -205,7 +205,7 @@ impl EmbeddedConfig {
         variables.for_each(|(name, value)| self.add_variable(name, Some(value)));
     }
 
-    /// Of several configurations, the first one has the last word.
+    /// Merges a configuration. If several set a key, the first one wins.
     fn merge(&mut self, tree: Tree) {
         for (key, value) in tree {
             self.tree.entry(key).or_insert(value);
@@ -213,13 +213,13 @@ impl EmbeddedConfig {
     }
 }
 
-/// Whether a file may be a configuration, by its name.
+/// Whether a file name has the extension of a configuration file.
 fn has_config_extension(name: &str) -> bool {
     let extension = Path::new(name).extension().and_then(|extension| extension.to_str());
     extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
 }
 
-/// Whether a table starts Centrifugo, or another program; `None` if it starts none.
+/// Whether a table starts Centrifugo or another program; `None` if it starts no program.
 fn is_centrifugo_container(key: &str, table: &Tree) -> Option<bool> {
     let text = |name: &str| table.get(name).and_then(Value::as_str);
     let is_container = text("image").is_some() || table.contains_key("build");
@@ -228,7 +228,7 @@ fn is_centrifugo_container(key: &str, table: &Tree) -> Option<bool> {
     is_container.then(|| names.into_iter().flatten().any(is_named))
 }
 
-/// The values of a Secret, which are in base64.
+/// Decodes the base64 values of a Kubernetes Secret.
 fn decode_secret_data(data: &Tree) -> Tree {
     let text =
         |value: &Value| String::from_utf8(STANDARD.decode(value.as_str()?.trim()).ok()?).ok();

@@ -1,5 +1,5 @@
-//! The variables from which Centrifugo takes settings, such as `CENTRIFUGO_API_KEY`. Each version has its own names
-//! for them, which are made of the keys in a file.
+//! The environment variables from which Centrifugo reads settings, such as `CENTRIFUGO_API_KEY`. Each version derives
+//! their names from its own file keys.
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -10,18 +10,18 @@ use super::v5_keys::{is_section, v6_key, v6_option};
 use super::{json, pro, settings};
 use orbweb_reading::text::unquoted;
 
-/// Values by the names of variables, in capitals.
+/// Values by uppercase variable name.
 pub(super) type Variables = BTreeMap<String, Value>;
-/// The variables of a process.
+/// The environment of a process.
 pub(super) type ProcessVariables = BTreeMap<String, String>;
 
 const PREFIX: &str = "CENTRIFUGO_";
-/// The flag that names the file.
+/// The `--config` flag, converted to a variable name.
 const CONFIG_FLAG: &str = "CENTRIFUGO_config";
-/// Variables that begin so only stand in values.
+/// Variables with this prefix are only interpolated into values.
 const INTERPOLATION_PREFIX: &str = "CENTRIFUGO_VAR_";
 
-/// Tables of version 6 in tables. Of the variables, only the longest name that fits tells the table.
+/// The nested tables of version 6. A variable belongs to the table with the longest matching name.
 const NESTED_TABLES: [&str; 24] = [
     "broker.nats",
     "channel.proxy.publish",
@@ -48,17 +48,18 @@ const NESTED_TABLES: [&str; 24] = [
     "grpc_api.tls",
     "uni_sse.connect_code_to_http_response",
 ];
-/// The only option of a proxy for which the table `http` is needed.
+/// The only proxy option that needs the nested `http` table.
 const STATIC_HEADERS_OPTION: &str = "http_static_headers";
 
-/// Whether a name is that of a variable which Centrifugo may read.
+/// Whether Centrifugo may read a variable of this name.
 pub(super) fn is_centrifugo_variable(name: &str) -> bool {
     let name = name.as_bytes();
     name.get(..PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(PREFIX.as_bytes()))
         && name.iter().all(|b| b.is_ascii_alphanumeric() || *b == b'_')
 }
 
-/// The variables of this process, without those that an orchestrator sets for a service of this name.
+/// Centrifugo's variables in the process environment, except those that an orchestrator sets for a service of that
+/// name.
 pub(super) fn from_process(environment: &ProcessVariables) -> Variables {
     let is_service_discovery = |name: &str, value: &str| {
         name.contains("_SERVICE_")
@@ -72,7 +73,7 @@ pub(super) fn from_process(environment: &ProcessVariables) -> Variables {
     found.map(|(name, value)| (name.clone(), parse_value(name, value))).collect()
 }
 
-/// Reads a file with a variable on each line, as `docker run --env-file` takes it.
+/// Parses a file with one variable per line, as for `docker run --env-file`.
 pub(super) fn parse_env_file(text: &str) -> Option<ProcessVariables> {
     let lines = text.lines().map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -88,14 +89,14 @@ pub(super) fn parse_env_file(text: &str) -> Option<ProcessVariables> {
     lines.map(pair).collect()
 }
 
-/// The same as a tree, if some of them are Centrifugo's.
+/// Parses an env file into a tree, if any of its variables are Centrifugo's.
 pub(super) fn env_file_to_tree(text: &str) -> Option<Value> {
     let all =
         parse_env_file(text).filter(|all| all.keys().any(|name| is_centrifugo_variable(name)))?;
     Some(Value::Object(all.into_iter().map(|(name, value)| (name, value.into())).collect()))
 }
 
-/// The flags in a command as the variables with the same meaning.
+/// Converts the flags of a command line into the equivalent variables.
 pub(super) fn from_flags(command: &Value) -> Vec<(String, Value)> {
     let args: Vec<&str> = match command {
         Value::String(line) => line.split_whitespace().collect(),
@@ -115,13 +116,14 @@ pub(super) fn from_flags(command: &Value) -> Vec<(String, Value)> {
     flags.collect()
 }
 
-/// The value of a variable. Compose files keep the quotes of `- NAME="…"`; a key may really have them.
+/// Parses a variable's value. Compose files keep the quotes of `- NAME="…"`, so they are stripped, except from keys,
+/// which may really contain them.
 pub(super) fn parse_value(name: &str, text: &str) -> Value {
     let bare = unquoted(text).filter(|_| !name.ends_with("_KEY"));
     parse_json_or_string(bare.unwrap_or(text))
 }
 
-/// A value that is written as JSON, such as a list of namespaces; any other text stays as it is.
+/// Parses a value that is written as JSON, such as a list of namespaces. Any other string stays unchanged.
 fn parse_json_or_string(text: &str) -> Value {
     // Compose files also keep the quotes around a whole list.
     let list = text.trim().trim_matches('\'');
@@ -129,7 +131,8 @@ fn parse_json_or_string(text: &str) -> Value {
     parsed.unwrap_or_else(|| text.into())
 }
 
-/// Puts the value of a variable where a file of this version has it. `None` if this version doesn't read it.
+/// Inserts a variable's value into the tree, at its key for this version. Returns `None` if this version doesn't read
+/// the variable.
 pub(super) fn apply(variable: &str, value: &Value, version: u8, tree: &mut Tree) -> Option<String> {
     let name = variable.get(PREFIX.len()..)?.to_ascii_lowercase();
     match if version == 5 { v5_flat_key(&name) } else { v6_nested_key(&name) } {
@@ -141,13 +144,13 @@ pub(super) fn apply(variable: &str, value: &Value, version: u8, tree: &mut Tree)
     }
 }
 
-/// The key of version 6 with the meaning of a variable, if any version reads it.
+/// The version 6 key that a variable corresponds to, if any version reads it.
 pub(super) fn v6_key_of_variable(variable: &str) -> Option<String> {
     let name = variable.get(PREFIX.len()..)?.to_ascii_lowercase();
     v6_nested_key(&name).or_else(|| v6_key(&v5_flat_key(&name)?))
 }
 
-/// The key of version 5 that a variable sets.
+/// The version 5 key that a variable sets.
 fn v5_flat_key(name: &str) -> Option<String> {
     let known = is_option(v6_option(name))
         || pro::has_top_level_key(name)
@@ -155,7 +158,7 @@ fn v5_flat_key(name: &str) -> Option<String> {
     known.then(|| name.to_owned())
 }
 
-/// The key of version 6 that a variable sets.
+/// The version 6 key that a variable sets.
 fn v6_nested_key(name: &str) -> Option<String> {
     if pro::has_top_level_key(name) || v6_key(name).as_deref() == Some(name) {
         return Some(name.to_owned());
@@ -177,7 +180,7 @@ fn v6_nested_key(name: &str) -> Option<String> {
     known.then_some(path)
 }
 
-/// Sets an option of a namespace that the file has; its name is part of the variable.
+/// Sets an option of a namespace that the file defines. The namespace's name is part of the variable name.
 fn set_in_namespace(name: &str, value: &Value, tree: &mut Tree) -> bool {
     let list = tree.get_mut("channel").and_then(|channel| channel.get_mut("namespaces"));
     let list = list.and_then(Value::as_array_mut).into_iter().flatten();
@@ -193,8 +196,8 @@ fn set_in_namespace(name: &str, value: &Value, tree: &mut Tree) -> bool {
     false
 }
 
-/// The option behind the name of a namespace. That name has underscores for dots and dashes here. There may be very
-/// many of both, so this copies nothing.
+/// The option that follows a namespace name, in which underscores replace dots and dashes. There may be very many
+/// namespaces and variables, so this doesn't allocate.
 fn strip_namespace<'a>(namespace: &str, rest: &'a str) -> Option<&'a str> {
     let normalize = |b: u8| if matches!(b, b'.' | b'-') { b'_' } else { b.to_ascii_lowercase() };
     let (namespace_name, option) = rest.split_at_checked(namespace.len())?;

@@ -1,5 +1,5 @@
-//! Proxies, which are called hooks here: addresses at which a backend is asked about clients. Version 6 has one for
-//! each event beside a list with names; version 5 has either, with options that all of them share.
+//! Imports proxies, which Orbweb calls hooks: backend endpoints that are called about clients. Version 6 has one proxy
+//! per event, plus a list of named proxies. Version 5 has one or the other, with options that all proxies share.
 use std::time::Duration;
 
 use serde_json::{Map, Value};
@@ -12,14 +12,14 @@ use super::values::{
     parse_string,
 };
 
-/// The name by which version 6 refers to the proxy of an event itself.
+/// The name by which version 6 refers to an event's own proxy.
 const DEFAULT: &str = "default";
-/// The setting of ours for each event that concerns no channel.
+/// The Orbweb setting for each event that isn't about a channel.
 const CLIENT_EVENTS: [(&str, &str); 2] =
     [("connect", "client.connect_hook"), ("refresh", "client.refresh_hook")];
-/// Events of channels.
+/// Channel events.
 const CHANNEL_EVENTS: [&str; 3] = ["subscribe", "sub_refresh", "publish"];
-/// How long a backend may take.
+/// The range of hook timeouts.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Options with the same name and meaning.
@@ -31,16 +31,16 @@ const SAME_NAME: [(&str, ValueKind); 5] = [
     ("include_connection_meta", ValueKind::Bool),
 ];
 
-const NO_GRPC: &str = "backends are asked by HTTP, not by GRPC: give yours an address that begins with http:// or https://, and add it to `hooks`";
-const HEADER_NOT_LITERAL: &str = "write its value as it is into `static_headers` of the hook: it must be a text without placeholders";
-const NO_STATUS: &str = "each other status than 200 is a failure of the backend: let it answer with status 200 and `error` or `disconnect`";
-const NO_TLS: &str = "backends need a certificate from an authority that the system trusts, and see none of the node";
-const ONE_RPC: &str = "one hook answers all methods, whatever their namespace: let one address of your backend do that, and name it in `client.rpc_hook`";
+const NO_GRPC: &str = "Orbweb calls backends over HTTP, not over GRPC: give yours a URL that begins with http:// or https://, and add it to `hooks`";
+const HEADER_NOT_LITERAL: &str = "write its literal value into the hook's `static_headers`: it must be a string without placeholders";
+const NO_STATUS: &str = "any status other than 200 counts as a backend failure: respond with status 200 and `error` or `disconnect`";
+const NO_TLS: &str = "backends need a certificate from a CA that the system trusts, and the node presents no client certificate";
+const ONE_RPC: &str = "one hook handles all methods, whatever their namespace: serve them from one backend URL, and name its hook in `client.rpc_hook`";
 const ALL_RPC: &str =
-    "all methods that the node doesn't have go to `client.rpc_hook`, whatever their namespace";
-const EMULATED: &str = "headers that SDKs send in the connect command are passed on only if `emulated_headers` of the hook names them, as since Centrifugo 6.9";
+    "all methods that aren't built in go to `client.rpc_hook`, whatever their namespace";
+const EMULATED: &str = "headers that SDKs send in the connect command are forwarded only if the hook's `emulated_headers` lists them, as since Centrifugo 6.9";
 
-/// Takes all proxies that something uses.
+/// Imports all proxies that are in use.
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     let mut proxies = Proxies { source, hooks: Vec::new(), origins: Vec::new() };
     for (event, key) in CLIENT_EVENTS {
@@ -74,7 +74,7 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     }
 }
 
-/// Gives clients so long to connect that the backend can answer: a node doesn't start otherwise.
+/// Raises `client.auth_timeout` above the timeout of the connect hook. Otherwise the node wouldn't start.
 fn extend_auth_timeout(hooks: &[toml::Value], draft: &mut Draft) {
     let entry = |key: &str| draft.assignments.get(key).map(|entry| &entry.value);
     let name = entry("client.connect_hook");
@@ -91,20 +91,20 @@ fn extend_auth_timeout(hooks: &[toml::Value], draft: &mut Draft) {
     }
 }
 
-/// The time that a backend gets, as near as possible to the given one.
+/// Clamps a proxy's timeout to the range that hooks allow.
 fn clamp_timeout(configured: toml::Value, name: &str, draft: &mut Draft) -> toml::Value {
     let Some(time) = duration_from_toml(&configured) else { return configured };
     let nearest = duration_to_toml(time.clamp(TIMEOUT_MIN, TIMEOUT_MAX));
     if nearest != configured {
         draft.note_breaking(
             name,
-            &format!("a backend gets from 50ms to 30s, so {nearest} was taken"),
+            &format!("a hook's timeout must be from 50ms to 30s, so {nearest} is used"),
         );
     }
     nearest
 }
 
-/// Whether a group of channels lets a backend decide about an event; see [`import`].
+/// The name of the proxy that a group of channels uses for an event, if any; see [`import`].
 pub(super) fn proxy_for(options: &Tree, event: &str) -> Option<String> {
     let on = |option: String| options.get(&option).filter(|value| !is_disabled(value));
     let name = on(format!("{event}_proxy_name")).and_then(parse_string);
@@ -121,7 +121,7 @@ struct Proxies<'a> {
     source: &'a OldConfig,
     /// The entries of the new list.
     hooks: Vec<toml::Value>,
-    /// Where they come from.
+    /// The old keys that the hooks came from.
     origins: Vec<String>,
 }
 
@@ -142,7 +142,7 @@ impl Proxies<'_> {
         }
     }
 
-    /// The hook for methods. Namespaces of methods may have different ones there.
+    /// Imports the RPC hook. In Centrifugo, each RPC namespace may have its own proxy.
     fn import_rpc_hook(&mut self, draft: &mut Draft) {
         let mut used: Vec<(String, OldSetting)> = Vec::new();
         if let Some(setting) = self
@@ -178,8 +178,8 @@ impl Proxies<'_> {
         }
     }
 
-    /// Adds the hook that does what a proxy did for an event, and lets `key` refer to it. `enabled_by` is the setting
-    /// that switched it on.
+    /// Adds the hook that replaces a proxy for an event, and makes `key` refer to it. `enabled_by` is the old setting
+    /// that enabled the proxy.
     fn add_hook(
         &mut self,
         event: &str,
@@ -193,7 +193,7 @@ impl Proxies<'_> {
         if endpoint.starts_with("grpc://") {
             return draft.note_breaking(enabled_by, NO_GRPC);
         }
-        // There, what is to be renewed goes on for a minute if the backend is silent.
+        // If the backend doesn't respond to a refresh, Centrifugo extends the connection or subscription by a minute.
         let is_refresh = event.ends_with("refresh");
         let name = match proxy {
             DEFAULT => event.to_owned(),
@@ -221,7 +221,7 @@ impl Proxies<'_> {
         draft.set(key, name.into(), enabled_by);
     }
 
-    /// Takes the other options of a proxy.
+    /// Imports the remaining options of a proxy.
     fn import_options(
         &self,
         options: &Map<String, Value>,
@@ -278,7 +278,7 @@ impl Proxies<'_> {
         }
     }
 
-    /// The proxy of an event itself, with the options and the structure of version 6, and its key.
+    /// An event's own proxy, in the structure of version 6, and its key in the old file.
     fn default_proxy(&self, event: &str) -> (Map<String, Value>, String) {
         if self.source.version == 6 {
             let section = match event {
@@ -313,7 +313,7 @@ impl Proxies<'_> {
         (options, format!("proxy_{event}_endpoint"))
     }
 
-    /// A proxy of the list. Version 5 has its options for HTTP beside the others.
+    /// A proxy from the `proxies` list. Version 5 doesn't nest the HTTP options.
     fn named_proxy(&self, name: &str) -> (Map<String, Value>, String) {
         let list = self.source.get("proxies").and_then(|setting| setting.value.as_array());
         let mut all = list.into_iter().flatten().filter_map(Value::as_object);
@@ -338,7 +338,7 @@ impl Proxies<'_> {
     }
 }
 
-/// Headers as an object, or as a list of objects with `key` and `value`.
+/// Parses headers given as an object, or as a list of objects with `key` and `value`.
 fn header_pairs(raw: &Value) -> Vec<(String, &Value)> {
     match raw {
         Value::Object(headers) => headers.iter().map(|(name, it)| (name.clone(), it)).collect(),

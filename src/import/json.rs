@@ -1,22 +1,22 @@
-//! Reads JSON, and says what people type in it that JSON doesn't have.
+//! Parses JSON, with helpful errors for common mistakes in hand-written files.
 use serde_json::Value;
 
 use orbweb_reading::text::describe_position;
 
-/// The first letters of each mistake, and the advice on it.
+/// The first characters of each mistake, and the hint for it.
 const COMMON_MISTAKES: [(&str, &str); 9] = [
     ("```", "remove the lines that begin with ```"),
     ("//", "JSON has no comments: remove it"),
     ("/*", "JSON has no comments: remove it"),
     ("#", "JSON has no comments: remove it"),
-    ("${", "a placeholder was never replaced by its value: put that there, in quotes"),
-    ("{{", "a placeholder was never replaced by its value: put that there, in quotes"),
-    ("'", "texts have double quotes: \"…\""),
-    ("“", "texts have double quotes: \"…\""),
-    (",", "there is a comma too many"),
+    ("${", "a placeholder was never replaced by its value: insert the value, in quotes"),
+    ("{{", "a placeholder was never replaced by its value: insert the value, in quotes"),
+    ("'", "strings need double quotes: \"…\""),
+    ("“", "strings need double quotes: \"…\""),
+    (",", "there is an extra comma"),
 ];
 
-/// Reads a text; an error says what is wrong, and where. It shows no value: that may be a secret.
+/// Parses JSON. The error says what is wrong and where, but contains no value, which might be a secret.
 pub(super) fn parse(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
         return Ok(Value::Null);
@@ -32,13 +32,13 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
     })
 }
 
-/// The cause of a mistake at this place. `found` is what the parser says, with the place behind it.
+/// Explains the error at this offset. `found` is the parser's message, which ends with the location.
 fn explain_error(text: &str, offset: usize, message: &str) -> String {
     let message = message.split(" at line ").next().unwrap_or_default();
     if message == "trailing comma" {
-        return "a comma before the closing bracket is one too many".to_owned();
+        return "remove the trailing comma".to_owned();
     }
-    // The parser may have read the first letter of the cause already.
+    // The parser may already have consumed the first character of the mistake.
     let starts_with = |prefix: &str| {
         [offset, offset.saturating_sub(1)]
             .iter()
@@ -58,13 +58,13 @@ mod tests {
             ("{\n  // keys\n  \"port\": 1}", "line 2, column 3: JSON has no comments"),
             ("{\"port\": 1 /* usual */}", "column 12: JSON has no comments"),
             ("{\"port\": 1, # usual\n}", "JSON has no comments"),
-            ("{\"port\": 1,\n}", "line 2, column 1: a comma before the closing bracket"),
-            ("{\"list\": [1, 2,]}", "a comma before the closing bracket"),
+            ("{\"port\": 1,\n}", "line 2, column 1: remove the trailing comma"),
+            ("{\"list\": [1, 2,]}", "remove the trailing comma"),
             ("{\"port\": ${PORT}}", "column 10: a placeholder was never replaced"),
             ("{\"port\": {{ port }}}", "a placeholder was never replaced"),
             ("{'port': 1}", "double quotes"),
             ("```json\n{}\n```", "remove the lines"),
-            ("{\"port\": 1,, \"name\": 2}", "a comma too many"),
+            ("{\"port\": 1,, \"name\": 2}", "an extra comma"),
             ("{\"a\": 1 \"b\": 2}", "column 9: expected `,` or `}`"),
             ("{\"port\": 1", "EOF"),
         ] {

@@ -1,12 +1,12 @@
-//! Names of Centrifugo 1 to 4 that later versions ignore. Those versions let every client subscribe, unless an option
-//! said otherwise, so options aren't translated by themselves: the operator decides who gets which right.
+//! Legacy names from Centrifugo 1 to 4, which later versions ignore. Those versions let every client subscribe unless
+//! an option forbade it, so these options aren't translated automatically: the operator decides on the permissions.
 
 use super::v5_keys::v6_key;
 
-/// The note on a group of channels with such names to which nobody can subscribe.
+/// The note for a group of channels with legacy names to which no client may subscribe.
 pub(super) const SUBSCRIBE_NOT_ALLOWED: &str = "not set, so clients need a subscription token; Centrifugo 2 and 3 let all clients subscribe: set it if this file is from such a server";
 
-/// Options of channels, and what has their meaning today.
+/// Legacy channel options, each with its current counterpart.
 const OPTIONS: [(&str, &str); 11] = [
     ("anonymous", "allow_subscribe_for_anonymous"),
     ("history_disable_for_client", "allow_history_for_subscriber"),
@@ -21,7 +21,7 @@ const OPTIONS: [(&str, &str); 11] = [
     ("subscribe_to_publish", "allow_publish_for_subscriber"),
 ];
 
-/// Settings, and their names in version 5; empty = nothing is needed for it.
+/// Legacy settings, each with its version 5 name; empty = no replacement is needed.
 const SETTINGS: [(&str, &str); 19] = [
     ("client_anonymous", "allow_anonymous_connect_without_token"),
     ("client_message_write_timeout", ""),
@@ -44,21 +44,21 @@ const SETTINGS: [(&str, &str); 19] = [
     ("websocket_ping_interval", "ping_interval"),
 ];
 
-/// Today's name of a channel option.
+/// The current name of a legacy channel option.
 pub(super) fn current_option(name: &str) -> Option<&'static str> {
     OPTIONS.iter().find(|(old, _)| *old == name).map(|(_, current_name)| *current_name)
 }
 
-/// The name that this version has for an old setting; empty = nothing is needed for it.
+/// This version's name for a legacy setting; empty = no replacement is needed.
 pub(super) fn current_setting(name: &str, version: u8) -> Option<String> {
     let (_, current_name) = SETTINGS.iter().chain(&OPTIONS).find(|(old, _)| *old == name)?;
     let v6_name = v6_key(current_name).filter(|_| version == 6);
     Some(v6_name.unwrap_or_else(|| (*current_name).to_owned()))
 }
 
-/// The note on an old name.
+/// The note for a legacy name.
 pub(super) fn note(current_name: &str) -> String {
     format!(
-        "an old name, which Centrifugo has ignored for long: today it is `{current_name}`, so set that if it is meant, and import the file again"
+        "a legacy name, which Centrifugo has long ignored: its current name is `{current_name}`, so set that if you need it, and import the file again"
     )
 }

@@ -1,9 +1,10 @@
-//! Notes that nobody would get in, because a file has no keys: they are often in variables, which are set elsewhere.
+//! Warns that no client or backend could authenticate, because the file has no keys. Keys are often in environment
+//! variables that are set elsewhere.
 use super::draft::Draft;
 use super::old_config::OldConfig;
 use super::values::is_disabled;
 
-/// Settings that let clients in.
+/// Settings that let clients connect.
 const CLIENT_AUTH_SETTINGS: [&str; 5] = [
     "client.allow_anonymous",
     "client.connect_hook",
@@ -25,13 +26,13 @@ pub(super) fn note(source: &OldConfig, draft: &mut Draft) {
         !has(&["api.keys"]) && !is_enabled("http_api.disabled") && !is_enabled("http_api.insecure");
     for (name, missing, (consequence, key)) in [
         (names[0], no_client, ("no client can connect", "token.hmac_secret")),
-        (names[1], no_backend, ("no service can call the server API", "api.keys")),
+        (names[1], no_backend, ("no backend can call the server API", "api.keys")),
     ] {
         let variable = format!("CENTRIFUGO_{}", name.replace('.', "_").to_ascii_uppercase());
         let mut noted_keys = draft.notes.iter().flat_map(|note| &note.names);
         if missing && !noted_keys.any(|it| it == name || *it == variable) {
             draft.note_breaking(name, &format!(
-                "{consequence}, because the key isn't here: set `{key}` in the new file, or import again where the variable {variable} is set"
+                "{consequence}, because the key is missing: set `{key}` in the new file, or import again where the variable {variable} is set"
             ));
         }
     }

@@ -1,10 +1,14 @@
-//! `config import`: turns the configuration of a Centrifugo server into settings of Orbweb. It reads what versions 5 and
-//! 6 document, in JSON, YAML and TOML, and tells what has no equal here. The caller knows the settings ([`Schema`]) and
-//! writes the new file. `pusher` does the same for servers that speak Pusher.
+//! `config import`: converts a Centrifugo configuration into Orbweb settings. It reads what versions 5 and 6 document,
+//! in JSON, YAML and TOML, and reports what has no equivalent. The caller provides the settings ([`Schema`]) and writes
+//! the new file. `pusher` does the same for Pusher-compatible servers.
 //!
-//! In the order of the work: `tree` reads the file, `embedded` finds the configuration in a file that starts the server,
-//! `env_vars` adds what is set outside, `old_config` sorts the keys by the names of version 6 (see `names`), `settings`,
-//! `tokens`, `addresses`, `channel_options`, `hooks` and `consumers` say what each one is here, and `draft` collects that.
+//! The steps, in order:
+//! 1. `tree` parses the file.
+//! 2. `embedded` finds the configuration inside a deployment file.
+//! 3. `env_vars` adds environment variables.
+//! 4. `old_config` normalizes the keys to their version 6 names (see `v5_keys`).
+//! 5. `settings`, `tokens`, `addresses`, `channel_options_table`, `hooks` and `consumers` translate each key.
+//! 6. `draft` collects the result.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -45,15 +49,14 @@ mod yaml;
 
 pub use draft::{Assignment, Difference, Draft};
 
-/// The note on keys that neither version documents.
+/// The note for keys that neither version documents.
 const UNKNOWN_KEY: &str =
     "left out, because Centrifugo 5 and 6 have no such key: is it misspelled?";
-const UNREADABLE_FILE: &str =
-    "Centrifugo has more settings from this file: import again where it can be read";
+const UNREADABLE_FILE: &str = "Centrifugo reads more settings from this file: run the import again where the file is readable";
 const UNKNOWN_VARIABLE: &str = "Centrifugo doesn't read this variable either";
-const DUPLICATE_NAMESPACE: &str = "several namespaces have this name, and their options were put together: Centrifugo doesn't start with such a file";
-const NO_BROKER_NEEDED: &str = "nodes keep everything themselves and need no broker: start each with this file and `join`; what the broker holds isn't taken over";
-const INBOX_ALREADY_SUBSCRIBED: &str = "the server subscribes every user to the channel `#USER`, so an application that subscribes to it gets error 105: let it take these publications from the client's own event `publication`, and set the options of these channels in `[inbox]`";
+const DUPLICATE_NAMESPACE: &str = "several namespaces have this name, and their options were merged: Centrifugo doesn't start with such a file";
+const NO_BROKER_NEEDED: &str = "Orbweb nodes store everything themselves and need no broker: start each with this file and `join`; the broker's data isn't migrated";
+const INBOX_ALREADY_SUBSCRIBED: &str = "the server subscribes every user to the channel `#USER`, so an application that subscribes to it gets error 105: receive these publications through the client's own `publication` event instead, and set the options of these channels in `[inbox]`";
 const INBOX_HAS_NO_NAMESPACE: &str =
     "the personal channel of a user is `#USER`, without a namespace: publish there";
 
@@ -63,23 +66,23 @@ const INBOX_HAS_NO_NAMESPACE: &str =
 pub struct ImportError {
     /// The path of the file.
     path: PathBuf,
-    /// The fault in it, and its place.
+    /// What is wrong with the file, and where.
     reason: String,
 }
 
-/// The settings of Orbweb, as far as an import must know them.
+/// What the importer needs to know about Orbweb's settings.
 pub trait Schema {
-    /// Whether a setting has this name, perhaps as its second one.
+    /// Whether a setting has this key or alias.
     fn has_setting(&self, name: &str) -> bool;
-    /// The default of a number, of a size in bytes, or of a time in seconds.
+    /// The default of a numeric setting: a count, a size in bytes, or a duration in seconds.
     fn default_of(&self, key: &str) -> Option<i64>;
-    /// The rule that a value breaks, as in "must be …"; `None` if the setting takes it. For a setting that is a list or
-    /// a table, the value may also be one of its entries or names.
+    /// The rule that a value violates, worded to follow "must be …"; `None` if the value is valid. For a list or a
+    /// table, the value may also be one of its entries or names.
     fn violated_rule(&self, key: &str, value: &toml::Value) -> Option<String>;
 }
 
-/// Reads a file of Centrifugo or of an app that speaks Pusher, and the variables in `environment` that it would read. `secret` becomes the cluster's, if
-/// there was more than one node.
+/// Imports the configuration file of Centrifugo or of a Pusher app, together with the variables in `environment` that
+/// the old server would read. `secret` becomes the cluster secret if the old setup had several nodes.
 pub fn import(
     path: &Path,
     secret: &str,
@@ -111,7 +114,7 @@ pub fn import(
     Ok(draft)
 }
 
-/// Whether a file has settings that Centrifugo has and Orbweb hasn't.
+/// Whether a file contains settings that Centrifugo has and Orbweb doesn't.
 pub fn has_centrifugo_keys(path: &Path, schema: &dyn Schema) -> bool {
     let source =
         OldFile::read(path).and_then(|file| OldConfig::read(&file, &BTreeMap::new(), schema));
@@ -121,12 +124,12 @@ pub fn has_centrifugo_keys(path: &Path, schema: &dyn Schema) -> bool {
     source.is_ok_and(|source| source.settings.iter().any(centrifugo_only))
 }
 
-/// Whether Centrifugo has an option of channels of this name.
+/// Whether Centrifugo has a channel option of this name.
 pub fn is_channel_option(name: &str) -> bool {
     channel_options::is_known(name)
 }
 
-/// Notes a key that this version of Centrifugo doesn't have.
+/// Adds a note for a key that this version of Centrifugo doesn't have.
 fn note_unknown_key(
     OldSetting { name, value, .. }: &OldSetting,
     source: &OldConfig,
@@ -145,7 +148,7 @@ fn unix_seconds() -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Imports the settings that need more than a look at one of them.
+/// Imports the log level, and sets a cluster secret if the old nodes shared an engine or broker.
 fn import_log_level_and_broker(source: &OldConfig, secret: &str, draft: &mut Draft) {
     if let Some(setting) = source.get("log.level") {
         settings::import_log_level(setting, draft);
@@ -158,13 +161,13 @@ fn import_log_level_and_broker(source: &OldConfig, secret: &str, draft: &mut Dra
     }
 }
 
-/// Takes the options of all channels, and of inboxes, which are called personal channels there.
+/// Imports the options of all channels, and of inboxes, which Centrifugo calls personal channels.
 fn import_channels(source: &OldConfig, draft: &mut Draft) {
     channel_options::import("channels", &source.key_prefix(None), &source.without_namespace, draft);
     for namespace in &source.namespaces {
         let name = namespace.get("name").and_then(Value::as_str).unwrap_or_default();
         if let Some(allowed) = draft.schema.violated_rule("namespaces", &name.into()) {
-            let reason = format!("names of namespaces have {allowed}: rename the channels");
+            let reason = format!("namespace names must consist of {allowed}: rename the channels");
             draft.note_breaking(&format!("the namespace {name:?}"), &reason);
             continue;
         }

@@ -1,4 +1,4 @@
-//! Reads a file of any version of Centrifugo, and gives its settings the names of version 6.
+//! Reads a configuration of any Centrifugo version, and normalizes its keys to the names of version 6.
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -10,41 +10,41 @@ use super::v5_keys::{is_section, v5_option, v6_key, v6_option};
 use super::values::{expand_variables, is_disabled};
 use super::{Schema, channel_options, detect, pro, settings};
 
-/// Sections without which clients can't connect or do anything, or services can't.
+/// Sections that clients or backends depend on to connect or do anything.
 const ESSENTIAL: [&str; 4] = ["channel", "client", "http_api", "rpc"];
-const V6_ONLY: &str = "only version 6 reads this, and the other keys are of version 5: left out";
+const V6_ONLY: &str = "only version 6 reads this, and the other keys are for version 5: left out";
 
-/// A setting outside the options of channels.
+/// A setting other than a channel option.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct OldSetting {
-    /// The key as the file has it, with dots for tables, or the variable.
+    /// The dotted key as written in the file, or the name of the environment variable.
     pub(super) name: String,
     /// The key in version 6.
     pub(super) key: String,
     pub(super) value: Value,
 }
 
-/// See the module.
+/// A Centrifugo configuration, normalized to the keys of version 6.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct OldConfig {
-    /// 5 or 6; files of older versions are like those of 5.
+    /// 5 or 6; files of older versions are treated as version 5.
     pub(super) version: u8,
     pub(super) settings: Vec<OldSetting>,
-    /// Options of channels without a namespace, by their names in version 6.
+    /// Options of channels without a namespace, by their version 6 names.
     pub(super) without_namespace: Tree,
     pub(super) namespaces: Vec<Tree>,
     /// Keys that only the other version reads.
     ignored: Vec<OldSetting>,
     /// Keys that neither version has.
     pub(super) unknown: Vec<OldSetting>,
-    /// Files that it names and that can't be read, with the reason.
+    /// Referenced files that can't be read, each with the reason.
     pub(super) unreadable_files: Vec<String>,
-    /// The variables that set keys, by these.
+    /// The environment variable that set each key.
     variables: BTreeMap<String, String>,
     has_tables: bool,
 }
 
-/// Where a group of channel options stands in the file.
+/// The location of a group of channel options in the old file.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct KeyPrefix {
     prefix: String,
@@ -52,7 +52,7 @@ pub(super) struct KeyPrefix {
 }
 
 impl KeyPrefix {
-    /// The key of an option as the file has it.
+    /// The key of an option as written in the old file.
     pub(super) fn key(&self, option: &str) -> String {
         let option = if self.version == 5 { v5_option(option) } else { option };
         format!("{}{option}", self.prefix)
@@ -60,8 +60,8 @@ impl KeyPrefix {
 }
 
 impl OldConfig {
-    /// Reads a file, and the variables that are set. Leftovers of one version in a file of the other are common, so
-    /// the version is the one that reads most of it. An error says why the file isn't one of Centrifugo.
+    /// Reads a file and the environment variables. Files often contain leftovers from the other version, so the version
+    /// that understands most of the file wins. The error says why the file isn't a Centrifugo configuration.
     pub(super) fn read(
         file: &OldFile,
         environment: &ProcessVariables,
@@ -115,7 +115,7 @@ impl OldConfig {
             let same_in_both = pro::has_top_level_key(&key) || v6_key(&key).as_ref() == Some(&key);
             let option = v6_option(&key);
             match version {
-                // YAML has it for a key without a value.
+                // In YAML, a key without a value is null.
                 _ if value.is_null() => {}
                 _ if same_in_both => source.add(key.clone(), key, value),
                 6 if is_table => source.add(key.clone(), key, value),
@@ -137,7 +137,7 @@ impl OldConfig {
         source
     }
 
-    /// Notes a key that this version doesn't read. `modern` is its name in version 6, if any version does.
+    /// Records a key that this version doesn't read. `modern` is its version 6 name, if any version reads it.
     fn skip(&mut self, name: &str, v6_name: Option<String>, value: Value) {
         let list = if v6_name.is_some() { &mut self.ignored } else { &mut self.unknown };
         let key = v6_name.unwrap_or_else(|| name.to_owned());
@@ -151,7 +151,7 @@ impl OldConfig {
             && self.ignored.is_empty()
     }
 
-    /// How much of the file this version reads: first of what clients and services can't do without, then of all.
+    /// How much of the file this version understands: essential settings count first, then all settings.
     fn score(&self) -> (usize, usize, bool) {
         let known = || self.settings.iter().filter(|it| settings::is_known(&it.key));
         let essential =
@@ -160,7 +160,7 @@ impl OldConfig {
         (essential, known().count(), self.version == 6 && self.has_tables)
     }
 
-    /// The keys that only the other version reads, why, and whether somebody misses what they say.
+    /// The keys that only the other version reads, each with a note and whether ignoring it is breaking.
     pub(super) fn ignored(&self) -> impl Iterator<Item = (&str, String, bool)> {
         self.ignored.iter().map(|OldSetting { name, key, value }| {
             let breaking = is_essential(key) && !is_disabled(value) && self.get(key).is_none();
@@ -169,7 +169,7 @@ impl OldConfig {
         })
     }
 
-    /// Takes a setting, or all settings of a table.
+    /// Adds a setting, or all settings of a table.
     fn add(&mut self, name: String, key: String, value: Value) {
         match (&*key, value) {
             ("channel.without_namespace", Value::Object(options)) => {
@@ -199,7 +199,7 @@ impl OldConfig {
         }
     }
 
-    /// The options of a namespace by their names in version 6, which doesn't know the older ones.
+    /// Renames a namespace's options to their version 6 names. Version 6 itself doesn't know the older names.
     fn with_v6_names(&self, options: Tree) -> Tree {
         if self.version == 6 {
             return options;
@@ -208,12 +208,12 @@ impl OldConfig {
         options.into_iter().map(v6_name).collect()
     }
 
-    /// The value of a setting by its key in version 6.
+    /// Looks up a setting by its version 6 key.
     pub(super) fn get(&self, key: &str) -> Option<&OldSetting> {
         self.settings.iter().find(|setting| setting.key == key)
     }
 
-    /// The place of a namespace, or of the channels without one.
+    /// The key prefix of a namespace, or of the channels without one.
     pub(super) fn key_prefix(&self, namespace: Option<&str>) -> KeyPrefix {
         let prefix = match (self.version, namespace) {
             (5, None) => String::new(),
@@ -225,16 +225,16 @@ impl OldConfig {
     }
 }
 
-/// The note on a key of version 5 in a file of version 6.
+/// The note for a version 5 key in a version 6 file.
 pub(super) fn renamed_note(v6_name: &str) -> String {
-    format!("version 6 ignores this key of version 5, which it calls `{v6_name}`")
+    format!("version 6 ignores this version 5 key, which it calls `{v6_name}`")
 }
 
 fn is_essential(key: &str) -> bool {
     ESSENTIAL.contains(&key.split('.').next().unwrap_or_default())
 }
 
-/// Whether any version has a key of this name outside all tables.
+/// Whether any version has a top-level key of this name.
 pub(super) fn is_top_level_key(key: &str) -> bool {
     is_section(key)
         || pro::has_top_level_key(key)
@@ -242,7 +242,7 @@ pub(super) fn is_top_level_key(key: &str) -> bool {
         || is_option(v6_option(key))
 }
 
-/// Whether Centrifugo or Centrifugo PRO has an option of channels of this name.
+/// Whether Centrifugo or Centrifugo PRO has a channel option of this name.
 pub(super) fn is_option(name: &str) -> bool {
     channel_options::is_known(name) || pro::option_note(name).is_some()
 }

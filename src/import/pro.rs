@@ -1,15 +1,15 @@
-//! The keys that only Centrifugo PRO has, by their names in version 6. Most of its features don't exist here.
+//! The keys that only Centrifugo PRO has, by their version 6 names. Orbweb doesn't have most of these features.
 use super::draft::Draft;
 use super::old_config::{OldConfig, OldSetting};
 use super::values::is_disabled;
 
-const FEATURE: &str = "a feature of Centrifugo PRO, which doesn't exist here";
-const TUNING: &str = "only serves Centrifugo PRO, so nothing is needed instead";
-const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: here, `client.commands_per_second` and `per_user.commands_per_second` limit all together";
-const TOKEN_REVOCATION: &str = "a feature of Centrifugo PRO: here, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";
-const USER_STATUS: &str = "a feature of Centrifugo PRO: here, `client.allow_status` lets clients subscribe to `@USER`, which tells whether that user is connected";
+const FEATURE: &str = "a Centrifugo PRO feature that Orbweb doesn't have";
+const TUNING: &str = "only relevant to Centrifugo PRO, so no replacement is needed";
+const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: in Orbweb, `client.commands_per_second` and `per_user.commands_per_second` limit all commands together";
+const TOKEN_REVOCATION: &str = "a Centrifugo PRO feature: in Orbweb, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";
+const USER_STATUS: &str = "a Centrifugo PRO feature: in Orbweb, `client.allow_status` lets clients subscribe to `@USER`, which reports whether that user is connected";
 
-/// Settings and sections, whether somebody notices that they are missing, and what to do about it.
+/// Settings and sections: the key, whether dropping it is breaking, and the note.
 const SETTINGS: [(&str, bool, &str); 52] = [
     ("admin.api_key", true, FEATURE),
     ("admin.oidc", true, FEATURE),
@@ -65,7 +65,7 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("websocket.process_commands_off_read_loop", false, TUNING),
 ];
 
-/// Options of channels, and whether somebody notices that they are missing.
+/// Channel options, and whether dropping each is breaking.
 const OPTIONS: [(&str, bool); 22] = [
     ("allow_channel_compaction", false),
     ("batch_flush_latest", false),
@@ -91,12 +91,12 @@ const OPTIONS: [(&str, bool); 22] = [
     ("subscribe_cel", true),
 ];
 
-/// Whether a key outside all sections is one of these.
+/// Whether a top-level key belongs to Centrifugo PRO.
 pub(super) fn has_top_level_key(key: &str) -> bool {
     !key.contains('.') && SETTINGS.iter().any(|(name, ..)| *name == key)
 }
 
-/// Takes a setting if it is one of these. A section is named once, unless it is switched off.
+/// Handles a setting if it belongs to Centrifugo PRO. A section gets one note, unless it is disabled.
 pub(super) fn import(setting: &OldSetting, source: &OldConfig, draft: &mut Draft) -> bool {
     let depth_below = |name: &str| {
         let rest = setting.key.strip_prefix(name)?;
@@ -114,7 +114,7 @@ pub(super) fn import(setting: &OldSetting, source: &OldConfig, draft: &mut Draft
     true
 }
 
-/// The note on an option of channels that is one of these, and whether somebody notices.
+/// The note for a Centrifugo PRO channel option, and whether dropping the option is breaking.
 pub(super) fn option_note(option: &str) -> Option<(&'static str, bool)> {
     let (_, breaking) = OPTIONS.iter().find(|(name, _)| *name == option)?;
     Some((if *breaking { FEATURE } else { TUNING }, *breaking))

@@ -1,5 +1,4 @@
-//! Apps that speak Pusher: those in the `.env` file of a Laravel application, for Reverb or Pusher, and in the JSON file of
-//! soketi.
+//! Imports Pusher apps: from a Laravel `.env` file for Reverb or Pusher, or from a soketi JSON file.
 use std::path::Path;
 
 use serde_json::Value;
@@ -11,42 +10,42 @@ use super::env_vars::ProcessVariables;
 use super::{dotenv, json};
 use orbweb_reading::text::read_text;
 
-/// The namespace of an app that is alone.
+/// The namespace if there is only one app.
 const NAMESPACE: &str = "app";
-/// The beginnings of the names of variables, with the servers that read them. That of Laravel's driver counts, or
-/// else the first that is set.
+/// Variable prefixes, each with the server that reads it. The prefix of Laravel's broadcast driver wins, or else the
+/// first that is set.
 const PREFIXES: [(&str, &str); 3] =
     [("REVERB_APP_", "Reverb"), ("PUSHER_APP_", "Pusher"), ("SOKETI_DEFAULT_APP_", "soketi")];
-/// The apps in the file of soketi.
+/// The key of the apps in a soketi file.
 const APPS: &str = "appManager.array.apps";
 const ONE_WEBHOOK_URL: &str =
-    "an app has one address for webhooks, which gets those of all kinds: the first was taken";
+    "an app has one webhook URL, which receives all kinds of events: the first URL is used";
 const MESSAGE_MAX: &str = "message_max";
-/// Bytes that a message may have here unless the configuration says more.
+/// Orbweb's default for `message_max`, in bytes.
 const MESSAGE_BYTES_DEFAULT: i64 = 64 * 1024;
 const RATE_LIMITS: &str =
-    "limit clients by `commands_per_second` and `publications_per_second` of the app's namespace";
-/// Variables of Reverb that have no equal, with what to do.
+    "limit clients with `commands_per_second` and `publications_per_second` of the app's namespace";
+/// Reverb variables without an equivalent, each with its note.
 const REVERB_UNSUPPORTED: [(&str, &str); 3] = [
     (
         "REVERB_SERVER_PATH",
-        "paths have no prefix here: let a proxy take it off, or remove it from the application",
+        "Orbweb has no path prefix: strip it in a proxy, or remove it from the application",
     ),
     (
         "REVERB_SCALING_ENABLED",
-        "nodes work together without Redis: give all the same secret, and let them join each other",
+        "nodes form a cluster without Redis: give all the same secret, and let them join each other",
     ),
     ("REVERB_APP_RATE_LIMITING_ENABLED", RATE_LIMITS),
 ];
-/// The same for the fields of an app of soketi.
+/// The same for the fields of a soketi app.
 const SOKETI_UNSUPPORTED: [(&str, &str); 4] = [
     ("maxClientEventsPerSecond", RATE_LIMITS),
-    ("maxBackendEventsPerSecond", "requests of services have no limit a second"),
-    ("maxReadRequestsPerSecond", "requests of services have no limit a second"),
+    ("maxBackendEventsPerSecond", "backend requests aren't rate-limited"),
+    ("maxReadRequestsPerSecond", "backend requests aren't rate-limited"),
     ("enableUserAuthentication", "clients that don't sign in stay connected"),
 ];
 
-/// The settings of such a file; `None` if it is another one, or can't be read.
+/// Imports a Laravel or soketi file; `None` if the file is of another kind or unreadable.
 pub(super) fn import(path: &Path, schema: &'static dyn Schema) -> Option<Draft> {
     let text = read_text(path).ok()?;
     if text.trim_start().starts_with('{') {
@@ -56,7 +55,7 @@ pub(super) fn import(path: &Path, schema: &'static dyn Schema) -> Option<Draft> 
 }
 
 fn from_dotenv(variables: &ProcessVariables, schema: &'static dyn Schema) -> Option<Draft> {
-    // Applications that have moved to Centrifugo often keep the variables of Pusher.
+    // Applications that have migrated to Centrifugo often keep their Pusher variables.
     if variables.iter().any(|(name, _)| name.starts_with("CENTRIFUGO_")) {
         return None;
     }
@@ -75,7 +74,7 @@ fn from_dotenv(variables: &ProcessVariables, schema: &'static dyn Schema) -> Opt
         let value = variables.get(&name).cloned().unwrap_or_default();
         app.insert(field.to_owned(), value.into());
     }
-    // Whispers work there unless somebody has switched them off.
+    // These servers allow client events (whispers) unless they are disabled.
     let from = variables.get(&format!("{prefix}ACCEPT_CLIENT_EVENTS_FROM"));
     let client_events = from.is_none_or(|from| from == "all" || from == "members");
     app.insert("client_events".to_owned(), client_events.into());
@@ -88,7 +87,7 @@ fn from_dotenv(variables: &ProcessVariables, schema: &'static dyn Schema) -> Opt
     Some(draft)
 }
 
-/// Takes the variables of Reverb that aren't fields of an app here.
+/// Imports the Reverb variables that aren't app fields in Orbweb.
 fn import_reverb_settings(variables: &ProcessVariables, draft: &mut Draft) {
     let number = |name: &str| variables.get(name)?.parse::<i64>().ok();
     if let Some(port) = variables.get("REVERB_SERVER_PORT") {
@@ -114,7 +113,7 @@ fn import_reverb_settings(variables: &ProcessVariables, draft: &mut Draft) {
     }
 }
 
-/// Both servers take numbers below 1 for no limit.
+/// Both servers treat numbers below 1 as no limit.
 fn limit_connections(app: &mut Table, max: Option<i64>) {
     app.extend(max.filter(|max| *max > 0).map(|max| ("connections_max".to_owned(), max.into())));
 }
@@ -129,7 +128,7 @@ fn from_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {
     let (mut apps, mut hooks) = (Vec::new(), Vec::new());
     for old_app in old_app {
         if old_app["enabled"] == false {
-            draft.note("enabled", "apps that are switched off were left out", false);
+            draft.note("enabled", "disabled apps were left out", false);
             continue;
         }
         let mut app = Table::new();
@@ -166,7 +165,8 @@ fn from_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {
     Some(draft)
 }
 
-/// Adds apps, each with a namespace for all kinds of channels. Several apps have different users.
+/// Adds the apps, each with one namespace for all kinds of channels. If there are several apps, their users are kept
+/// separate.
 fn add_apps(draft: &mut Draft, mut apps: Vec<Table>, name: &str) {
     let is_single = apps.len() == 1;
     for app in &mut apps {
@@ -174,7 +174,7 @@ fn add_apps(draft: &mut Draft, mut apps: Vec<Table>, name: &str) {
         let namespace = if is_single { NAMESPACE.to_owned() } else { id.clone() };
         app.insert("namespace".to_owned(), namespace.clone().into());
         if !is_single {
-            // No id has a colon, so none of these begins with another.
+            // Ids contain no colon, so no such prefix is a prefix of another.
             app.insert("user_prefix".to_owned(), format!("{id}:").into());
         }
         for (option, value) in [

@@ -1,60 +1,58 @@
-//! The settings of Centrifugo, by their names in version 6, and the equal of each. Options of channels are in
-//! `options`, and settings of tokens in `tokens`.
+//! Maps Centrifugo's settings, by their version 6 names, to their Orbweb equivalents. Channel options are in
+//! `channel_options_table`, and token settings in `tokens`.
 use super::draft::Draft;
 use super::old_config::OldSetting;
 use super::values::{ValueKind, is_disabled, parse_integer, parse_string};
 
-/// The equal of a setting.
+/// What a Centrifugo setting corresponds to in Orbweb.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Equivalent {
-    /// A setting of ours with the same meaning.
+    /// An Orbweb setting with the same meaning.
     Same(&'static str, ValueKind),
-    /// Nothing is needed for it, or it only serves something else that is listed.
+    /// Nothing is needed, or the setting only supports another listed setting.
     NotNeeded,
-    /// The same for these keys of a section that exists here, too. Centrifugo has no others in it.
+    /// Nothing is needed for these space-separated keys of a section whose feature Orbweb has, too. Centrifugo has no
+    /// other keys in the section.
     KnownKeys(&'static str),
-    /// There is none, so clients or services notice if it was used: what to do instead.
+    /// There is no equivalent, which affects clients or backends if the setting was used. Contains what to do instead.
     Unsupported(&'static str),
-    /// The same, but nothing breaks.
+    /// There is no equivalent, but nothing breaks.
     Differs(&'static str),
-    /// Only this value has an equal.
+    /// Only this value is supported.
     OnlyValue(&'static str, &'static str),
-    /// A number of ours with the same meaning, which can't be higher than this. That is also the default.
+    /// A numeric Orbweb setting with the same meaning and this maximum, which is also its default.
     SameUpTo(&'static str, i64, &'static str),
-    /// A number of ours that also counts what is added here.
+    /// A numeric Orbweb setting whose value must be higher by this amount.
     SamePlus(&'static str, i64),
-    /// Only numbers up to this one have an equal.
+    /// Only numbers up to this one are supported.
     OnlyUpTo(i64, &'static str),
 }
 use Equivalent::{
     Differs, KnownKeys, NotNeeded, OnlyUpTo, OnlyValue, Same, SamePlus, SameUpTo, Unsupported,
 };
 
-const NO_UNI_TRANSPORT: &str = "this transport doesn't exist here: connect to /connection/uni_sse or /connection/uni_websocket";
-const NO_FALLBACK_TRANSPORT: &str =
-    "this transport doesn't exist here: give the SDK `http_stream` or `sse` beside `websocket`";
-const FIXED_PATH: &str = "addresses of transports can't be changed: give clients the usual one, or let a proxy change it";
+const NO_UNI_TRANSPORT: &str = "Orbweb doesn't have this transport: connect to /connection/uni_sse or /connection/uni_websocket";
+const NO_FALLBACK_TRANSPORT: &str = "Orbweb doesn't have this transport: give the SDK `http_stream` or `sse` in addition to `websocket`";
+const FIXED_PATH: &str =
+    "transport paths can't be changed: give clients the default path, or rewrite it in a proxy";
 const NO_TRANSFORM: &str =
-    "codes for clients that only receive can't be changed: expect the usual ones";
-const SEQUENTIAL_COMMANDS: &str = "the commands of a client wait for each other, apart from subscriptions to different channels: give calls of a slow method a longer timeout in the client";
-const NODE_NAME_OMITTED: &str = "left out, because nodes with the same name keep each other out, and all can share the new file: a node has the name of its machine, unless `--name` says another";
+    "codes for unidirectional clients can't be transformed: expect the default codes";
+const SEQUENTIAL_COMMANDS: &str = "a client's commands run one at a time, except for subscriptions to different channels: give calls of a slow method a longer timeout in the client";
+const NODE_NAME_OMITTED: &str = "left out, because node names must be unique and all nodes can share the new file: a node uses its hostname, unless `--name` overrides it";
 const NAMESPACE_NEEDS_NAME: &str = "each namespace must be a table with a `name`";
 const TLS_KEYS: &str = "enabled cert cert_pem key key_pem server_ca_pem client_ca client_ca_pem root_ca root_ca_pem insecure_skip_verify server_name";
 const TOKEN_KEYS: &str = "enabled hmac_secret_key hmac_previous_secret_key hmac_previous_secret_key_valid_until rsa_public_key ecdsa_public_key jwks_public_endpoint audience audience_regex issuer issuer_regex user_id_claim insecure_skip_jwks_endpoint_safety_check";
 const HTTP_TRANSPORT_KEYS: &str = "enabled handler_prefix max_request_body_size";
 const WEBSOCKET_KEYS: &str = "enabled disabled handler_prefix compression compression_min_size compression_level read_buffer_size use_write_buffer_pool write_buffer_size write_timeout message_size_limit decompressed_message_size_limit disable_closing_handshake disable_disconnect_push join_push_messages";
-/// The note on formats of payloads.
-pub(super) const ANY_FORMAT: &str =
-    "payloads aren't compared with a format: JSON clients send and get JSON, others any bytes";
+/// The note for payload formats.
+pub(super) const ANY_FORMAT: &str = "payloads aren't validated against a format: JSON clients send and receive JSON, others arbitrary bytes";
 
-/// Settings and sections; a name that ends with a dot stands for all that begin like it. The longest one counts.
+/// Settings and sections. A name that ends with a dot matches all keys with that prefix. The longest match wins.
 const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("admin.", NotNeeded),
     (
         "admin.enabled",
-        Differs(
-            "the web page for operators is always there, at /admin, and asks for a key of `api.keys`",
-        ),
+        Differs("the admin UI is always enabled, at /admin, and asks for a key from `api.keys`"),
     ),
     ("broker.", NotNeeded),
     ("channel.history_meta_ttl", NotNeeded),
@@ -68,7 +66,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("channel.publication_data_format", Differs(ANY_FORMAT)),
     (
         "channel.user_boundary",
-        OnlyValue("#", "`#` begins the users in channel names: rename the channels"),
+        OnlyValue("#", "`#` starts the user list in channel names: rename the channels"),
     ),
     (
         "channel.user_separator",
@@ -79,7 +77,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         Same("client.allow_anonymous", ValueKind::Bool),
     ),
     ("client.allowed_origins", Same("client.allowed_origins", ValueKind::StringList)),
-    // The user's inbox counts here.
+    // Orbweb's limit includes the user's inbox.
     ("client.channel_limit", SamePlus("client.channels_max", 1)),
     ("client.channel_position_check_delay", NotNeeded),
     ("client.channel_position_max_time_lag", NotNeeded),
@@ -92,7 +90,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     (
         "client.disallow_anonymous_connection_tokens",
         Unsupported(
-            "a token with an empty `sub` lets its bearer in as an anonymous client: sign none",
+            "a token with an empty `sub` connects as an anonymous client: don't issue such tokens",
         ),
     ),
     ("client.expired_close_delay", Same("client.expired_close_delay", ValueKind::Duration)),
@@ -102,13 +100,13 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         SameUpTo(
             "client.history_max",
             300,
-            "an answer has at most 300 publications: clients page on with `since`",
+            "a reply has at most 300 publications: clients fetch the next page with `since`",
         ),
     ),
     (
         "client.insecure",
         Unsupported(
-            "everybody could be every user: for development, `dev = true` does this on loopback",
+            "anyone could act as any user: for development, `dev = true` does this on loopback",
         ),
     ),
     ("client.insecure_skip_token_signature_verify", Unsupported("signatures are always checked")),
@@ -121,7 +119,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         SameUpTo(
             "client.unread_max",
             1 << 20,
-            "at most 1 MiB waits for a client that reads slowly; the channel option `slow_reader` says what happens then",
+            "at most 1 MiB is queued for a slow consumer; the channel option `slow_reader` decides what happens beyond that",
         ),
     ),
     (
@@ -129,7 +127,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         SameUpTo(
             "client.recovery_max",
             300,
-            "a client that comes back recovers at most 300 publications; with more, `recovered` is false",
+            "a reconnecting client recovers at most 300 publications; with more, `recovered` is false",
         ),
     ),
     ("client.stale_close_delay", Same("client.auth_timeout", ValueKind::Duration)),
@@ -143,28 +141,28 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     (
         "client.user_id_http_header",
         Unsupported(
-            "no header names a user: sign a token for each user, with the key `token.hmac_secret`",
+            "the user id can't come from a header: sign a token for each user, with the key `token.hmac_secret`",
         ),
     ),
     ("controller.", NotNeeded),
     ("debug.", NotNeeded),
-    ("debug.enabled", Differs("there are no addresses for profiling: /metrics tells the load")),
+    ("debug.enabled", Differs("there are no profiling endpoints: /metrics reports the load")),
     ("emulation.", KnownKeys(HTTP_TRANSPORT_KEYS)),
     ("emulation.handler_prefix", OnlyValue("/emulation", FIXED_PATH)),
     ("enable_unreleased_features", NotNeeded),
     ("engine.", NotNeeded),
     ("graphite.", NotNeeded),
-    ("graphite.enabled", Unsupported("metrics are for Prometheus alone, at /metrics")),
+    (
+        "graphite.enabled",
+        Unsupported("metrics are only available in Prometheus format, at /metrics"),
+    ),
     ("grpc_api.", NotNeeded),
     (
         "grpc_api.enabled",
-        Unsupported("the server API is served over HTTP alone: call the same methods there"),
+        Unsupported("the server API is served only over HTTP: call the same methods there"),
     ),
     ("health.", KnownKeys("enabled handler_prefix")),
-    (
-        "health.enabled",
-        Differs("health checks ask /healthz (is it alive?) and /readyz (may it get clients?)"),
-    ),
+    ("health.enabled", Differs("health checks use /healthz (liveness) and /readyz (readiness)")),
     (
         "http_api.error_mode",
         Unsupported(
@@ -174,7 +172,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("http_api.external", NotNeeded),
     (
         "http_api.handler_prefix",
-        OnlyValue("/api", "the server API is at /api: change the address in your services"),
+        OnlyValue("/api", "the server API is at /api: change the URL in your backends"),
     ),
     (
         "http_api.insecure",
@@ -186,7 +184,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         "http_server.",
         KnownKeys("address port internal_address internal_port tls_external h2c_external"),
     ),
-    ("http_server.http3.enabled", Differs("HTTP/3 isn't served: clients come by HTTP/1.1")),
+    ("http_server.http3.enabled", Differs("HTTP/3 isn't served: clients connect over HTTP/1.1")),
     ("http_server.internal_tls.", KnownKeys(TLS_KEYS)),
     ("http_server.tls.", KnownKeys(TLS_KEYS)),
     (
@@ -205,7 +203,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     (
         "init.enabled",
         Unsupported(
-            "clients can't ask /connection/init before they connect: let them connect at once",
+            "clients can't call /connection/init before they connect: let them connect directly",
         ),
     ),
     ("log.file", Differs("logs go to standard error: the service manager keeps them")),
@@ -214,7 +212,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("node.name", Differs(NODE_NAME_OMITTED)),
     ("opentelemetry.", NotNeeded),
     ("opentelemetry.enabled", Unsupported("no traces are sent; metrics are at /metrics")),
-    ("pid_file", Differs("no file with the process id is written: the service manager knows it")),
+    ("pid_file", Differs("no PID file is written: the service manager knows the process id")),
     ("presence_manager.", NotNeeded),
     (
         "prometheus.",
@@ -226,7 +224,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("proxies", NotNeeded),
     ("proxies.", NotNeeded),
     ("rpc.", NotNeeded),
-    ("rpc.ping.enabled", Unsupported("the method `orbweb.node` answers in place of `ping`")),
+    ("rpc.ping.enabled", Unsupported("the method `orbweb.node` replaces `ping`")),
     ("shared_poll.", NotNeeded),
     ("shutdown.", KnownKeys("termination_delay")),
     ("shutdown.timeout", Same("drain_timeout", ValueKind::Duration)),
@@ -238,7 +236,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     (
         "swagger.enabled",
         Differs(
-            "there is no page with a form for each method: /api/openapi.json describes the server API for such tools",
+            "there is no Swagger UI: /api/openapi.json describes the server API for such tools",
         ),
     ),
     ("uni_grpc.", NotNeeded),
@@ -253,19 +251,19 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("uni_websocket.handler_prefix", OnlyValue("/connection/uni_websocket", FIXED_PATH)),
     ("usage_stats.", NotNeeded),
     ("websocket.", KnownKeys(WEBSOCKET_KEYS)),
-    ("websocket.disabled", Unsupported("WebSocket can't be switched off")),
+    ("websocket.disabled", Unsupported("WebSocket can't be disabled")),
     ("websocket.handler_prefix", OnlyValue("/connection/websocket", FIXED_PATH)),
     ("webtransport.", NotNeeded),
     ("webtransport.enabled", Unsupported(NO_FALLBACK_TRANSPORT)),
 ];
 
-/// Settings that `super` reads together with others.
+/// Settings that other modules import together with related ones.
 const HANDLED_SEPARATELY: [&str; 5] =
     ["channel.private_prefix", "consumers", "http_api.disabled", "http_api.key", "log.level"];
 /// The largest `message_max`, in bytes.
 const MESSAGE_MAX: i64 = 256 << 10;
 
-/// The equal of a setting; `None` if Centrifugo has none of this name.
+/// The equivalent of a setting; `None` if Centrifugo has no setting of this name.
 fn equivalent_of(key: &str) -> Option<Equivalent> {
     let is_match = |known: &str| key == known || (known.ends_with('.') && key.starts_with(known));
     let matching = EQUIVALENTS.iter().filter(|(known, _)| is_match(known));
@@ -282,7 +280,7 @@ pub(super) fn is_known(key: &str) -> bool {
     HANDLED_SEPARATELY.contains(&key) || equivalent_of(key).is_some()
 }
 
-/// Takes one setting. False if Centrifugo has none of this name.
+/// Imports one setting. Returns false if Centrifugo has no setting of this name.
 pub(super) fn import(setting: &OldSetting, draft: &mut Draft) -> bool {
     let OldSetting { name, key, value } = setting;
     if HANDLED_SEPARATELY.contains(&&**key) {
@@ -324,14 +322,14 @@ pub(super) fn import(setting: &OldSetting, draft: &mut Draft) -> bool {
     true
 }
 
-/// Takes the limit of clients' messages. Ours is for the server API, too, so it is only ever raised.
+/// Imports the size limit for client messages. Orbweb's limit also applies to the server API, so it is never lowered.
 fn import_message_max(setting: &OldSetting, draft: &mut Draft) {
     let default = draft.schema.default_of("message_max").unwrap_or(MESSAGE_MAX);
     let OldSetting { name, value, .. } = setting;
     match parse_integer(value) {
         Some(bytes) if bytes > MESSAGE_MAX => {
             draft.set("message_max", MESSAGE_MAX.into(), name);
-            draft.note_breaking(name, "messages have at most 256 KiB: let clients send longer data in parts");
+            draft.note_breaking(name, "messages have at most 256 KiB: let clients send larger data in parts");
         }
         Some(bytes) if bytes > default => draft.set("message_max", bytes.into(), name),
         Some(bytes) if bytes == default || bytes <= 0 => {}
@@ -340,7 +338,7 @@ fn import_message_max(setting: &OldSetting, draft: &mut Draft) {
     }
 }
 
-/// Takes the level of the log, two of which have other names here.
+/// Imports the log level. Two levels have different names in Orbweb.
 pub(super) fn import_log_level(setting: &OldSetting, draft: &mut Draft) {
     match setting.value.as_str() {
         Some("none") => draft.set("log.level", "off".into(), &setting.name),

@@ -1,5 +1,4 @@
-//! Settings of tokens: the keys with which they are signed, the claims that are checked, and the channels that
-//! need one.
+//! Imports token settings: signing keys, checked claims, and the prefix of channels that need a token.
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use toml::{Table, Value};
@@ -12,32 +11,31 @@ const SECRET: &str = "token.hmac_secret";
 const KEYS: &str = "token.keys";
 const PREFIX: &str = "token.private_prefix";
 
-/// The algorithms beside HS256 that share a secret, with the bytes that it must have.
+/// The HMAC algorithms other than HS256, each with its minimum secret length in bytes.
 const LONGER_HMAC_ALGORITHMS: [(&str, usize); 2] = [("HS384", 48), ("HS512", 64)];
-const SECRET_TOO_SHORT_FOR_HASH: &str = "tokens signed with HS384 need a secret of 48 bytes here, and those with HS512 one of 64: if yours are signed so, sign them with HS256";
-const UNUSED_WITH_JWKS: &str = "Centrifugo doesn't use it beside `jwks_public_endpoint`, and here it would open the door again: left out";
-const ONE_ISSUER: &str =
-    "the address can't have parts of the issuer in it: set `token.jwks_url` to that of one issuer";
-const SHARED_BY_BOTH_KINDS: &str = "`token.jwks_url`, `token.audience` and `token.issuer` hold for connect tokens and subscription tokens: let your services sign both so that one value fits";
-const CONNECT_KEYS_ALSO_ACCEPTED: &str = "the keys for connect tokens are accepted for subscription tokens, too; those for subscription tokens alone are in `token.keys`, with a `purpose`";
-/// Settings that have an equal.
+const SECRET_TOO_SHORT_FOR_HASH: &str = "Orbweb needs a secret of 48 bytes for HS384, and of 64 bytes for HS512: if your tokens use these algorithms, sign them with HS256";
+const UNUSED_WITH_JWKS: &str = "Centrifugo ignores it when `jwks_public_endpoint` is set, but Orbweb would accept tokens signed with it: left out";
+const ONE_ISSUER: &str = "the URL can't contain placeholders for parts of the issuer: set `token.jwks_url` to that of one issuer";
+const SHARED_BY_BOTH_KINDS: &str = "`token.jwks_url`, `token.audience` and `token.issuer` apply to both connect tokens and subscription tokens: let your backends sign both so that one value matches";
+const CONNECT_KEYS_ALSO_ACCEPTED: &str = "the keys for connect tokens are accepted for subscription tokens, too; subscription-only keys are in `token.keys`, with a `purpose`";
+/// Settings that have an equivalent.
 const EQUIVALENTS: [(&str, &str); 3] = [
     ("jwks_public_endpoint", "token.jwks_url"),
     ("audience", "token.audience"),
     ("issuer", "token.issuer"),
 ];
-/// Settings without an equal.
+/// Settings without an equivalent.
 const UNSUPPORTED: [(&str, &str); 4] = [
-    ("audience_regex", "audiences aren't compared with patterns: set `token.audience`"),
-    ("issuer_regex", "issuers aren't compared with patterns: set `token.issuer`"),
+    ("audience_regex", "audiences aren't matched against patterns: set `token.audience`"),
+    ("issuer_regex", "issuers aren't matched against patterns: set `token.issuer`"),
     ("user_id_claim", "the user id is always the claim `sub`: sign tokens that have it"),
     (
         "hmac_previous_secret_key_valid_until",
-        "the previous key holds until you remove it from `token.keys`",
+        "the previous key stays valid until you remove it from `token.keys`",
     ),
 ];
 
-/// Takes everything that concerns tokens. `now` in seconds of the Unix epoch.
+/// Imports all token settings. `now` is the Unix time in seconds.
 pub(super) fn import(source: &OldConfig, now: i64, draft: &mut Draft) {
     let mut keys = VerificationKeys::default();
     keys.import("client.token.", false, (source, now), draft);
@@ -54,17 +52,17 @@ pub(super) fn import(source: &OldConfig, now: i64, draft: &mut Draft) {
     import_private_prefix(source, draft);
 }
 
-/// The keys beside the first secret.
+/// The keys in addition to `token.hmac_secret`.
 #[derive(Default)]
 struct VerificationKeys {
-    /// As `token.keys` has them, each with its algorithm.
+    /// The entries for `token.keys`, each with its algorithm.
     keys: Vec<Value>,
-    /// The settings that they come from.
+    /// The old settings that the keys came from.
     origins: Vec<String>,
 }
 
 impl VerificationKeys {
-    /// Takes the keys of a section. `own`: it is the one for subscription tokens alone.
+    /// Imports the keys of a section. `own` is true for the section that applies only to subscription tokens.
     fn import(
         &mut self,
         section: &str,
@@ -115,19 +113,19 @@ impl VerificationKeys {
     }
 }
 
-/// A secret that is long enough; a shorter one is noted.
+/// Returns the secret if it is long enough. Otherwise adds a note.
 fn read_secret(setting: &OldSetting, draft: &mut Draft) -> Option<String> {
     let secret = draft.read_string(SECRET, setting)?;
     let Some(allowed) = draft.schema.violated_rule(SECRET, &secret.as_str().into()) else {
         return Some(secret);
     };
     draft.note_breaking(&setting.name, &format!(
-        "the secret is too short, so it could be guessed: give this program and the service that signs tokens a new one, {allowed}"
+        "the secret is too short, so it could be guessed: give Orbweb and the backend that signs tokens a new one, {allowed}"
     ));
     None
 }
 
-/// The same secret for the algorithms with longer hashes, which Centrifugo accepts, too. A node takes no secret that
+/// The same secret for the algorithms with longer hashes, which Centrifugo also accepts. A node rejects a secret that
 /// is shorter than the hash.
 fn longer_hmac_keys(
     secret: &str,
@@ -143,7 +141,7 @@ fn longer_hmac_keys(
     keys
 }
 
-/// A setting about where keys come from and what tokens must claim.
+/// Imports a setting for the JWKS endpoint or for a required claim.
 fn import_verification_setting(part: &str, setting: &OldSetting, draft: &mut Draft) {
     if part == "jwks_public_endpoint" && find_placeholder(&setting.value).is_some() {
         draft.note_breaking(&setting.name, ONE_ISSUER);
@@ -154,8 +152,8 @@ fn import_verification_setting(part: &str, setting: &OldSetting, draft: &mut Dra
     }
 }
 
-/// The algorithms of a public key. One of RSA may have signed with any hash. Of elliptic curves each has its own
-/// algorithm, and the length of a key tells the curve.
+/// The algorithms of a public key. An RSA key may be used with any hash. Each elliptic curve has one algorithm, and the
+/// key length determines the curve.
 fn algorithms(part: &str, pem: &str) -> &'static [&'static str] {
     let lines = pem.lines().filter(|line| !line.starts_with("-----"));
     let der = STANDARD.decode(lines.map(str::trim).collect::<String>()).unwrap_or_default();
@@ -167,7 +165,7 @@ fn algorithms(part: &str, pem: &str) -> &'static [&'static str] {
     }
 }
 
-/// A key as `token.keys` has it. `own`: it is for subscription tokens alone.
+/// Builds an entry of `token.keys`. `own` restricts the key to subscription tokens.
 fn key_entry(algorithm: &str, key: String, subscription_only: bool) -> Value {
     let purpose = subscription_only.then(|| ("purpose", "subscribe".to_owned()));
     let fields = [("algorithm", algorithm.to_owned()), ("key", key)].into_iter().chain(purpose);
@@ -175,14 +173,14 @@ fn key_entry(algorithm: &str, key: String, subscription_only: bool) -> Value {
     Value::Table(Table::from_iter(fields))
 }
 
-/// Channels whose names begin so need a token, whatever their options say.
+/// Imports the prefix of channels that need a token regardless of their options.
 fn import_private_prefix(source: &OldConfig, draft: &mut Draft) {
     match source.get("channel.private_prefix") {
         Some(setting) if is_disabled(&setting.value) => draft.set(PREFIX, "".into(), &setting.name),
         Some(setting) => {
             draft.import_value(PREFIX, &setting.name, &setting.value, ValueKind::String)
         }
-        None => draft.set(PREFIX, "$".into(), "as Centrifugo has it unless told otherwise"),
+        None => draft.set(PREFIX, "$".into(), "Centrifugo's default"),
     }
 }
 

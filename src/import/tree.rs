@@ -1,4 +1,4 @@
-//! Reads a file of Centrifugo in any of its three formats, as people save them, into one tree.
+//! Parses a Centrifugo file in any of its three formats into one tree.
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
@@ -6,39 +6,39 @@ use serde_json::{Map, Value};
 use super::{env_vars, json, yaml};
 use orbweb_reading::text::{describe_position, read_text};
 
-/// Tables by key; keys in small letters, because Centrifugo reads them in any case.
+/// Values by key. Keys are lowercased, because Centrifugo ignores their case.
 pub(super) type Tree = Map<String, Value>;
 
-/// The key below which the documents of a YAML file with several ones stand.
+/// The key that holds the documents of a multi-document YAML file.
 const DOCUMENTS: &str = "---";
 
-/// The text of a file, and the end of its name, which tells the format.
+/// The contents of a file, and its extension, which determines the format.
 pub(super) struct OldFile {
     text: String,
     extension: String,
-    /// Where it is.
+    /// The directory that contains the file.
     pub(super) dir: PathBuf,
 }
 
 impl OldFile {
-    /// Reads a file; an error says what is wrong with it.
+    /// Reads a file. The error says what is wrong with it.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
         Ok(Self::new(path, read_text(path)?))
     }
 
-    /// A file that was read already, or that stands in another one.
+    /// Wraps the contents of a file that was already read, or that is embedded in another file.
     pub(super) fn new(name: &Path, text: String) -> Self {
         let extension = name.extension().and_then(|it| it.to_str()).unwrap_or_default();
         let dir = name.parent().unwrap_or(name).to_owned();
         Self { text, extension: extension.to_ascii_lowercase(), dir }
     }
 
-    /// The tree that this version of Centrifugo gets; an error says why there is none.
+    /// Parses the file as this version of Centrifugo would. The error says why that fails.
     pub(super) fn tree(&self, version: u8) -> Result<Tree, String> {
         match self.parse(version)? {
             Value::Object(tree) => Ok(lowercase_keys(tree)),
             Value::Null => Err("it is empty".to_owned()),
-            _ => Err("it has no keys with values".to_owned()),
+            _ => Err("its top level isn't a table of keys".to_owned()),
         }
     }
 
@@ -54,24 +54,20 @@ impl OldFile {
                 .or_else(|| parse_toml(text).ok())
                 .or_else(|| parse_yaml(text, version).ok())
                 .ok_or_else(|| {
-                    "it is neither JSON nor YAML nor TOML: name it so that its end says which"
+                    "it is neither JSON nor YAML nor TOML: give it the file extension of its format"
                         .to_owned()
                 }),
         }
     }
 }
 
-/// The advice on a file in which a tool should have put values.
+/// A hint for a file with placeholders that a templating tool should have replaced.
 fn placeholder_hint(text: &str) -> &'static str {
     let is_template = text.contains("{{") || text.contains("${");
-    if is_template {
-        "; it has placeholders: put the values in their place first, in quotes"
-    } else {
-        ""
-    }
+    if is_template { "; it has placeholders: replace them with quoted values first" } else { "" }
 }
 
-/// One document, or a table with all of them.
+/// Returns the only document, or a table with all documents.
 fn parse_yaml(text: &str, version: u8) -> Result<Value, String> {
     let mut documents = yaml::parse(text, version)?;
     Ok(match documents.len() {
@@ -87,10 +83,10 @@ fn parse_toml(text: &str) -> Result<Value, String> {
         format!("it isn't TOML: {location}: {}", error.message())
     })?;
     serde_json::to_value(table)
-        .map_err(|error| format!("it has a value of an unknown kind: {error}"))
+        .map_err(|error| format!("it has a value of an unsupported type: {error}"))
 }
 
-/// Puts a value at a path with dots, unless there is something else on the way.
+/// Inserts a value at a dotted path, unless a parent on the path isn't a table.
 pub(super) fn insert(tree: &mut Tree, path: &str, value: &Value) {
     match path.split_once('.') {
         None => drop(tree.insert(path.to_owned(), value.clone())),

@@ -1,7 +1,7 @@
-//! The keys of version 5, which has nearly all of them on one level, by the names that version 6 gives them.
-//! `super` tells the versions apart.
+//! Maps the keys of Centrifugo 5, which are nearly all top-level, to their names in version 6. `old_config` detects the
+//! version.
 
-/// Sections of version 6. A file with one of them as a table is of that version.
+/// The sections of version 6. A file that has one of them as a table is for that version.
 const SECTIONS: [&str; 35] = [
     "admin",
     "broker",
@@ -93,7 +93,7 @@ const IRREGULAR: [(&str, &str); 43] = [
     ("websocket_disable", "websocket.disabled"),
 ];
 
-/// The beginnings of keys, each with the section to which the rest belongs. The longest one counts.
+/// Key prefixes, each with the section that the rest of the key belongs to. The longest match wins.
 const PREFIXES: [(&str, &str); 32] = [
     ("admin", "admin"),
     ("api", "http_api"),
@@ -129,7 +129,7 @@ const PREFIXES: [(&str, &str); 32] = [
     ("webtransport", "webtransport"),
 ];
 
-/// Options of channels that have other names in version 5.
+/// Channel options that have different names in version 5.
 const OPTIONS: [(&str, &str); 5] = [
     ("proxy_publish", "publish_proxy_enabled"),
     ("proxy_sub_refresh", "sub_refresh_proxy_enabled"),
@@ -143,7 +143,7 @@ pub(super) fn is_section(key: &str) -> bool {
     SECTIONS.contains(&key)
 }
 
-/// The name in version 6 of a key of version 5 outside tables; `None` if version 5 has no such key.
+/// The version 6 name of a top-level version 5 key; `None` if version 5 has no such key.
 pub(super) fn v6_key(key: &str) -> Option<String> {
     if let Some((_, name)) = IRREGULAR.iter().find(|(old, _)| *old == key) {
         return Some((*name).to_owned());
@@ -156,12 +156,12 @@ pub(super) fn v6_key(key: &str) -> Option<String> {
     matching.max_by_key(|(length, _)| *length).map(|(_, name)| name)
 }
 
-/// The name in version 6 of an option of channels.
+/// The version 6 name of a channel option.
 pub(super) fn v6_option(option: &str) -> &str {
     OPTIONS.iter().find(|(old, _)| *old == option).map_or(option, |(_, name)| name)
 }
 
-/// The name in version 5 of an option of version 6.
+/// The version 5 name of a version 6 channel option.
 pub(super) fn v5_option(option: &str) -> &str {
     OPTIONS.iter().find(|(_, name)| *name == option).map_or(option, |(old, _)| old)
 }

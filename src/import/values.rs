@@ -1,5 +1,5 @@
-//! Reads single values as Centrifugo does: a number or a truth value may be written as text, and durations have
-//! the units of Go.
+//! Parses single values as Centrifugo does: numbers and booleans may be written as strings, and durations use Go's
+//! units.
 use std::time::Duration;
 
 use humantime::{format_duration, parse_duration};
@@ -7,22 +7,22 @@ use serde_json::Value;
 
 use super::env_vars::ProcessVariables;
 
-/// The kind of value that a setting takes.
+/// The type of a setting's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ValueKind {
     /// True or false.
     Bool,
-    /// A whole number.
+    /// An integer.
     Integer,
     /// A duration.
     Duration,
-    /// Text.
+    /// A string.
     String,
-    /// A list of texts.
+    /// A list of strings.
     StringList,
 }
 
-/// The value as our files write it; an error says what it should be.
+/// Converts a value to Orbweb's format. The error says what was expected.
 pub(super) fn convert(value: &Value, kind: ValueKind) -> Result<toml::Value, &'static str> {
     match kind {
         ValueKind::Bool => parse_bool(value).map(Into::into).ok_or("true or false"),
@@ -30,22 +30,24 @@ pub(super) fn convert(value: &Value, kind: ValueKind) -> Result<toml::Value, &'s
         ValueKind::Duration => parse_go_duration(value)
             .map(duration_to_toml)
             .ok_or("a duration with a unit, such as 30s"),
-        ValueKind::String => parse_string(value).map(Into::into).ok_or("text"),
-        ValueKind::StringList => parse_string_list(value).map(Into::into).ok_or("a list of texts"),
+        ValueKind::String => parse_string(value).map(Into::into).ok_or("a string"),
+        ValueKind::StringList => {
+            parse_string_list(value).map(Into::into).ok_or("a list of strings")
+        }
     }
 }
 
-/// A duration as our files write it.
+/// Formats a duration for an Orbweb configuration file.
 pub(super) fn duration_to_toml(time: Duration) -> toml::Value {
     format_duration(time).to_string().into()
 }
 
-/// Reads it again.
+/// Parses a duration in Orbweb's format.
 pub(super) fn duration_from_toml(value: &toml::Value) -> Option<Duration> {
     parse_duration(value.as_str()?).ok()
 }
 
-/// Whether a value switches nothing on: false, 0, or nothing at all.
+/// Whether a value enables nothing: false, zero, empty or null.
 pub(super) fn is_disabled(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -72,7 +74,7 @@ pub(super) fn parse_bool(value: &Value) -> Option<bool> {
 pub(super) fn parse_integer(value: &Value) -> Option<i64> {
     match value {
         Value::String(text) => text.trim().parse().ok(),
-        // Some tools write whole numbers with a fraction of zero.
+        // Some tools write integers with a zero fraction.
         _ => value.as_i64().or_else(|| {
             let number = value.as_f64().filter(|number| number.fract() == 0.0)?;
             (number.abs() < 1e15).then_some(number as i64)
@@ -96,7 +98,7 @@ fn parse_string_list(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-/// Reads a duration such as `1h30m` or `1.5h`. Only zero needs no unit.
+/// Parses a duration such as `1h30m` or `1.5h`. Only zero needs no unit.
 pub(super) fn parse_go_duration(value: &Value) -> Option<Duration> {
     let Value::String(text) = value else {
         return (value.as_f64() == Some(0.0)).then_some(Duration::ZERO);
@@ -123,12 +125,12 @@ pub(super) fn parse_go_duration(value: &Value) -> Option<Duration> {
         seconds = Some(seconds.unwrap_or(0.0) + number * unit);
         rest = &rest[end..];
     }
-    // Milliseconds are the finest that either program takes; this also undoes what floats can't express.
+    // Neither program uses a finer resolution than milliseconds. Rounding also removes floating-point error.
     let ms = (seconds? * 1000.0).round();
     (ms < 1e15).then(|| Duration::from_millis(ms as u64))
 }
 
-/// The placeholder in a text that a tool should have replaced, such as `${TOKEN_SECRET}`.
+/// Finds a placeholder that a templating tool should have replaced, such as `${TOKEN_SECRET}`.
 pub(super) fn find_placeholder(value: &Value) -> Option<&str> {
     match value {
         Value::String(text) => {
@@ -145,7 +147,7 @@ pub(super) fn find_placeholder(value: &Value) -> Option<&str> {
     }
 }
 
-/// Whether a text is only the name of a value, marked as such.
+/// Whether a whole string is a placeholder name, such as `__API_KEY__`, `<API_KEY>` or `env:API_KEY`.
 fn is_marked_name(text: &str) -> bool {
     let delimiters = [("__", "__"), ("<", ">"), ("env:", "")];
     let strip_delimiters = |(open, end)| text.strip_prefix(open)?.strip_suffix(end);
@@ -154,8 +156,8 @@ fn is_marked_name(text: &str) -> bool {
     names.any(|name: &str| !name.is_empty() && name.bytes().all(is_name_char))
 }
 
-/// Puts the values of variables into the texts that refer to them, as in `${TOKEN_SECRET}` or `${PORT:-8000}`. One that
-/// is neither set nor has a default stays as it is.
+/// Expands references to environment variables in all strings, such as `${TOKEN_SECRET}` or `${PORT:-8000}`. A
+/// reference to an unset variable without a default stays unchanged.
 pub(super) fn expand_variables(value: &mut Value, environment: &ProcessVariables) {
     match value {
         Value::String(text) if text.contains("${") => *text = expand_string(text, environment),

@@ -1,4 +1,4 @@
-//! Reads YAML into a tree of JSON values. Anchors and merge keys (`<<`) are resolved, as Centrifugo does.
+//! Parses YAML into a tree of JSON values. Resolves anchors and merge keys (`<<`), as Centrifugo does.
 use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
@@ -6,19 +6,18 @@ use serde_json::{Map, Value};
 
 use orbweb_reading::text::CURLY_QUOTES;
 
-/// Deepest nesting of a file. Centrifugo's own has less than ten levels.
+/// Maximum nesting depth. Centrifugo's own configuration has fewer than ten levels.
 const DEPTH_MAX: usize = 64;
-/// Values that a file may have, and bytes of their text, with all that aliases repeat: a few aliases of aliases, or many
-/// of a long text, could fill the memory otherwise.
+/// Maximum number of values and of string bytes, after alias expansion. Otherwise nested aliases, or many aliases of a
+/// long string, could exhaust memory.
 const VALUES_MAX: usize = 100_000;
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
-/// Words that are truth values in YAML 1.1. The parser of Centrifugo 3 to 5 takes them so, that of version 6 as text.
+/// Booleans in YAML 1.1. Centrifugo 3 to 5 parse them as booleans, version 6 as strings.
 const YES: [&str; 8] = ["y", "Y", "yes", "Yes", "YES", "on", "On", "ON"];
 const NO: [&str; 8] = ["n", "N", "no", "No", "NO", "off", "Off", "OFF"];
 
-/// Reads all documents of a text that aren't empty, as this version of Centrifugo does; an error says what is wrong,
-/// and where.
+/// Parses all non-empty documents, as this version of Centrifugo does. The error says what is wrong and where.
 pub(super) fn parse(text: &str, version: u8) -> Result<Vec<Value>, String> {
     let (anchors, size) = (BTreeMap::new(), Size::default());
     let parser = Parser::new_from_str(text);
@@ -41,12 +40,12 @@ struct YamlReader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Value>,
     size: Size,
-    /// Where the last event begins.
+    /// The line on which the last event starts.
     line: usize,
     version: u8,
 }
 
-/// How much there is in a value.
+/// The size of a value, including its children.
 #[derive(Clone, Copy, Default)]
 struct Size {
     values: usize,
@@ -86,7 +85,7 @@ impl<'a> YamlReader<'a> {
         }
     }
 
-    /// The value that begins with this event.
+    /// Parses the value that starts with this event.
     fn value(&mut self, first: Event<'a>, depth: usize) -> Result<Value, String> {
         if depth > DEPTH_MAX {
             return Err(format!("it has more than {DEPTH_MAX} levels"));
@@ -95,13 +94,13 @@ impl<'a> YamlReader<'a> {
             Event::Scalar(text, style, anchor, tag) => {
                 if style == ScalarStyle::Plain && text.contains(":\u{a0}") {
                     return Err(format!(
-                        "line {}: a no-break space is behind the colon: type a plain one",
+                        "line {}: a no-break space follows the colon: use a regular space",
                         self.line
                     ));
                 }
                 if style == ScalarStyle::Plain && text.starts_with(CURLY_QUOTES) {
                     return Err(format!(
-                        "line {}: typographic quotes would be a part of the value: type plain ones",
+                        "line {}: typographic quotes would be part of the value: use straight quotes",
                         self.line
                     ));
                 }
@@ -116,7 +115,7 @@ impl<'a> YamlReader<'a> {
             }
             _ => return Ok(Value::Null),
         };
-        // Its content is counted already.
+        // Its children have already been counted.
         let text_bytes = value.as_str().map_or(0, str::len);
         self.count(Size { values: 1, text_bytes })?;
         if anchor > 0 {
@@ -128,7 +127,7 @@ impl<'a> YamlReader<'a> {
 
     fn count(&mut self, more: Size) -> Result<(), String> {
         self.size.add(more);
-        let repeated = "with all that its references (`*NAME`) repeat";
+        let repeated = "after expanding its aliases (`*NAME`)";
         match self.size {
             Size { values, .. } if values > VALUES_MAX => {
                 Err(format!("it has more than {VALUES_MAX} values, {repeated}"))
@@ -156,7 +155,7 @@ impl<'a> YamlReader<'a> {
             let key = match self.next()? {
                 Event::MappingEnd => break,
                 Event::Scalar(key, ..) => key.into_owned(),
-                _ => return Err("a key isn't a text".to_owned()),
+                _ => return Err("a key isn't a string".to_owned()),
             };
             let first = self.next()?;
             let value = self.value(first, depth + 1)?;
@@ -172,7 +171,7 @@ impl<'a> YamlReader<'a> {
     }
 }
 
-/// The tables behind a merge key: one, or a list of them.
+/// The tables that a merge key refers to: one, or a list of them.
 fn merged_tables(merged: Value) -> Vec<Map<String, Value>> {
     match merged {
         Value::Object(table) => vec![table],
@@ -181,13 +180,13 @@ fn merged_tables(merged: Value) -> Vec<Map<String, Value>> {
     }
 }
 
-/// Quoted text is text; plain text may be a number, a truth value or nothing.
+/// A quoted scalar is a string. An unquoted one may also be a number, a boolean or null.
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, version: u8) -> Value {
     if style != ScalarStyle::Plain || tag.is_some_and(|tag| tag.suffix == "str") {
         return text.into();
     }
     let integer = || {
-        // Digits may be in groups: 1_000_000.
+        // Digits may be grouped: 1_000_000.
         let is_grouped =
             text.contains('_') && text.bytes().all(|b| b.is_ascii_digit() || b == b'_');
         if is_grouped { text.replace('_', "") } else { text.to_owned() }
@@ -248,7 +247,7 @@ mod tests {
     #[test]
     fn anchors_and_merge_keys_are_resolved() {
         let text = "base: &base {x: 1, y: 2}\none: {<<: *base, y: 3}\nboth: {<<: [*base, {z: 4}]}";
-        let read = &parse(text, 6).expect("sound")[0];
+        let read = &parse(text, 6).expect("valid")[0];
         assert_eq!(read["one"], json!({"x": 1, "y": 3}));
         assert_eq!(read["both"], json!({"x": 1, "y": 2, "z": 4}));
     }
@@ -257,7 +256,7 @@ mod tests {
     fn errors_are_reported_with_their_location() {
         for (text, expected) in [
             ("a: 1\nb: [1\nc: 2", "line 3"),
-            ("? [a]\n: 1", "a key isn't a text"),
+            ("? [a]\n: 1", "a key isn't a string"),
             ("a: 1\nb: “secret”", "line 2: typographic quotes"),
             ("a:\n  b:\u{a0}secret", "line 2: a no-break space"),
         ] {

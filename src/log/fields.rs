@@ -1,5 +1,5 @@
-//! Writes the fields of log lines as text. Some have words of clients, PHP processes or other services in them: these
-//! can neither begin a line of their own nor give orders to a terminal.
+//! Formats the fields of log lines as text. Some fields contain untrusted input from clients, PHP processes or other
+//! services. It is escaped, so that it can neither forge a log line nor send control sequences to a terminal.
 use std::fmt::{self, Debug};
 
 use tracing::field::{Field, Visit};
@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 
 use crate::sanitize::single_line;
 
-/// See the module.
+/// A field formatter that escapes control characters and invisible characters.
 #[derive(Debug)]
 pub(super) struct LogFields;
 

@@ -1,15 +1,15 @@
-//! A failure that comes again and again gets a line a minute for each cause. So somebody who makes several mistakes
-//! learns of all of them, and nobody can fill the disk.
+//! Rate-limits the log lines of a recurring failure to one per minute for each cause. So a user who makes several
+//! mistakes sees all of them, and no client can fill the disk.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Pause between two lines about the same cause.
+/// The minimum interval between two lines about the same cause.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Lines in that time, whatever the causes are.
+/// Maximum number of lines per interval, over all causes.
 const LINES_MAX: usize = 10;
 
-/// See the module.
+/// Limits log lines to one per cause and minute.
 #[derive(Debug, Default)]
 pub struct LogRateLimiter(Vec<LoggedCause>);
 
@@ -17,12 +17,13 @@ pub struct LogRateLimiter(Vec<LoggedCause>);
 struct LoggedCause {
     text: String,
     logged_at: Instant,
-    /// How often it came since its last line.
+    /// Number of occurrences since its last line.
     count: u64,
 }
 
 impl LogRateLimiter {
-    /// Counts a cause. If it is to have a line now, returns how often it came since the one before.
+    /// Records an occurrence of a cause. If it should be logged now, returns the number of occurrences since its last
+    /// line.
     pub fn record(&mut self, text: &str) -> Option<u64> {
         let is_due = |cause: &LoggedCause| cause.logged_at.elapsed() >= LOG_INTERVAL;
         let now = Instant::now();

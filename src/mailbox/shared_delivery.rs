@@ -1,5 +1,5 @@
-//! A delivery on its way to shards, with the frames that they share. The first shard that needs a frame makes it,
-//! so a node encodes, packs and compares a publication once, however many threads serve its clients.
+//! A delivery to several shards, with a shared cache of its encoded frames. The first shard that needs a frame encodes
+//! it. So a node encodes, compresses and diffs a publication once, however many threads serve its clients.
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::delivery::event::Delivery;
 use crate::protocol::message::Message;
 
-/// See the module. A clone is for another shard.
+/// A delivery and its frame cache. Each shard gets a clone.
 #[derive(Clone, Debug)]
 pub struct SharedDelivery {
     delivery: Arc<Delivery>,
@@ -16,12 +16,12 @@ pub struct SharedDelivery {
 }
 
 impl SharedDelivery {
-    /// A delivery for so many shards. A single shard needs no room for shared frames.
+    /// Wraps a delivery for this many shards. A single shard needs no frame cache.
     pub fn new(delivery: Arc<Delivery>, shards: usize) -> Self {
         Self { delivery, frames: (shards > 1).then(Arc::default) }
     }
 
-    /// The shared frames; `None` if no other shard gets the delivery.
+    /// The frame cache; `None` if no other shard gets the delivery.
     pub fn frames(&self) -> Option<&FrameCache> {
         self.frames.as_deref()
     }
@@ -35,24 +35,24 @@ impl Deref for SharedDelivery {
     }
 }
 
-/// Frames that several shards need of one delivery, each in a place that the shards agree on.
+/// The encoded frames of one delivery, each at an index that the shards agree on.
 #[derive(Debug, Default)]
 pub struct FrameCache {
-    /// The frame in place 0, which nearly all clients get.
+    /// The frame at index 0, which nearly all clients get.
     common: OnceLock<Bytes>,
-    /// Apart, because few deliveries need any of them.
+    /// Allocated separately, because few deliveries need any of them.
     others: OnceLock<Box<[OnceLock<Bytes>; FrameCache::CAPACITY - 1]>>,
     delta_base: OnceLock<Arc<Message>>,
 }
 
 impl FrameCache {
-    /// How many places there are.
+    /// The number of indexes.
     pub const CAPACITY: usize = 29;
 
-    /// The frame in a place. Only the first shard that asks runs `encode`; one that asks meanwhile waits for it.
+    /// Returns the frame at `index`. Only the first caller runs `encode`; concurrent callers wait for it.
     ///
-    /// The others get a copy. A shard must see when its own clients hold a frame no longer. And if many threads
-    /// counted the holders of the same bytes, each would wait for the others' caches.
+    /// The other callers get a copy of the bytes, for two reasons. A shard must be able to see when its own clients
+    /// have released a frame. And a reference count that many threads share would cause cache-line contention.
     pub fn get_or_encode(&self, index: usize, encode: impl FnOnce() -> Bytes) -> Bytes {
         let frame = match index.checked_sub(1) {
             None => &self.common,
@@ -66,8 +66,8 @@ impl FrameCache {
         if encoded_here { bytes.clone() } else { Bytes::copy_from_slice(bytes) }
     }
 
-    /// Whether frames with the changes since this message can be shared: all shards that share some must have had
-    /// the same message before.
+    /// Whether delta frames against this message can be shared. All shards that share them must have the same base
+    /// message.
     pub fn shares_delta_base(&self, last: &Arc<Message>) -> bool {
         Arc::ptr_eq(self.delta_base.get_or_init(|| last.clone()), last)
     }
@@ -82,9 +82,9 @@ mod tests {
         let frames = FrameCache::default();
         for index in [0, 1, FrameCache::CAPACITY - 1] {
             let first = frames.get_or_encode(index, || vec![index as u8; 9].into());
-            let other = frames.get_or_encode(index, || unreachable!("it is there"));
+            let other = frames.get_or_encode(index, || unreachable!("the frame is cached"));
             assert_eq!((&first, &other[..]), (&other, &[index as u8; 9][..]));
-            assert!(other.is_unique(), "nobody else's clients keep it");
+            assert!(other.is_unique(), "no other shard references these bytes");
         }
     }
 

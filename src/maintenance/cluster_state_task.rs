@@ -1,5 +1,4 @@
-//! Passes what membership sees to the cores and the links, and tells the log when the node serves in another
-//! way than before.
+//! Feeds membership changes to the state machines and the links, and logs when the node's serving state changes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +22,12 @@ use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::time::Millis;
 use crate::store::Outage;
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::copies";
-/// How often the task checks whether this node may serve. That also depends on time.
+/// How often the task checks whether this node may serve, which also depends on elapsed time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The task that turns membership snapshots into cluster states.
 pub struct ClusterStateTask {
     builder: ClusterStateBuilder,
     stable: Arc<StableMembership>,
@@ -40,17 +39,18 @@ pub struct ClusterStateTask {
     clock: fn() -> Millis,
     /// Nodes whose links were closed because their process is gone.
     dead: Vec<NodeId>,
-    /// Members with little room, as the cores were last told.
+    /// The members with low headroom, as last sent to the state machines.
     headrooms: BTreeMap<Incarnation, Headroom>,
     replication_monitor: ReplicationMonitor,
-    /// Whether the cluster goes by fewer copies than this node is set to, as the log was last told.
+    /// Whether the cluster's replication factor is below this node's setting, as last logged.
     is_factor_capped: bool,
 }
 
 impl ClusterStateTask {
-    /// Turns snapshots into outlooks by `builder`, which also knows the `stable` membership, and passes them to the
-    /// cores. Tells the links which nodes to reach. `outlook` keeps the last outlook for the API, and `status` has the
-    /// cores' status. `news` takes the reason why this node must end.
+    /// Creates the task. It builds cluster states from snapshots with `builder`, which also provides the `stable`
+    /// membership, and sends them to the state machines. It tells the links which nodes to connect to. `outlook` holds
+    /// the latest cluster state for the API, and `status` the status of the state machines. `news` receives the reason
+    /// if this node must exit.
     pub fn new(
         (builder, stable): (ClusterStateBuilder, Arc<StableMembership>),
         engine: EngineSender,
@@ -78,12 +78,12 @@ impl ClusterStateTask {
         }
     }
 
-    /// Runs until membership or the cores end. It keeps `outage` up to date for the store.
+    /// Runs until membership or the state machines stop. Keeps `outage` up to date for the store.
     pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
         let mut missing_values = MissingValuesLog::default();
         let mut ticker = interval(CHECK_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        snapshots.mark_changed(); // the first one names the seeds
+        snapshots.mark_changed(); // the first snapshot has the seeds
         loop {
             tokio::select! {
                 changed = snapshots.changed() => {
@@ -126,7 +126,7 @@ impl ClusterStateTask {
         }
     }
 
-    /// Tells the log when other nodes begin or end to keep the number of copies below this node's own.
+    /// Logs when other nodes start or stop capping the replication factor below this node's setting.
     fn log_replication_factor(&mut self, snapshot: &Snapshot) {
         let effective = snapshot.replication_factor();
         let configured = snapshot.me().map_or(effective, |me| me.metadata.copies);
@@ -149,7 +149,7 @@ impl ClusterStateTask {
             let reason = format!("{} at {} took over this node's name", newer.id, newer.address);
             let _closed = self.notifications.send(LinkNotification::Refused(reason)).await;
         }
-        // Close the links of a dead node only once: a link that it makes afterwards shows that it lives.
+        // Close the links of a dead node only once: if it opens a link afterwards, it is alive.
         let newly_dead = snapshot.dead.iter().filter(|node| !self.dead.contains(node));
         newly_dead.for_each(|node| self.peers.close_dead_link(node));
         self.dead.clone_from(&snapshot.dead);
@@ -158,7 +158,7 @@ impl ClusterStateTask {
     }
 }
 
-/// Tells the log how a node without a mesh serves. That never changes.
+/// Logs the serving state of a node without a mesh, which never changes.
 pub fn log_serving(serving: Serving) {
     Notice::ServingChanged(serving).log();
 }

@@ -1,5 +1,5 @@
-//! The chronicle of a node: what happened lately in its cluster, in sentences for people, and how many messages travel.
-//! A task compares what it sees with what it saw before. Nothing on the way of a message knows of it.
+//! The event log of a node: recent cluster events as sentences for operators, and the current message rates. A task
+//! derives them by comparing successive observations, so the message path isn't involved.
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -29,18 +29,18 @@ use members::{MemberTracker, member_states};
 pub use refusals::RecentRefusals;
 use refusals::RefusalReporter;
 
-/// Events that a node keeps.
+/// Maximum number of events that a node keeps.
 const EVENTS_MAX: usize = 200;
-/// Longest sentence in bytes: some quote clients.
+/// Maximum size of an event's text in bytes. Some texts quote client input.
 const TEXT_BYTES_MAX: usize = 300;
-/// How often the task looks at counters.
+/// How often the task samples the counters.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// For so long after an event, people want to see how the cluster follows.
+/// For this long after an event, operators want frequent updates on how the cluster reacts.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
-/// Looks over which the pace of messages is taken.
+/// The number of samples over which the message rates are averaged.
 const RATE_WINDOW_SAMPLES: usize = 5;
 
-/// A sentence about the cluster, before the time and the node are added.
+/// A cluster event before its time and node are added.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct NewEvent {
     key: String,
@@ -49,25 +49,25 @@ struct NewEvent {
 }
 
 impl NewEvent {
-    /// Good news, or ordinary ones. Two sentences about the same are one event.
+    /// An informational event. Events with the same key are duplicates.
     fn info(key: String, text: String) -> Self {
         Self { key, text, is_warning: false }
     }
 
-    /// Something after which somebody should look.
+    /// An event that needs an operator's attention.
     fn warning(key: String, text: String) -> Self {
         Self { key, text, is_warning: true }
     }
 }
 
-/// The events so far.
+/// The number of events so far, and the time of the last one.
 #[derive(Clone, Copy, Debug, Default)]
 struct EventCounter {
     count: u64,
     last_at: Option<Instant>,
 }
 
-/// See the module. Other parts read it while its task writes.
+/// The recent events and message rates of a node. Its task writes it, and other components read it.
 #[derive(Debug, Default)]
 pub struct EventLog {
     events: Mutex<VecDeque<ClusterEvent>>,
@@ -79,39 +79,39 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// The events, the latest last.
+    /// Returns the events, oldest first.
     pub fn events(&self) -> Vec<ClusterEvent> {
         lock(&self.events).iter().cloned().collect()
     }
 
-    /// How many events there were since the start.
+    /// Returns the number of events since startup.
     pub fn event_count(&self) -> u64 {
         self.counter.borrow().count
     }
 
-    /// Waits until there are other events than the first `seen` ones. Soon after one it doesn't wait: nodes have much to
-    /// do then, which people want to see.
+    /// Waits until the event count differs from `seen`. Returns immediately shortly after an event, because the nodes
+    /// are then changing quickly and operators want to watch that.
     pub async fn wait_for_events(&self, seen: u64) {
         let has_new_events = |counter: &EventCounter| {
             counter.count != seen
                 || counter.last_at.is_some_and(|last| last.elapsed() < ACTIVE_PERIOD)
         };
         let mut counter = self.counter.subscribe();
-        // This can't fail: the sender is a part of `self`.
+        // This can't fail, because `self` owns the sender.
         let _changed = counter.wait_for(has_new_events).await;
     }
 
-    /// How often clients were refused in the last minutes.
+    /// Returns the refusal counts of the last minutes.
     pub fn recent_refusals(&self) -> RecentRefusals {
         lock(&self.recent_refusals).clone()
     }
 
-    /// The nodes that are gone without having said that they leave.
+    /// Returns the nodes that disappeared without announcing a drain.
     pub fn missing(&self) -> Vec<NodeName> {
         lock(&self.missing).clone()
     }
 
-    /// Commands from clients and messages to clients, a second.
+    /// Returns the commands from clients and the messages to clients, per second.
     pub fn message_rates(&self) -> (u64, u64) {
         (self.commands_per_s.load(Ordering::Relaxed), self.messages_per_s.load(Ordering::Relaxed))
     }
@@ -137,25 +137,25 @@ impl EventLog {
     }
 }
 
-/// All that the task looks at.
+/// The state that the task observes.
 pub struct Sources {
-    /// This node.
+    /// This node's name.
     pub node: NodeName,
-    /// Other members, if there is a mesh.
+    /// Membership snapshots, if the node has a mesh.
     pub snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
-    /// Slots that it owns.
+    /// Provides the number of owned slots.
     pub status: Arc<ArcSwap<StateMachineStatus>>,
-    /// Whether it serves.
+    /// Provides the serving state.
     pub cluster_state: Arc<ArcSwap<ClusterState>>,
-    /// Clients.
+    /// Provides the client counters.
     pub gateway: Arc<GatewayStats>,
-    /// Memory.
+    /// Provides the memory pressure.
     pub memory: MemoryBudget,
-    /// The time for people.
+    /// The clock for event timestamps.
     pub wall_clock: WallClock,
 }
 
-/// Writes the chronicle until it is aborted.
+/// Updates the event log until the task is aborted.
 pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
     let mut ticker = interval(SAMPLE_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -191,7 +191,7 @@ pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
     }
 }
 
-/// Waits for another snapshot; for ever without a mesh. Cancel-safe.
+/// Waits for the next membership snapshot, or forever without a mesh. Cancel-safe.
 async fn changed(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
     let changed = match snapshots {
         Some(snapshots) => snapshots.changed().await.is_ok(),
@@ -203,7 +203,7 @@ async fn changed(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
 }
 
 impl EventLog {
-    /// Takes the pace from the counts of the last looks.
+    /// Computes the message rates from the latest counter samples.
     fn update_rates(&self, counts: &mut VecDeque<[u64; 2]>, latest: [u64; 2]) {
         counts.push_back(latest);
         if counts.len() > RATE_WINDOW_SAMPLES + 1 {
@@ -246,7 +246,7 @@ mod tests {
         let waits = async |seen| {
             timeout(Duration::from_secs(60), event_log.wait_for_events(seen)).await.is_err()
         };
-        assert!(waits(0).await && !waits(7).await, "another node has told the caller of 7");
+        assert!(waits(0).await && !waits(7).await, "the caller got the count 7 from another node");
         let record = async {
             event_log.record(&node, 1, NewEvent::info("a".to_owned(), "a".to_owned()));
         };
@@ -261,7 +261,7 @@ mod tests {
         let event_log = EventLog::default();
         let mut counts = VecDeque::new();
         for sample in 0..20 {
-            // Busy at first, then quiet.
+            // Busy at first, then idle.
             let commands = if sample < 10 { sample * 100 } else { 1000 };
             event_log.update_rates(&mut counts, [commands, sample * 7]);
             if sample == 9 {

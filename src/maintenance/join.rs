@@ -1,4 +1,4 @@
-//! The end of joining: a node becomes `up` when it has copies of what it will own.
+//! The last step of a join: a node goes `up` once it has replicas of the slots that it will own.
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -7,13 +7,13 @@ use tokio::time::timeout;
 use crate::engine::Progress;
 use crate::membership::MemberState;
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node";
-/// How long a joining node waits for copies of what it will own before it turns `up` without them.
+/// How long a joining node waits for replicas of its future slots before it goes `up` without them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until a joining node is `storage_ready` to hold what it must. Then turns it `up` when it has caught up, after a minute at
-/// most.
+/// Waits for `storage_ready`, which resolves when a joining node can store its data. Then sets the node to `up` once it has
+/// caught up, or after a minute at most.
 pub async fn go_up(
     mut state: watch::Receiver<MemberState>,
     mut progress: watch::Receiver<Progress>,
@@ -29,7 +29,7 @@ pub async fn go_up(
     };
     tokio::select! {
         biased;
-        // The node starts a cluster and has nothing to learn, or it leaves before it was `up`.
+        // The node bootstraps a cluster and has nothing to catch up on, or it leaves before it is `up`.
         _ = state.wait_for(|state| *state != MemberState::Joining) => return,
         caught_up = catch_up => match caught_up {
             true => tracing::info!(target: LOG_TARGET, "node.caught_up"),
@@ -47,8 +47,8 @@ mod tests {
 
     use super::*;
 
-    /// How long it takes until a node in this state is turned `up`; `None` if it isn't. `caught_up`:
-    /// whether the node has learned everything.
+    /// Returns how long a node in this state takes to go `up`, or `None` if it doesn't. `caught_up` says whether the
+    /// node has all its replicas.
     async fn time_until_up(
         state: MemberState,
         caught_up: bool,

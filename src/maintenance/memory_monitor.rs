@@ -1,5 +1,5 @@
-//! Watches the node's memory: counts what the program and its connections take, and tells peers and
-//! the log whether there is room for more data that must be kept. The cores decide what to refuse.
+//! Monitors the node's memory: accounts for the process and its connections, and reports to peers and the log whether
+//! there is headroom to store more data. The state machines decide what to refuse.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,29 +9,29 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::gateway::GatewayStats;
 use crate::memory::{Headroom, MemoryBudget, MemoryCategory};
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::room";
 /// How often the memory is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How many checks in a row must find enough room before the log says so. A node that stays near
-/// its bound is thus logged once.
+/// The number of consecutive checks with enough headroom before recovery is logged. A node that hovers near its limit
+/// is thus logged only once.
 const RECOVERY_CHECKS: u32 = 300;
-/// Bytes that the program takes by itself: code, threads, links, the table of slots.
+/// The base memory usage of the process in bytes: code, threads, links and the slot table.
 const PROGRAM_BYTES: u64 = 24 << 20;
-/// Bytes that a connection takes while nothing waits for it.
+/// The memory usage of a connection without a backlog, in bytes.
 const CONNECTION_BYTES: u64 = 6 << 10;
 
-/// See the module.
+/// The task that monitors memory usage and publishes the headroom.
 pub struct MemoryMonitor {
     memory: MemoryBudget,
     gateway: Arc<GatewayStats>,
-    /// Tells peers, if there is a mesh.
+    /// Publishes the headroom to peers, if there is a mesh.
     peers: Option<watch::Sender<Headroom>>,
     log_state: PressureLog,
 }
 
 impl MemoryMonitor {
-    /// Watches `memory`, and tells `peers` whether there is room, if there is a mesh.
+    /// Creates a monitor for `memory` that publishes the headroom to `peers`, if there is a mesh.
     pub fn new(
         memory: MemoryBudget,
         gateway: Arc<GatewayStats>,
@@ -81,18 +81,18 @@ impl MemoryMonitor {
     }
 }
 
-/// Decides which changes of the room are worth logging.
+/// Debounces headroom changes for the log.
 #[derive(Default)]
 struct PressureLog {
-    /// Whether the log was last told that there is little room.
+    /// Whether low memory was the last state logged.
     logged_low: bool,
-    /// How many checks in a row have found enough room.
+    /// The number of consecutive checks with enough headroom.
     healthy_checks: u32,
 }
 
 impl PressureLog {
-    /// `Some(true)` if the node has begun to refuse data, `Some(false)` if it takes everything
-    /// again, `None` if there is nothing to log.
+    /// Returns `Some(true)` if the node has started to refuse data, `Some(false)` if it accepts all data again, and
+    /// `None` if there is nothing to log.
     fn observe(&mut self, headroom: Headroom) -> Option<bool> {
         self.healthy_checks =
             if !headroom.is_low_on_memory() { self.healthy_checks.saturating_add(1) } else { 0 };

@@ -1,15 +1,15 @@
-//! Tells the log about slots whose latest values are with missing nodes. It reads no clock and decides nothing.
+//! Logs slots whose latest values are stored only on missing nodes. It reads no clock and makes no decisions.
 use crate::api::MissingSlots;
 use crate::ownership::MissingValues;
 use crate::protocol::time::Millis;
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::values";
 /// Shorter waits are part of every failover.
 const WARN_AFTER_MS: u64 = 1_000;
 /// The time between two warnings of one kind.
 const REPEAT_INTERVAL_MS: u64 = 600_000;
-/// The command that ends both kinds of warnings.
+/// The command that resolves both kinds of warnings.
 const COMMAND: &str = "orbweb give-up-values";
 
 /// A message for the log.
@@ -20,12 +20,12 @@ enum Notice {
     Resolved,
 }
 
-/// See the module.
+/// Decides when to log warnings about missing values.
 #[derive(Debug, Default)]
 pub(super) struct MissingValuesLog {
     /// When the next warning about waiting slots is due, while there are some.
     waiting_due: Option<Millis>,
-    /// The same for abandoned slots.
+    /// When the next warning about abandoned slots is due, while there are some.
     abandoned_due: Option<Millis>,
     has_warned: bool,
 }
@@ -64,7 +64,7 @@ impl MissingValuesLog {
     }
 }
 
-/// Records that an operator has given up these slots.
+/// Logs that an operator has given up the values of these slots.
 pub(crate) fn log_given_up(slots: &MissingSlots) {
     let (waiting, abandoned, nodes) = (slots.waiting, slots.abandoned, slots.node_names());
     tracing::warn!(target: LOG_TARGET, waiting, abandoned, nodes, "values.given_up");

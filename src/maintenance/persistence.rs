@@ -1,4 +1,4 @@
-//! The data that this node keeps in `data_dir`, in case all nodes of its cluster are down at once.
+//! Persists this node's data in `data_dir`, so that it survives an outage of all nodes at once.
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,49 +29,49 @@ use crate::ownership::replay::RecoveredState;
 use crate::peers::Secret;
 use crate::protocol::ids::{NodeName, Slot};
 
-/// Pause between two looks at how long the cluster has lived, until this node is ready.
+/// How often the cluster age is polled until this node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// If the age of the cluster was wrong by more than this, what is on the disk is written anew.
+/// If the cluster age was off by more than this, all data on disk is rewritten.
 const AGE_TOLERANCE_MS: u64 = 1_000;
-/// How often the disk is told the age of the cluster if nothing else is new.
+/// How often the cluster age is written to disk when there are no other changes.
 const AGE_WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// The first and the longest pause after a failed write.
+/// The initial and the maximum backoff after a failed write.
 const RETRY_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
-/// A write that takes so long hangs.
+/// A write that takes this long counts as hung.
 const HANG_THRESHOLD: Duration = Duration::from_secs(10);
-/// A node that can't write what it must turns `up` if no other one has served for so long.
+/// A node whose required writes fail still goes `up` if no other node has served for this long.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// Restores the node's data from `data_dir` at startup, and journals changes to it afterwards.
 pub(crate) struct Persistence {
     pub(crate) health: Arc<DiskHealth>,
     path: PathBuf,
     storage: Arc<dyn Storage>,
-    /// Zero: as soon as something waits for it.
+    /// Zero means that data is synced as soon as an operation waits for it.
     sync_interval: Duration,
     wait_timeout: Duration,
     quorum: RestartQuorum,
     stable: Arc<StableMembership>,
     engine_sender: EngineSender,
     engine: EngineHandle,
-    /// Something waits for the disk.
+    /// Signals that an operation waits for the disk.
     flush_requested: Arc<Notify>,
-    /// `None` before the cores have what was in the folder, and after the node has stopped. The folder must stay as it
-    /// is then.
+    /// `None` until the state machines have the restored data, and after the node has stopped. The directory must not
+    /// be modified then.
     log: Mutex<Option<DiskLog<BoxedLogFiles>>>,
 }
 
-/// The data and the files that an earlier start has left.
+/// The data and the log files of the previous run.
 pub(crate) struct LoadedData {
     pub(crate) on_disk: RecoveredState,
     log: DiskLog<BoxedLogFiles>,
 }
 
-/// The files of the log, after a write that may have failed.
+/// The log, and the result of a write to it.
 type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
 
 impl Persistence {
-    /// Opens the folder, if one is configured, and reads what the node held when it last ran.
+    /// Opens the data directory, if one is configured, and loads the data of the previous run.
     pub(crate) fn open(
         (config, storage): (&Config, Arc<dyn Storage>),
         (engine_sender, engine): (EngineSender, EngineHandle),
@@ -98,7 +98,7 @@ impl Persistence {
             on_disk.members.rename(former, &config.name);
         }
         if config.mesh_address().is_none() {
-            // The others can't come.
+            // Without a mesh, the other nodes can't connect.
             on_disk.members = Members::default();
         }
         for (number, damage) in damaged {
@@ -131,8 +131,8 @@ impl Persistence {
         Ok(Some((persistence, LoadedData { on_disk, log })))
     }
 
-    /// Gives the cores what was kept, once the others are there whose data may be newer. From then on, the cores note
-    /// what the disk must be told. Returns the next state of the node.
+    /// Waits for the nodes whose data may be newer, and then restores the loaded data into the state machines. From
+    /// then on, these record the changes that must be written. Returns the node's next state.
     pub(crate) async fn restore(
         &self,
         loaded: LoadedData,
@@ -159,8 +159,8 @@ impl Persistence {
         state
     }
 
-    /// Waits until this node may turn `up`. If it acknowledges only what is on its disk and can't write there, it would take
-    /// slots from nodes that can. If these are too few to serve, it is better than none: it still shows what it has.
+    /// Waits until this node may go `up`. A node that acknowledges only persisted data and can't write would take slots
+    /// from nodes that can. If those are too few to serve, it goes `up` anyway, because it can still serve reads.
     pub(crate) async fn wait_until_may_go_up(&self, context: Arc<dyn NodeContext>) {
         tokio::select! {
             () = self.health.wait_until_writable() => {}
@@ -168,13 +168,13 @@ impl Persistence {
         }
     }
 
-    /// Writes and syncs what is new, until the node stops.
+    /// Writes and syncs changes until the node stops.
     pub(crate) async fn journal(
         self: Arc<Self>,
         context: Arc<dyn NodeContext>,
         snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
     ) {
-        // Cancel-safe, and never ends.
+        // Cancel-safe, and never returns.
         tokio::select! {
             () = self.sync_cluster_age(context) => {}
             () = self.write_loop(snapshots) => {}
@@ -221,7 +221,7 @@ impl Persistence {
         }
     }
 
-    /// Writes all that is new. `None` if the engine has ended.
+    /// Writes all pending changes. Returns `None` if the engine has stopped.
     async fn write_all(
         &self,
         mut log: DiskLog<BoxedLogFiles>,
@@ -229,7 +229,7 @@ impl Persistence {
         mut write_age: bool,
     ) -> Option<WriteOutcome> {
         loop {
-            // By this age, the disk will have at least what the node holds now.
+            // After this write, the disk has at least everything that the node had at this cluster age.
             let age_ms = self.health.clock.now_ms();
             let first = log.priority_slots();
             let taken = self.engine.call(move |machine, now| {
@@ -253,7 +253,7 @@ impl Persistence {
             if awaited {
                 self.engine_sender.push(Event::JournalSynced(number)).await.ok()?;
             }
-            // This is written the next time, so that a wrong estimate can't keep the disk busy.
+            // These slots are written in the next round, so that a wrong estimate can't keep the disk busy.
             self.rewrite(log.slots_to_compact(age_ms)).await?;
             if !more {
                 self.health.record_sync(age_ms, log.written_bytes());
@@ -270,8 +270,8 @@ impl Persistence {
         self.engine.call(move |machine, _| machine.disk().rewrite(slots)).await
     }
 
-    /// Takes over the age of the cluster. A node with a new disk joins without knowing it, and two clusters that find
-    /// each other may be of different ages.
+    /// Adopts the cluster's age. A node with a new disk joins without knowing it, and two clusters that merge may
+    /// differ in age.
     async fn sync_cluster_age(&self, context: Arc<dyn NodeContext>) {
         let mut ready = false;
         loop {
@@ -279,7 +279,7 @@ impl Persistence {
             if let Some(age) = cluster_age(&*context).await {
                 self.health.clock.resume();
                 if self.health.clock.advance_to(age) > AGE_TOLERANCE_MS {
-                    // By its new age, all that was written would be too old.
+                    // Relative to the new age, everything on disk would look too old.
                     let rewrite_all = |machine: &mut StateMachine, _| {
                         machine.disk().enable_journal([]);
                     };
@@ -290,8 +290,9 @@ impl Persistence {
         }
     }
 
-    /// Writes what is still new, and ends the log. `members` are the nodes that are there. If they don't have all of it
-    /// (`handed_over`), a failure is an error. Does nothing if the node is stopped while it still waits for others.
+    /// Writes the remaining changes and closes the log. `members` are the current nodes. A failed write is an error
+    /// unless they have all the data (`handed_over`). Does nothing if the node is stopped while it still waits for
+    /// other nodes.
     pub(crate) async fn stop(
         &self,
         members: BTreeSet<NodeName>,
@@ -316,7 +317,7 @@ impl Persistence {
         Err(DataDirError::Incomplete { path: self.path.clone(), cause })
     }
 
-    /// Writes and syncs records. `None` if the runtime ends.
+    /// Writes and syncs records. Returns `None` if the runtime shuts down.
     async fn write(
         &self,
         mut log: DiskLog<BoxedLogFiles>,
@@ -362,7 +363,7 @@ async fn wait_for_outage(context: &dyn NodeContext) {
 #[cfg(test)]
 mod tests;
 
-/// The nodes that are there, the leaving ones among them.
+/// Returns the names of all current members, including the leaving ones.
 pub(crate) fn member_names(snapshot: &Snapshot) -> BTreeSet<NodeName> {
     snapshot.members.iter().map(|member| member.id.name.clone()).collect()
 }

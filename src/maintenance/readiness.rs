@@ -1,5 +1,4 @@
-//! The rules by which a node says whether it is ready for clients. Each gives a sentence for every reason
-//! against it.
+//! The readiness rules of a node. Each returns one phrase for every reason why the node isn't ready for clients.
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
@@ -9,8 +8,8 @@ use crate::ownership::state::ClusterState;
 use crate::peers::DialFailure;
 use crate::protocol::ids::Incarnation;
 
-/// Returns the reasons why this node isn't ready. These rules always apply. `linked`: there is a link to a
-/// peer, or no peer is needed.
+/// Returns the reasons why this node isn't ready, by the rules that always apply. `linked` says that the node has a
+/// link to a peer or needs none.
 pub fn reasons(me: Incarnation, cluster_state: &ClusterState, linked: bool) -> Vec<String> {
     let mut reasons = Vec::new();
     if !cluster_state.view.contains(me) {
@@ -25,9 +24,9 @@ pub fn reasons(me: Incarnation, cluster_state: &ClusterState, linked: bool) -> V
     reasons
 }
 
-/// Returns what a node that sees too few others waits for, and what to do about it. `seeds` are the addresses
-/// that `join` stands for, `unresolved` its names without an address, and `unreached` the addresses at which no node
-/// lets this one in.
+/// Describes what a node that sees too few peers is waiting for, and what to do about it. `seeds` are the addresses
+/// that `join` resolves to, `unresolved` its names that didn't resolve, and `unreached` the addresses at which no node
+/// accepts this one.
 pub fn waiting_reason(
     seeds: &[SocketAddr],
     unresolved: &[String],
@@ -40,25 +39,25 @@ pub fn waiting_reason(
             format!("{one} (for {} more, see `dial.failed` in the log)", unreached.len() - 1)
         }
         (None, []) if unresolved.is_empty() => {
-            "`join` stands for this node alone; if that stays so, it begins a cluster of its own"
+            "`join` resolves only to this node; unless that changes, it starts its own cluster"
                 .to_owned()
         }
-        (None, []) => format!("these names in `join` have no address: {}", unresolved.join(", ")),
-        (None, [one, ..]) => format!("{one} has just been asked; look again in a few seconds"),
+        (None, []) => format!("these names in `join` don't resolve: {}", unresolved.join(", ")),
+        (None, [one, ..]) => format!("{one} has just been dialed; check again in a few seconds"),
     };
     format!("waits for another node: {detail}")
 }
 
-/// Returns the further reasons that count until the node has been ready once. When a node dies, all others
-/// claim slots for a moment. If a load balancer took all of them out for that, the moment would be long.
+/// Returns the additional reasons that apply only until the node is first ready. When a node fails, all others briefly
+/// claim slots. If a load balancer removed all of them for that, the interruption would be much longer.
 pub fn startup_reasons(status: &StateMachineStatus, cluster_state: &ClusterState) -> Vec<String> {
     let mut reasons = Vec::new();
     let factor_matches = status.replication.replication_factor == u32::from(cluster_state.copies);
     if status.view_hash != cluster_state.view.hash() || !factor_matches {
-        reasons.push("takes a look at its slots".to_owned());
+        reasons.push("is re-evaluating its slots".to_owned());
     }
     if status.slots_claiming > 0 {
-        reasons.push(format!("claims {} slots", status.slots_claiming));
+        reasons.push(format!("is claiming {} slots", status.slots_claiming));
     }
     reasons.extend(replication_reason(
         status.replication.repairable,
@@ -67,36 +66,36 @@ pub fn startup_reasons(status: &StateMachineStatus, cluster_state: &ClusterState
     reasons
 }
 
-/// Returns why another member keeps this node from being ready for the first time. In a rolling restart, the
-/// next node stops as soon as this one is ready. By then, the slots of other owners must have their copies,
-/// too. `status` is that of this node.
+/// Returns why a peer keeps this node from becoming ready for the first time. In a rolling restart, the next node stops
+/// as soon as this one is ready, so the slots of other owners must be fully replicated by then too. `status` is this
+/// node's status.
 pub fn peer_reason(report: &NodeReport, status: &StateMachineStatus) -> Option<String> {
     let name = &report.name;
     if report.view_hash != format!("{:016x}", status.view_hash) {
-        return Some(format!("{name} is in another view"));
+        return Some(format!("{name} has a different view"));
     }
-    // Nodes of earlier versions don't say it.
+    // Older versions don't report the replication factor.
     if let Some(peer_factor) =
         report.copies.filter(|peer_factor| *peer_factor != status.replication.replication_factor)
     {
         let local_factor = status.replication.replication_factor;
         return Some(format!(
-            "{name} still goes by {peer_factor} copies, this node by {local_factor}"
+            "{name} still uses a replication factor of {peer_factor}, this node {local_factor}"
         ));
     }
     let under_replicated = replication_reason(report.slots_unrepaired, report.slots_astray);
     under_replicated.map(|reason| format!("{name} {reason}"))
 }
 
-/// Says that a node has slots that could have more copies now (`unrepaired`), or else that it may be the only
-/// one to hold some data of other owners' slots (`astray`).
+/// Reports slots that are under-replicated although enough nodes are up (`unrepaired`), or else slots of other owners
+/// for which the node may have the only replica of some data (`astray`).
 fn replication_reason(repairable: u32, pending_handoff: u32) -> Option<String> {
     match (repairable, pending_handoff) {
         (0, 0) => None,
         (0, pending_handoff) => {
-            Some(format!("holds what the owners of {pending_handoff} slots may lack"))
+            Some(format!("has {pending_handoff} slots that are not yet replicated to their owners"))
         }
-        (repairable, _) => Some(format!("has {repairable} slots with too few copies")),
+        (repairable, _) => Some(format!("has {repairable} under-replicated slots")),
     }
 }
 
@@ -120,15 +119,15 @@ mod tests {
         let names = ["n2:7400".to_owned(), "n3:7400".to_owned()];
         assert_eq!(
             waiting_reason(&[], &names, &[]),
-            "waits for another node: these names in `join` have no address: n2:7400, n3:7400"
+            "waits for another node: these names in `join` don't resolve: n2:7400, n3:7400"
         );
         let cases: [(&[SocketAddr], Vec<DialFailure>, &str); 4] = [
             (
                 &[],
                 vec![],
-                "`join` stands for this node alone; if that stays so, it begins a cluster of its own",
+                "`join` resolves only to this node; unless that changes, it starts its own cluster",
             ),
-            (&seeds, vec![], "10.0.0.2:7400 has just been asked; look again in a few seconds"),
+            (&seeds, vec![], "10.0.0.2:7400 has just been dialed; check again in a few seconds"),
             (
                 &seeds,
                 vec![silent.clone()],

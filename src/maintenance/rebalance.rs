@@ -1,6 +1,6 @@
-//! Moves clients from a node that has far more than its share to others. After a rolling restart, the node
-//! that started last has none otherwise, and the first ones have them all. `policy` decides; this task
-//! asks the other nodes for their numbers, and passes on to the gateway how many clients are to go.
+//! Rebalances client connections: moves clients away from a node that has far more than its share. Without this, after
+//! a rolling restart the first nodes have all clients and the last one has none. The policy in `policy.rs` decides.
+//! This task collects the connection counts of the other nodes, and tells the gateway how many clients to move.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ mod policy;
 /// How often the task compares the nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// The task that rebalances client connections across nodes.
 pub struct RebalanceTask {
     context: Arc<dyn NodeContext>,
     gateway: Arc<GatewayStats>,
@@ -26,7 +26,7 @@ pub struct RebalanceTask {
 }
 
 impl RebalanceTask {
-    /// Compares the nodes that `context` tells of, and moves clients through `rebalancer`.
+    /// Creates a task that compares the nodes reported by `context`, and moves clients through `rebalancer`.
     pub fn new(
         context: Arc<dyn NodeContext>,
         gateway: Arc<GatewayStats>,
@@ -61,7 +61,7 @@ impl RebalanceTask {
         }
     }
 
-    /// The clients of all nodes; `None` if this isn't the time to move any.
+    /// Samples the client counts of all nodes. Returns `None` if no clients should be moved at the moment.
     async fn sample(&self) -> Option<Distribution> {
         let too_few_clients = self.gateway.connections.get() < SURPLUS_MIN;
         let low_memory = !self.snapshots.borrow().headrooms().is_empty();

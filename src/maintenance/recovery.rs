@@ -1,5 +1,6 @@
-//! The start of a node that has data of an earlier start. If all nodes were down, each waits until it sees the others:
-//! one of them may have what this one lacks. Then the cores get the data, as if it had come from another node.
+//! Startup of a node that has data from a previous run. After an outage of all nodes, each waits until it sees the
+//! others, because they may have data that it lacks. The state machines then get the data as if it came from another
+//! node.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,51 +17,51 @@ use crate::mutant::{Rule, without};
 use crate::ownership::replay::RecoveredState;
 use crate::protocol::ids::NodeName;
 
-/// Pause between two looks at the other nodes.
+/// How often the other nodes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same for a node without a disk.
+/// The poll interval of a node without a disk.
 const DISKLESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two looks at the age of the cluster.
+/// How often the cluster age is synchronized with the other nodes.
 pub(super) const AGE_SYNC_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause between two log lines about nodes that are missing.
+/// The interval between log lines about missing nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A node that was away for so long isn't waited for after a stop of all nodes.
+/// A node that was absent for this long before an outage of all nodes isn't waited for afterwards.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// The nodes for which this one waits if all of them stop at once. The last ones to lose their power have seen others
-/// vanish, so a node counts for a while after it was last seen.
+/// The nodes that this node waits for after an outage of all nodes. The last nodes to lose power see the others
+/// disappear first, so a node stays in the set for a while after it was last seen.
 #[derive(Debug, Default)]
 pub struct AwaitedNodes(BTreeMap<NodeName, Instant>);
 
 impl AwaitedNodes {
-    /// Notes the nodes that are there now.
+    /// Records the current members.
     pub fn observe(&mut self, names: BTreeSet<NodeName>) {
         let now = Instant::now();
         self.0.extend(names.into_iter().map(|name| (name, now)));
         self.0.retain(|_, seen| now.duration_since(*seen) < FORGET_AFTER);
     }
 
-    /// Their names, in order.
+    /// Returns the names, sorted.
     pub fn names(&self) -> Vec<NodeName> {
         self.0.keys().cloned().collect()
     }
 }
 
-/// The next step of a node with data.
+/// The next step of a node that starts with data.
 #[derive(PartialEq, Eq, Debug)]
 pub enum RecoveryStep {
-    /// It waits for these nodes.
+    /// Wait for these nodes.
     Wait(Vec<NodeName>),
-    /// The cluster lives. Since the data was written, that was for so many milliseconds.
+    /// Join the running cluster, which has aged by this many milliseconds since the data was written.
     Join(u64),
-    /// All nodes were down, and those that are there begin again. The data of one of them was written so many
+    /// All nodes were down, and the present ones restart the cluster. The newest data among them was written this many
     /// milliseconds after this node's.
     Bootstrap(u64),
 }
 
-/// Decides for a node whose disk was written last when the cluster had lived for `lived_ms` and had these `members`.
-/// It is `may_wait` as long as it may wait. Later it goes on if it sees `enough` of them.
+/// Decides the next step for a node whose disk was last written at cluster age `lived_ms`, with these `members`.
+/// `may_wait` is true until the wait times out. After that, the node proceeds if the quorum `enough` is met.
 pub fn next_step(
     me: &NodeName,
     (age_ms, members): (u64, &Members),
@@ -93,8 +94,8 @@ pub fn next_step(
     RecoveryStep::Bootstrap(age_ahead(&others))
 }
 
-/// How long the cluster has lived, in milliseconds, as far as any node knows. `None` if all nodes still wait for
-/// others.
+/// Returns the highest cluster age that any node reports, in milliseconds. Returns `None` if all nodes are still
+/// waiting for others.
 pub async fn cluster_age(context: &dyn NodeContext) -> Option<u64> {
     let reports = context.cluster().await;
     let is_running =
@@ -103,10 +104,10 @@ pub async fn cluster_age(context: &dyn NodeContext) -> Option<u64> {
     reports.iter().any(is_running).then(|| ages.max().unwrap_or(0))
 }
 
-/// Takes over the age of the cluster once the node has joined it. Nodes without a disk need it, too: one that comes
-/// back with old data asks them how old the data is.
+/// Adopts the cluster age once the node has joined. Nodes without a disk need it too, because a node that returns with
+/// old data asks them how old that data is.
 pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, age: Arc<ClusterClock>) {
-    // Others may wait for more nodes. That time counts for nothing.
+    // The other nodes may still be waiting for more nodes. That time doesn't count towards the age.
     age.pause_at(0);
     while context.report().state == NodeState::Joining {
         sleep(DISKLESS_POLL_INTERVAL).await;
@@ -121,18 +122,18 @@ pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, age: Arc<ClusterClo
     }
 }
 
-/// Data that can be used.
+/// Recovered data that is ready for use.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The data, as old as it is by now.
+    /// The data, aged to the current cluster age.
     pub on_disk: RecoveredState,
     /// The next state of the node.
     pub state: MemberState,
-    /// The members that the cluster had, if all nodes were down. A living cluster knows better.
+    /// The cluster's previous members, if all nodes were down. A running cluster has more recent information.
     pub members: Option<Members>,
 }
 
-/// Waits for the nodes whose data may be newer, for `wait` at most, and then for `enough` to go on.
+/// Waits up to `wait` for the nodes whose data may be newer, and then until the quorum `enough` is met.
 pub async fn recover(
     mut on_disk: RecoveredState,
     context: Arc<dyn NodeContext>,
@@ -141,7 +142,7 @@ pub async fn recover(
 ) -> Recovered {
     let age = &health.clock;
     let (started_at, mut logged_at) = (Instant::now(), None::<Instant>);
-    // Others ask this node for the age of its data.
+    // Other nodes query this node for the age of its data.
     age.pause_at(on_disk.cluster_time_ms);
     health.record_sync(on_disk.cluster_time_ms, 0);
     let me = context.report().name;
@@ -166,8 +167,8 @@ pub async fn recover(
             RecoveryStep::Join(elapsed_ms) => break (elapsed_ms, MemberState::Joining, None, true),
             RecoveryStep::Bootstrap(elapsed_ms) => {
                 let members = Some(&on_disk.members).filter(|members| !members.all().is_empty());
-                // Several nodes first agree that they begin together. A single one that knows its cluster has nobody to
-                // learn from. One with a new disk may find a cluster that lives.
+                // Several nodes first agree to restart together. A single node that knows its cluster has no peer to
+                // catch up from. A node with a new disk may still find a running cluster.
                 let alone = reports.len() == 1 && members.is_some();
                 let state = if alone { MemberState::Up } else { MemberState::Joining };
                 break (elapsed_ms, state, members.cloned(), members.is_some());
@@ -178,7 +179,7 @@ pub async fn recover(
     health.set_restore_blocker(None);
     on_disk.add_downtime(elapsed_ms, quorum.replication_factor());
     age.pause_at(on_disk.cluster_time_ms);
-    // A node with a new disk doesn't know whether its cluster lives yet, or whether others still wait.
+    // A node with a new disk doesn't know yet whether its cluster is running or still waiting.
     if knows_cluster {
         age.resume();
     }
@@ -187,19 +188,19 @@ pub async fn recover(
     Recovered { on_disk, state, members }
 }
 
-/// A sentence for people who ask why the node isn't ready. `may_wait`: it will go on without these nodes.
+/// Explains why the node isn't ready. `may_wait` means that it will eventually proceed without these nodes.
 fn waiting_reason(missing: &[NodeName], may_wait: bool) -> String {
     let names = missing.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
     match may_wait {
         true => format!("waits for {names}, for `data_wait` at most: their data may be newer"),
         false => format!(
-            "waits for {names}: without them, it sees too few of the nodes that ran with it, and the others may go on \
-             elsewhere; if they are gone for good, start it with `degraded = \"accept\"`"
+            "waits for {names}: without them, it sees too few of its previous peers, which may still be serving \
+             elsewhere; if they are permanently lost, start it with `degraded = \"accept\"`"
         ),
     }
 }
 
-/// Takes over the new names of nodes that had others when all were last there, such as containers without a fixed name.
+/// Applies the new names of nodes that were renamed since the last run, such as containers without a fixed name.
 fn apply_renames(members: &mut Members, reports: &[NodeReport]) {
     for report in reports {
         if let Some(former) = &report.former_name {
@@ -233,7 +234,7 @@ mod tests {
         text.parse().expect("a name")
     }
 
-    /// The next step of `a`, whose disk names these members.
+    /// The next step of node `a`, whose disk lists these members.
     fn step_of_a(
         (present, stable): (&[&str], &[&str]),
         reports: &[NodeReport],
@@ -254,7 +255,7 @@ mod tests {
         let (a, b) = (report("a", Joining, 1_000), report("b", Joining, 1_500));
         let reports = [a.clone(), b.clone()];
         assert_eq!(step(&reports, MAY_WAIT), RecoveryStep::Wait(vec![name("c")]));
-        assert_eq!(step(&reports, !MAY_WAIT), RecoveryStep::Bootstrap(500), "b has lived longer");
+        assert_eq!(step(&reports, !MAY_WAIT), RecoveryStep::Bootstrap(500), "b has a higher age");
         let silent = [a.clone(), b.clone(), report("c", Silent, 0)];
         assert_eq!(step(&silent, MAY_WAIT), RecoveryStep::Wait(vec![name("c")]));
         let all = [a.clone(), b.clone(), report("c", Joining, 900)];
@@ -262,7 +263,7 @@ mod tests {
         assert_eq!(
             step(&[a, report("b", Up, 9_000)], MAY_WAIT),
             RecoveryStep::Join(8_000),
-            "it lives"
+            "b is running"
         );
     }
 

@@ -1,28 +1,28 @@
-//! Tells the log when this node serves with fewer copies, has slots with too few copies, or holds
-//! data that other owners may lack. It reads no clock and decides nothing.
+//! Logs when this node serves degraded, owns under-replicated slots, or has data that it has yet to hand off to the
+//! owners. It reads no clock and makes no decisions.
 use crate::ownership::replication_report::ReplicationReport;
 use crate::ownership::serving::Serving;
 use crate::protocol::time::Millis;
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::shortage";
-/// How long slots must have too few copies before the log tells the operator. Usually a dead node's
-/// copies are replaced, or a restarted node is back, in less time.
+/// How long slots must be under-replicated before a warning is logged. A failed node's replicas are usually replaced,
+/// or a restarted node is back, in less time.
 pub(super) const WARN_AFTER_MS: u64 = 10_000;
 
 /// A message for the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Notice {
-    /// The node now acknowledges in another way than before.
+    /// The node's serving state has changed.
     ServingChanged(Serving),
-    /// For [`WARN_AFTER_MS`], owned slots have lacked copies, or this node has held data that owners may
-    /// lack.
+    /// For [`WARN_AFTER_MS`], owned slots have been under-replicated, or a handoff of data to its owners has been
+    /// pending.
     UnderReplicated(ReplicationReport),
-    /// All slots have all their copies again.
+    /// All slots are fully replicated again.
     FullyReplicated,
 }
 
-/// See the module.
+/// Decides when to log changes of the serving state and of replication health.
 #[derive(Debug, Default)]
 pub(super) struct ReplicationMonitor {
     serving: Serving,
@@ -31,7 +31,7 @@ pub(super) struct ReplicationMonitor {
 }
 
 impl ReplicationMonitor {
-    /// Returns what is new for the log. Must be called several times a second.
+    /// Returns the notices to log. Call this several times a second.
     pub(super) fn observe(
         &mut self,
         serving: Serving,
@@ -57,7 +57,7 @@ impl ReplicationMonitor {
 }
 
 impl Notice {
-    /// Writes the notice to the log; as a warning if an operator can do something about it.
+    /// Logs the notice. It is a warning if an operator can act on it.
     pub(super) fn log(self) {
         match self {
             Self::ServingChanged(Serving::Full) => {

@@ -1,6 +1,6 @@
-//! Whether a node that starts with data sees enough others to go on without the rest of its cluster. It judges as it
-//! would if it had never stopped: a part that is too small refuses while it runs, and must not begin to serve with old
-//! data because it was started again.
+//! Decides whether a node that restarts with data sees enough nodes to proceed without the rest of its cluster. The
+//! rule is the same as for a running node: a side of a partition that is too small refuses to serve, and a restart must
+//! not make it serve stale data.
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
@@ -8,7 +8,7 @@ use crate::config::{Config, DegradedMode, Partition};
 use crate::protocol::ids::NodeName;
 use crate::tasks::lock;
 
-/// The settings by which it judges.
+/// The settings that define the quorum for a restart.
 #[derive(Clone, Copy, Debug)]
 pub struct RestartQuorum {
     replication_factor: usize,
@@ -17,7 +17,7 @@ pub struct RestartQuorum {
 }
 
 impl RestartQuorum {
-    /// The settings of a node.
+    /// Takes the settings from a node's configuration.
     pub fn from_config(config: &Config) -> Self {
         let Config { copies, degraded, partition, .. } = config;
         Self {
@@ -27,12 +27,12 @@ impl RestartQuorum {
         }
     }
 
-    /// How many nodes are to hold everything.
+    /// Returns the configured replication factor.
     pub fn replication_factor(self) -> usize {
         self.replication_factor
     }
 
-    /// Whether the nodes that are `seen`, this one included, may go on if there were these `members` before.
+    /// Whether the `seen` nodes, including this one, may proceed, given the previous `members`.
     pub fn is_met(self, seen: &BTreeSet<&NodeName>, members: &BTreeSet<&NodeName>) -> bool {
         let twice_present = 2 * members.intersection(seen).count();
         let all = twice_present == 2 * members.len();
@@ -46,7 +46,7 @@ impl RestartQuorum {
     }
 }
 
-/// Carries the stable membership from the task that knows it to the disk that keeps it, and back at the next start.
+/// Passes the stable membership from the task that computes it to the disk, and back after a restart.
 #[derive(Debug, Default)]
 pub struct StableMembership {
     current: Mutex<BTreeSet<NodeName>>,
@@ -54,7 +54,7 @@ pub struct StableMembership {
 }
 
 impl StableMembership {
-    /// Notes what it is now.
+    /// Sets the current stable membership.
     pub fn update<'a>(&self, names: impl Iterator<Item = &'a NodeName> + Clone) {
         let mut current = lock(&self.current);
         if !current.iter().eq(names.clone()) {
@@ -62,17 +62,17 @@ impl StableMembership {
         }
     }
 
-    /// The names that were last noted, in order.
+    /// Returns the current names, sorted.
     pub fn names(&self) -> Vec<NodeName> {
         lock(&self.current).iter().cloned().collect()
     }
 
-    /// Brings back what it was before all nodes were down.
+    /// Restores the stable membership from before the outage of all nodes.
     pub fn restore(&self, names: BTreeSet<NodeName>) {
         *lock(&self.restored) = Some(names);
     }
 
-    /// Takes what was brought back, once.
+    /// Takes the restored membership. Only the first call returns it.
     pub fn take_restored(&self) -> Option<BTreeSet<NodeName>> {
         lock(&self.restored).take()
     }
@@ -82,7 +82,7 @@ impl StableMembership {
 mod tests {
     use super::*;
 
-    /// Whether those that are seen are enough of the members. Each letter is a node.
+    /// Whether the `seen` nodes form a quorum of the `members`. Each letter is a node.
     fn has_quorum(config: &Config, seen: &str, members: &str) -> bool {
         let names = |letters: &str| -> BTreeSet<NodeName> {
             letters.chars().map(|name| name.to_string().parse().expect("a name")).collect()
@@ -94,10 +94,10 @@ mod tests {
     #[test]
     fn a_side_that_would_refuse_while_running_does_not_start_serving() {
         let serve = Config { copies: 2, ..Config::default() };
-        assert!(!has_quorum(&serve, "a", "abc"), "the other two go on");
-        assert!(has_quorum(&serve, "ab", "abcde"), "there are enough for all copies");
+        assert!(!has_quorum(&serve, "a", "abc"), "the other two keep serving");
+        assert!(has_quorum(&serve, "ab", "abcde"), "two nodes are enough for all replicas");
         assert!(has_quorum(&serve, "a", "ab") && has_quorum(&serve, "a", "a"));
-        assert!(has_quorum(&serve, "ax", "abc"), "new nodes hold copies, too");
+        assert!(has_quorum(&serve, "ax", "abc"), "new nodes store replicas too");
         let majority = Config { partition: Partition::Majority, ..serve.clone() };
         assert!(!has_quorum(&majority, "ab", "abcde") && has_quorum(&majority, "abc", "abcde"));
         assert!(!has_quorum(&majority, "a", "ab") && has_quorum(&majority, "a", "a"));

@@ -1,4 +1,4 @@
-//! How a node is, for the service manager that started it.
+//! The status of a node, for the service manager (such as systemd) that started it.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,29 +9,29 @@ use crate::api::{NodeContext, NodeState};
 use crate::delivery::event::StateMachineStatus;
 use crate::membership::Snapshot;
 
-/// How long the start of a service may take while the node sees no other one. Later the node counts as started,
-/// because the others may be started only after it.
+/// The startup timeout while the node sees no other node. After it, the node counts as started, because the others may
+/// be started only after this one.
 const STARTUP_TIMEOUT_ALONE: Duration = Duration::from_secs(10);
-/// The same, while the node sees others and gets its copies from them.
+/// The startup timeout while the node sees other nodes and replicates from them.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// See the module.
+/// The sources of the status that is reported to the service manager.
 pub(crate) struct ServiceStatus {
     pub(crate) context: Arc<dyn NodeContext>,
     /// The live nodes, if there is a mesh.
     pub(crate) snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
-    /// The engine stores a new status here some times a second.
+    /// The engine stores a new status here several times a second.
     pub(crate) engine: Arc<ArcSwap<StateMachineStatus>>,
 }
 
 impl ServiceStatus {
-    /// Whether the node is ready for clients, and a line about it for people.
+    /// Returns whether the node is ready for clients, and a human-readable status line.
     pub(crate) async fn check(&self) -> (bool, String) {
         let report = self.context.report();
         let clients = pluralize(report.connections, "client");
         if report.state == NodeState::Leaving {
             let slots = pluralize(report.slots_owned.into(), "slot");
-            return (false, format!("leaves, and still has {slots} and {clients}"));
+            return (false, format!("is leaving, and still has {slots} and {clients}"));
         }
         match self.context.ready().await {
             Ok(()) => (true, format!("{}, {clients}", pluralize(self.node_count(), "node"))),
@@ -39,7 +39,7 @@ impl ServiceStatus {
         }
     }
 
-    /// How long a start may take before the node counts as started though it isn't ready.
+    /// Returns the time after which the node counts as started even if it isn't ready.
     pub(crate) fn startup_timeout(&self) -> Duration {
         if self.node_count() > 1 { STARTUP_TIMEOUT } else { STARTUP_TIMEOUT_ALONE }
     }

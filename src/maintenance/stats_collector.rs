@@ -1,6 +1,6 @@
-//! Surveys a node for people who look at the cluster: its busiest and largest channels, its slowest clients, and what it
-//! refused. Behind each survey comes a pause that is many times as long, however often people ask, and grows with the
-//! cluster: together, all nodes spend less than a hundredth of a core on it. While nobody asks, they do nothing.
+//! Collects a node's statistics for operators: its busiest and largest channels, its slowest clients, and its refusals.
+//! However often they are requested, each collection is followed by a cooldown that is many times longer and grows with
+//! the cluster, so all nodes together spend less than 1% of a CPU core on it. Without requests, nothing is collected.
 use std::sync::Arc;
 use std::time::{Duration, Instant as Watch};
 
@@ -18,18 +18,18 @@ use crate::ports::Ports;
 use crate::protocol::ids::{NodeName, Slot};
 use crate::tasks;
 
-/// How long publications are counted before the first answer.
+/// How long publications are counted before the first response.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// An answer serves everybody who asks within this time.
+/// The minimum time for which collected statistics are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);
-/// How much longer than a survey the pause behind it is, at least, for each node of the cluster.
+/// The minimum ratio of the cooldown to the duration of a collection, per node in the cluster.
 const COOLDOWN_FACTOR: u32 = 200;
-/// Publications are counted for so long after the last question.
+/// Publications are counted for this long after the last request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Connections of processes in a survey.
+/// Maximum number of backend connections in the statistics.
 const PROCESSES_MAX: usize = 20;
 
-/// See the module.
+/// Collects and caches the statistics of this node.
 pub(crate) struct StatsCollector {
     pub(crate) node: NodeName,
     pub(crate) engine: EngineHandle,
@@ -40,19 +40,19 @@ pub(crate) struct StatsCollector {
     pub(crate) cache: Mutex<StatsCache>,
 }
 
-/// The last survey.
+/// The cached statistics, and the state of publication counting.
 #[derive(Default)]
 pub(crate) struct StatsCache {
     stats: Option<Arc<NodeStats>>,
-    /// Until when it serves.
+    /// When the cached statistics expire.
     expires_at: Option<Instant>,
-    /// Since when publications are counted.
+    /// When the current period of counting publications started.
     counted_since: Option<Instant>,
     requested_at: Option<Instant>,
 }
 
 impl StatsCollector {
-    /// The survey of now, or one that is still fresh. Callers who ask together share it.
+    /// Returns the cached statistics, or collects new ones if they have expired. Concurrent callers share the result.
     pub(crate) async fn stats(self: &Arc<Self>) -> Arc<NodeStats> {
         let mut cache = self.cache.lock().await;
         cache.requested_at = Some(Instant::now());
@@ -83,7 +83,7 @@ impl StatsCollector {
         counted.flatten().unwrap_or_default()
     }
 
-    /// Stops to count publications when nobody has asked for a while.
+    /// Stops counting publications when no request has arrived for a while.
     async fn stop_counting_when_idle(self: Arc<Self>) {
         loop {
             sleep(IDLE_TIMEOUT / 3).await;
@@ -97,7 +97,7 @@ impl StatsCollector {
         }
     }
 
-    /// Looks at everything. Also returns how long that kept the threads that serve clients.
+    /// Collects all statistics. Also returns how long that occupied the threads that serve clients.
     async fn collect(&self, counted_for: Duration) -> (NodeStats, Duration) {
         let (mut stats, mut cost) = (ChannelStats::default(), Duration::ZERO);
         let mut next = Some(Slot(0));
@@ -108,7 +108,7 @@ impl StatsCollector {
                 let next = machine.collect_channel_stats(from, &mut partial);
                 (partial, next, started_at.elapsed())
             });
-            // The engine ends with the node.
+            // The engine stops when the node shuts down.
             let Some((partial, next_slot, elapsed)) = scanned.await else { break };
             (stats, next, cost) = (partial, next_slot, cost + elapsed);
         }

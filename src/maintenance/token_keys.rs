@@ -1,6 +1,6 @@
-//! The keys of tokens: those of the configuration, and those that another server publishes as a JWKS. A task
-//! fetches these again and again, so that no client ever waits for that server. A node that starts while the server
-//! can't be reached gets the keys from another node.
+//! The keys that verify tokens: those from the configuration, and those that another server publishes as a JWKS. A task
+//! refreshes the JWKS in the background, so that no client waits for that server. A node that starts while the server
+//! is unreachable gets the keys from another node.
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -21,42 +21,42 @@ use crate::tasks;
 
 mod fetch;
 
-/// Pause between two fetches if nothing else asks for one. A key that its server withdraws counts for so long.
+/// The regular refresh interval. A key that the server withdraws stays valid for up to this long.
 const FETCH_INTERVAL: Duration = Duration::from_secs(600);
-/// The same after a failure.
+/// The refresh interval after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Shortest pause between two fetches: clients can name any key.
+/// The minimum interval between two fetches. Clients can trigger a fetch by naming any key id.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 
-/// With no answer after this time, the address counts as unreachable. Clients whose token has ended send the next one
-/// again within 30 s, and should find it so.
+/// Without a response in this time, the URL counts as unreachable. A client whose token has expired retries with a new
+/// one within 30 s, and the failure should be known by then.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-/// How long a node without any key says that it isn't ready. If no node of a cluster has a key, the cluster must begin
-/// without: its server API works, and clients are told to try again.
+/// How long a node without any key reports that it isn't ready. If no node has a key, the cluster must still start: its
+/// server API works, and clients are told to retry.
 const KEYLESS_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The keys of `token.jwks_url`, if there is one.
+/// The keys from `token.jwks_url`, if it is set.
 #[derive(Default)]
 pub(crate) struct JwksKeys {
     current: ArcSwapOption<JwksFetcher>,
     peers: PeerAccess,
 }
 
-/// The way to other nodes, which may have the keys. It holds none of the parts of this node.
+/// Access to the other nodes, which may have the keys. The reference is weak, so it doesn't keep this node alive.
 type PeerAccess = Arc<OnceLock<Weak<dyn NodeContext>>>;
 
-/// The keys of one address, kept fresh as long as this exists.
+/// The keys from one URL. They are refreshed until this is dropped.
 #[derive(Debug)]
 pub(crate) struct JwksFetcher {
     url: String,
     pub(crate) keys: KeySet,
-    /// Whether no other key lets clients in.
+    /// Whether clients can authenticate with no other key.
     is_only_source: bool,
     started_at: Instant,
     task: AbortHandle,
 }
 
-/// Keys that one node tells another.
+/// A JWKS that one node sends to another.
 #[derive(Serialize, Deserialize)]
 struct SharedJwks {
     url: String,
@@ -64,8 +64,8 @@ struct SharedJwks {
 }
 
 impl JwksKeys {
-    /// The keys for a configuration: the present ones if their address stays, else new ones that are being
-    /// fetched. Nothing changes before [`JwksKeys::set`].
+    /// Returns the fetcher for a configuration: the current one if the URL is unchanged, or else a newly started one.
+    /// It takes effect only with [`JwksKeys::set`].
     pub(crate) fn prepare(&self, config: &Config) -> Option<Arc<JwksFetcher>> {
         let url = config.token.jwks_url.as_ref()?;
         let current = self.current.load_full().filter(|fetcher| fetcher.url == *url);
@@ -77,12 +77,12 @@ impl JwksKeys {
         Some(current.unwrap_or_else(start))
     }
 
-    /// Lets the node ask others for the keys that it can't fetch.
+    /// Lets the node ask its peers for the keys when it can't fetch them.
     pub(crate) fn set_peers(&self, peers: &Arc<dyn NodeContext>) {
         let _first = self.peers.set(Arc::downgrade(peers));
     }
 
-    /// The keys in JSON, for another node; `null` if there are none.
+    /// Serializes the keys as JSON for another node, or `null` if there are none.
     pub(crate) fn to_json(&self) -> serde_json::Result<Vec<u8>> {
         let current = self.current.load();
         let shared = current.as_ref().and_then(|current| {
@@ -91,25 +91,25 @@ impl JwksKeys {
         serde_json::to_vec(&shared)
     }
 
-    /// The reason why no client could connect, as long as the node shouldn't get any because of it.
+    /// Returns the reason why no client could authenticate, as long as that should keep the node from being ready.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
         let current = self.current.load_full()?;
         let has_no_keys = current.is_only_source && !current.keys.is_loaded();
         let waits = has_no_keys && current.started_at.elapsed() < KEYLESS_TIMEOUT;
         waits.then(|| {
             format!(
-                "has no key for tokens yet, because `token.jwks_url` ({}) hasn't answered",
+                "has no token keys yet, because `token.jwks_url` ({}) hasn't responded",
                 masked_url(&current.url)
             )
         })
     }
 
-    /// The keys that are in use.
+    /// Returns the keys in use.
     pub(crate) fn keys(&self) -> Option<KeySet> {
         self.current.load().as_ref().map(|fetcher| fetcher.keys.clone())
     }
 
-    /// Ends what was fetched before, unless it is the same.
+    /// Installs the fetcher. The previous one stops unless it is the same.
     pub(crate) fn set(&self, next: Option<Arc<JwksFetcher>>) {
         self.current.store(next);
     }
@@ -133,8 +133,8 @@ impl Drop for JwksFetcher {
     }
 }
 
-/// Fetches the keys when their time has come, or when a token names one that isn't there. If the address can't be
-/// reached, the keys stay.
+/// Fetches the keys periodically, and when a token names an unknown key. If the URL is unreachable, the previous keys
+/// remain valid.
 async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
     let (mut logged_failure, masked) = (None, masked_url(&url));
     loop {
@@ -175,7 +175,7 @@ async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
     }
 }
 
-/// Takes the keys of another node that could still fetch them.
+/// Adopts the keys of another node that was able to fetch them.
 async fn fetch_from_peers(url: &str, keys: &KeySet, peers: &dyn NodeContext) {
     let responses = peers.query(ClusterQuery::TokenKeys, QueryTarget::All).await;
     for (node, response) in responses.responses {
@@ -191,13 +191,13 @@ async fn fetch_from_peers(url: &str, keys: &KeySet, peers: &dyn NodeContext) {
 async fn refresh(url: &str, keys: &KeySet) -> anyhow::Result<usize> {
     let (requested, url) = (keys.take_requested(), url.to_owned());
     let (sender, receiver) = oneshot::channel();
-    // The end of the node doesn't wait for a thread of its own, as it would for one of the runtime.
+    // Shutdown doesn't wait for a dedicated thread, whereas it would wait for a blocking thread of the runtime.
     tasks::spawn_optional_thread("token-keys", move || drop(sender.send(fetch(&url))))?;
-    let jwks = receiver.await.context("the thread that fetches failed")??;
+    let jwks = receiver.await.context("the JWKS fetch thread failed")??;
     Ok(keys.update(&jwks, requested)?)
 }
 
-/// The verifier for the tokens of a configuration, except those signed with `token.hmac_secret`.
+/// Builds the token verifier for a configuration, without the key from `token.hmac_secret`.
 pub(crate) fn verifier(config: &Config, fetched: Option<KeySet>) -> anyhow::Result<TokenVerifier> {
     let token = &config.token;
     let keys = token.keys.iter().enumerate().map(|(index, key)| {
@@ -219,7 +219,7 @@ pub(crate) fn verifier(config: &Config, fetched: Option<KeySet>) -> anyhow::Resu
     })
 }
 
-/// The verifier that a node of this configuration would have, with all keys. Fetches the published ones once.
+/// Builds the verifier that a node with this configuration would have, with all keys. Fetches the JWKS once.
 pub fn token_verifier(config: &Config) -> anyhow::Result<TokenVerifier> {
     let fetched = config.token.jwks_url.as_ref().map(|url| {
         let keys = KeySet::default();

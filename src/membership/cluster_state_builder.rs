@@ -1,4 +1,5 @@
-//! Turns a snapshot into the outlook that the cores get: the view with its placements, and whether to serve.
+//! Turns a membership snapshot into the cluster state for the state machines: the view, its placements, and whether to
+//! serve.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,25 +14,25 @@ use crate::ownership::view::{Member, View};
 use crate::protocol::ids::NodeName;
 use crate::protocol::time::Millis;
 
-/// How long a joining node waits until it knows all members. This is longer than the 1.5 s for
-/// which a member still lists its link to a dead peer.
+/// How long a joining node waits to discover all members. This is longer than the 1.5 s for which a member still
+/// reports its link to a dead peer.
 pub const DISCOVERY_TIMEOUT_MS: u64 = 2_000;
-/// How many rounds of gossip it waits at least: it takes a member as live once it has heard of it twice.
+/// The minimum of that wait in gossip rounds: a member counts as live only after two of its heartbeats have arrived.
 const DISCOVERY_ROUNDS_MIN: u64 = 4;
 
-/// Keeps the last placements: those of the view and of the planned view are needed again and again.
+/// Caches the most recent placements, because those of the view and of the planned view are needed repeatedly.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementCache {
     recent: Vec<(u64, u16, Arc<Placement>)>,
-    /// The last ring that was made. It is kept as long as it fits the views.
+    /// The last computed ring. It is reused as long as it covers the views.
     ring: Option<Ring>,
 }
 
-/// Placements kept: view and planned view, now and before the last change.
+/// Number of cached placements: the view and the planned view, before and after the last change.
 const PLACEMENTS_MAX: usize = 4;
 
 impl PlacementCache {
-    /// The placement of a view; computed only if it isn't among the last ones.
+    /// Returns the placement of a view, and computes it only on a cache miss.
     pub fn placement(&mut self, view: &View, slots: u16) -> Arc<Placement> {
         let hash = view.hash();
         let cached = self.recent.iter().position(|&(h, s, _)| (h, s) == (hash, slots));
@@ -50,8 +51,8 @@ impl PlacementCache {
     }
 }
 
-/// The outlook of a snapshot, without `names` and `has_older_nodes`. `fully_replicated` says whether everything that this node
-/// owns has its copies.
+/// Builds the cluster state for a snapshot, without `names` and `has_older_nodes`. `fully_replicated` is true if all
+/// slots that this node owns have all their replicas.
 fn build_cluster_state(
     snapshot: &Snapshot,
     slots: u16,
@@ -61,7 +62,7 @@ fn build_cluster_state(
     cache: &mut PlacementCache,
 ) -> ClusterState {
     let view = &snapshot.view;
-    // A node that can't write what it must gets no copies, and so doesn't join. It still tells what it has.
+    // A node whose disk has failed gets no snapshots, so it doesn't join. It still reports which data it has.
     let writable =
         snapshot.joining().filter(|member| member.metadata.headroom != Headroom::DiskFailed);
     let joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
@@ -97,7 +98,7 @@ fn build_cluster_state(
     }
 }
 
-/// Turns snapshots into outlooks, and says when there is a new one.
+/// Turns membership snapshots into cluster states, and detects when the state changes.
 #[derive(Debug)]
 pub struct ClusterStateBuilder {
     slots: u16,
@@ -106,30 +107,30 @@ pub struct ClusterStateBuilder {
     last: Option<Arc<ClusterState>>,
     incomplete_since: Option<Millis>,
     older_nodes: OlderNodes,
-    /// Members from before all nodes were down that this node hasn't seen since.
+    /// Members from before a full cluster outage that this node hasn't seen since.
     unseen: BTreeSet<NodeName>,
 }
 
 impl ClusterStateBuilder {
-    /// A lookout that has seen nothing yet.
+    /// Creates a builder that hasn't observed a snapshot yet.
     pub fn new(slots: u16, gate: ServingGate) -> Self {
         let (cache, older_nodes, unseen) = Default::default();
         Self { slots, gate, cache, last: None, incomplete_since: None, older_nodes, unseen }
     }
 
-    /// The node begins with the stable membership that it had before all nodes were down.
+    /// Restores the stable membership that the node had before a full cluster outage.
     pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
         self.unseen.clone_from(&stable);
         self.gate.restore(stable);
     }
 
-    /// The stable membership, in order.
+    /// The stable membership, sorted.
     pub fn stable_membership(&self) -> impl Iterator<Item = &NodeName> + Clone {
         self.gate.stable()
     }
 
-    /// Returns the outlook if it differs from the last one. Call this with each new snapshot and
-    /// about every 100 ms, because whether to serve also depends on time.
+    /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
+    /// ms, because whether to serve also depends on time.
     pub fn observe(
         &mut self,
         snapshot: &Snapshot,
@@ -154,7 +155,7 @@ impl ClusterStateBuilder {
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
             return None;
         }
-        // Most calls end above, so they don't copy the names of hundreds of nodes.
+        // Most calls return above, so they don't clone the names of hundreds of nodes.
         let names = snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone()));
         let state = Arc::new(ClusterState { names: names.collect(), ..state });
         self.last = Some(state.clone());
@@ -163,9 +164,8 @@ impl ClusterStateBuilder {
 }
 
 impl ClusterStateBuilder {
-    /// Whether this node must wait because it joins, and some member still looks for newer data than its own, or
-    /// isn't known here. Otherwise it would catch up with the others alone, turn `up`, and take the slots of the
-    /// rest.
+    /// Whether this node is joining and must wait, because a member is still recovering or hasn't been discovered.
+    /// Otherwise the node would catch up with only the known members, turn `up`, and take the slots of the rest.
     fn must_wait_for_members(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
         let is_joining = snapshot.me().is_some_and(|me| me.metadata.state <= MemberState::Joining);
         if is_joining && snapshot.has_recovering() {
@@ -265,15 +265,15 @@ mod tests {
         let mut builder = new_builder();
         let two = snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Up)]);
         let first = builder.observe(&two, true, Millis(0)).unwrap();
-        assert!(Arc::ptr_eq(&first.placement, &first.planned), "nobody joins");
+        assert!(Arc::ptr_eq(&first.placement, &first.planned), "no node is joining");
         assert!(builder.observe(&two, true, Millis(20_000)).is_none());
         let one = snapshot_with_states(&[("a", MemberState::Up)]);
         assert_eq!(builder.observe(&one, false, Millis(20_100)).unwrap().serving, Serving::No);
         assert!(builder.observe(&one, false, Millis(20_200)).is_none());
         let late = builder.observe(&one, false, Millis(23_100)).unwrap();
-        assert_eq!(late.serving, Serving::Degraded, "time alone is news");
+        assert_eq!(late.serving, Serving::Degraded, "elapsed time alone changes the state");
         let again = builder.observe(&two, false, Millis(23_200)).unwrap();
-        assert!(Arc::ptr_eq(&again.placement, &first.placement), "it was computed before");
+        assert!(Arc::ptr_eq(&again.placement, &first.placement), "the placement is cached");
     }
 
     #[test]
@@ -312,10 +312,18 @@ mod tests {
         assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3)]), Some(3));
         assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3), ("c", Joining, 3)]), Some(3));
         assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3), ("c", Up, 3)]), Some(3));
-        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 3)]), Some(2), "that is news");
+        assert_eq!(
+            factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 3)]),
+            Some(2),
+            "the state has changed"
+        );
         assert_eq!(factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 4)]), None);
         assert_eq!(factor(&[("a", Up, 3), ("b", Joining, 2), ("c", Up, 4)]), Some(3));
-        assert_eq!(factor(&[("a", Joining, 3), ("b", Joining, 2)]), Some(2), "there is no other");
+        assert_eq!(
+            factor(&[("a", Joining, 3), ("b", Joining, 2)]),
+            Some(2),
+            "all members are joining"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The configuration that the node gives to membership at its start.
+//! The configuration that the node passes to membership at startup.
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -13,65 +13,65 @@ use crate::memory::Headroom;
 use crate::protocol::ids::NodeId;
 use crate::tasks::Spawner;
 
-/// This node's identity, and how it finds the others.
+/// This node's identity, and how it discovers its peers.
 #[derive(Clone)]
 pub struct MembershipConfig {
     /// Name and incarnation.
     pub id: NodeId,
-    /// Must be greater than at every earlier start of this name: microseconds of the wall clock
-    /// will do. Of two incarnations of a name, the one with the greater generation counts. If the
-    /// clock was set back, the new incarnation counts only when the old one is taken as dead.
+    /// Must be larger than at every earlier start under this name; wall-clock microseconds work. Of two incarnations of
+    /// a name, the one with the larger generation wins. If the clock was set back, the new incarnation counts only
+    /// after the old one is declared dead.
     pub generation: u64,
-    /// The cluster's name; gossip of a cluster with another name is refused.
+    /// The cluster name. Gossip from a cluster with another name is refused.
     pub cluster: String,
-    /// The address at which peers reach this node; it is also its address in gossip.
+    /// The address at which peers reach this node. It is also its gossip address.
     pub link_address: SocketAddr,
-    /// Further addresses of this node: a seed with one of them is ignored.
+    /// Other addresses of this node. A seed with one of them is ignored.
     pub own_addresses: Vec<SocketAddr>,
     /// The URL at which clients reach this node; at most 256 bytes.
     pub client_url: String,
-    /// `HOST:PORT` of nodes to find the cluster by; none = this node starts a cluster.
+    /// The seed nodes, as `HOST:PORT`. If empty, this node bootstraps a new cluster.
     pub seeds: Vec<String>,
-    /// The newest version of peer frames that this node speaks; gossip tells it to the others.
+    /// The newest peer protocol version that this node supports. It is gossiped to the peers.
     pub protocol: u32,
-    /// How many nodes are to hold what is acknowledged, 1 or more. All nodes go by the least of their numbers.
+    /// The replication factor, 1 or more. The smallest value among all nodes applies.
     pub copies: u8,
     /// Number of slots in the cluster; the same on all nodes.
     pub slots: u16,
-    /// Share of the ring, 1 to 64.
+    /// This node's relative share of the ring, 1 to 64.
     pub weight: u16,
-    /// Which parts of a cluster that was cut apart serve.
+    /// Which sides of a network partition keep serving.
     pub partition: Partition,
-    /// The address at which PHP workers of GatewayWorker reach this node, if it serves them.
+    /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
-    /// `HOST:PORT` at which clients of Redis reach this node, if it serves them.
+    /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
     pub redis: Option<String>,
-    /// Whether this node begins by looking for newer data than its own: as [`facts::MemberState::Recovering`].
+    /// Whether this node starts as [`facts::MemberState::Recovering`] and first looks for data newer than its own.
     pub starts_recovering: bool,
-    /// How soon a silent node is taken as dead.
+    /// The failure detector's settings.
     pub detector: FailureDetector,
-    /// Looks up the names of seeds.
+    /// Resolves the host names of seeds.
     pub resolver: Resolver,
-    /// Finds the nodes behind the addresses of seeds.
+    /// Maps a seed address to the node that responded there.
     pub address_lookup: AddressLookup,
-    /// Starts the task of membership.
+    /// Spawns the membership task.
     pub spawner: Spawner,
 }
 
-/// How soon a silent node is taken as dead. With the defaults this takes 0.5 to 0.8 s, and no
-/// living node was taken as dead under CPU load.
+/// Settings of the phi accrual failure detector. With the defaults, a silent node is declared dead after 0.5 to 0.8 s,
+/// and no live node was declared dead under CPU load.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct FailureDetector {
-    /// Time between gossip rounds, default 100 ms. Use 200 to 250 ms with 100 nodes or more: the
-    /// traffic of each node grows with the number of nodes.
+    /// The interval between gossip rounds, default 100 ms. Use 200 to 250 ms with 100 nodes or more: each node's
+    /// traffic grows with the number of nodes.
     pub gossip_interval: Duration,
-    /// A node is suspect when it is silent for this many times the mean interval of its
-    /// heartbeats, default 8; 12 suits networks with pauses.
+    /// A node becomes suspect after a silence of this many times its mean heartbeat interval, default 8. Use 12 on
+    /// networks with latency spikes.
     pub phi_threshold: f64,
-    /// How much longer a suspect counts as live, default 200 ms.
+    /// How long a suspect node still counts as live, default 200 ms.
     pub suspicion_timeout: Duration,
-    /// How long gossip remembers dead nodes, default 5 min. After a longer partition, seeds and the
-    /// addresses of lost members bring the parts together.
+    /// How long gossip remembers dead nodes, default 5 min. After a longer partition, the sides reconnect through the
+    /// seeds and the addresses of lost members.
     pub dead_node_grace_period: Duration,
 }
 
@@ -112,8 +112,8 @@ impl MembershipConfig {
         }
     }
 
-    /// Whether this address is this node itself. A socket on 0.0.0.0 is also on every address of loopback, such
-    /// as 127.0.1.1, which Debian gives to a machine's own name.
+    /// Whether this address belongs to this node. A socket bound to 0.0.0.0 also listens on every loopback address,
+    /// such as 127.0.1.1, which Debian assigns to the host name.
     pub fn is_own_address(&self, address: SocketAddr) -> bool {
         let is_own = |own: &SocketAddr| {
             let is_wildcard = own.ip().is_unspecified() && own.port() == address.port();

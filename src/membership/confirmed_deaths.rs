@@ -1,7 +1,7 @@
-//! Decides whose process is gone. Pure; the roster calls it. When a connection to a member has
-//! ended, this node tries the member's port. The member is dead if no process or another one is
-//! there *and* its link is silent. Gossip calls the dead live for a while; the verdict outweighs
-//! that. A new link to the member, or a proof from it, withdraws the verdict.
+//! Confirms that a member's process is dead. Pure; the member tracker calls it. When a connection to a member closes,
+//! this node probes the member's port. The member is dead if no process or a different one listens there *and* its link
+//! is silent. Gossip reports a dead node as live for a while; the confirmation overrides that. A new link to the
+//! member, or a probe in which it authenticates, revokes the confirmation.
 use std::collections::BTreeMap;
 
 use super::config::FailureDetector;
@@ -10,10 +10,10 @@ use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::reachability::{PortStatus, ProbeResult};
 use crate::protocol::time::Millis;
 
-/// Minimum time for which a verdict stands.
+/// The minimum TTL of a confirmation.
 pub const TTL_MS_MIN: u64 = 5_000;
 
-/// The verdicts that stand: each says that a node is dead.
+/// The nodes that are currently confirmed dead.
 #[derive(Clone, Debug)]
 pub struct ConfirmedDeaths {
     ttl_ms: u64,
@@ -24,13 +24,13 @@ pub struct ConfirmedDeaths {
 struct ConfirmedDeath {
     node: NodeId,
     confirmed_at: Millis,
-    /// Whether its link was seen down since then: a link that works after that is a new one.
+    /// Whether its link has been seen down since the confirmation. A link that works after that is a new one.
     link_was_down: bool,
 }
 
 impl ConfirmedDeaths {
-    /// Starts without verdicts. A verdict stands for twice the time after which the slowest node
-    /// stops calling a dead one live.
+    /// Creates an empty set. The TTL of a confirmation is twice the time that the slowest node needs to detect a death
+    /// through gossip.
     pub fn new(detector: &FailureDetector) -> Self {
         let detection_time = detector.gossip_interval.mul_f64(detector.phi_threshold.max(1.0))
             + detector.suspicion_timeout;
@@ -38,7 +38,7 @@ impl ConfirmedDeaths {
         Self { ttl_ms: ttl_ms.max(TTL_MS_MIN), dead: BTreeMap::new() }
     }
 
-    /// Takes a finding. A `stalled` process believes no death: perhaps it only missed the answer itself.
+    /// Handles a probe result. A `stalled` process confirms no death, because it may have missed the response.
     pub fn handle_probe_result(&mut self, now: Millis, stalled: bool, result: &ProbeResult) {
         let node = &result.node;
         if result.port == PortStatus::Open(node.incarnation) {
@@ -51,8 +51,8 @@ impl ConfirmedDeaths {
         }
     }
 
-    /// Takes the peers with a working link now. Withdraws verdicts against those with a new link,
-    /// and drops old ones.
+    /// Takes the peers that currently have a working link. Revokes the confirmations of those with a new link, and
+    /// drops expired ones.
     pub fn observe(&mut self, now: Millis, linked: &[NodeId]) {
         let ttl_ms = self.ttl_ms;
         self.dead.retain(|_, decision| {
@@ -63,12 +63,12 @@ impl ConfirmedDeaths {
         });
     }
 
-    /// Whether a verdict stands against this incarnation.
+    /// Whether this incarnation is confirmed dead.
     pub fn is_dead(&self, node: Incarnation) -> bool {
         self.dead.contains_key(&node)
     }
 
-    /// The nodes that verdicts call dead.
+    /// The nodes that are confirmed dead.
     pub fn dead(&self) -> Vec<NodeId> {
         self.dead.values().map(|decision| decision.node.clone()).collect()
     }
@@ -109,7 +109,7 @@ mod tests {
         ProbeResult { node: bob(), port, link_responds: false }
     }
 
-    /// Verdicts with one against Bob, whose broken link is still listed.
+    /// Bob is confirmed dead, and his broken link is still listed.
     fn with_bob_dead() -> ConfirmedDeaths {
         let mut deaths = no_deaths();
         deaths.handle_probe_result(Millis(0), false, &probe_of_bob(PortStatus::Refused));
@@ -201,7 +201,7 @@ mod tests {
         deaths.observe(Millis(50), &[bob()]);
         assert_eq!(deaths.dead(), [bob()], "it is the old link, which isn't known to be broken");
         deaths.observe(Millis(100), &[live_member("bob", 8).id]);
-        assert_eq!(deaths.dead(), [bob()], "it is another incarnation's");
+        assert_eq!(deaths.dead(), [bob()], "the link belongs to another incarnation");
         deaths.observe(Millis(150), &[bob()]);
         assert_eq!(deaths.dead(), []);
     }

@@ -1,4 +1,5 @@
-//! Chooses addresses to gossip with that gossip itself doesn't know: those of seeds and lost members.
+//! Peer discovery: chooses which addresses to gossip with that chitchat doesn't know, namely those of seeds and lost
+//! members.
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ pub const PROBE_INTERVAL_MS: u64 = 1_000;
 /// Maximum number of addresses probed in one round.
 pub const PROBES_MAX: usize = 8;
 
-/// Chooses among the unknown addresses in turn.
+/// Schedules probes of the unknown addresses, round-robin.
 #[derive(Clone, Debug)]
 pub struct Discovery {
     alone_interval_ms: u64,
@@ -26,7 +27,7 @@ impl Discovery {
         Self { alone_interval_ms, due_at: Millis(0), cursor: 0 }
     }
 
-    /// The addresses to gossip with now: at most [`PROBES_MAX`], in turn.
+    /// Returns the addresses to gossip with now: at most [`PROBES_MAX`], round-robin.
     pub fn due_addresses(&mut self, now: Millis, snapshot: &Snapshot) -> Vec<SocketAddr> {
         let unknown = snapshot.dial_targets.iter().filter(|target| target.id.is_none());
         let addresses: Vec<SocketAddr> = unknown.map(|target| target.address).collect();

@@ -1,5 +1,5 @@
-//! The gossip task: runs chitchat, starts it again if it ends, feeds the roster and publishes its
-//! snapshots. It decides nothing.
+//! The gossip task. It runs chitchat, restarts it if it exits, feeds the member tracker and publishes the tracker's
+//! snapshots. It makes no decisions.
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -27,21 +27,21 @@ use crate::protocol::ids::NodeId;
 use crate::protocol::reachability::ProbeResult;
 use crate::protocol::time::Millis;
 
-/// Number of heartbeat intervals from which the detector takes the mean.
+/// Number of heartbeat intervals over which the failure detector takes the mean.
 const SAMPLING_WINDOW_SIZE: usize = 100;
-/// The detector leaves longer intervals out: they say nothing about how often a node is heard from. It would
-/// call living nodes dead if it left out those of usual length, so the bound is at least as many rounds as
-/// [`SAMPLE_ROUNDS_MIN`].
+/// The failure detector discards longer intervals, because they don't reflect a node's heartbeat rate. Discarding
+/// normal intervals would make it declare live nodes dead, so the effective bound is at least [`SAMPLE_ROUNDS_MIN`] gossip
+/// rounds.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// A node may be heard from only every few rounds, because each node speaks to few others in a round.
+/// A node's heartbeat may arrive only every few rounds, because each node gossips with few peers per round.
 const SAMPLE_ROUNDS_MIN: u32 = 5;
-/// Pause before gossip that ended is started again: short enough that peers don't take this node as
-/// dead, long enough to log the failure and not to spin.
+/// Delay before chitchat is restarted. It is short enough that peers don't declare this node dead, and long enough to
+/// log the failure and avoid a busy loop.
 const RESTART_DELAY: Duration = Duration::from_millis(150);
-/// How many peers this node tells at once that it leaves; they tell the others.
+/// Maximum number of peers that this node notifies directly when it leaves. They gossip it to the rest.
 const LEAVE_FANOUT_MAX: usize = 32;
 
-/// Everything that the gossip task works with.
+/// The configuration and channels of the gossip task.
 pub(super) struct GossipContext {
     pub(super) config: MembershipConfig,
     pub(super) transport: ChannelTransport,
@@ -63,12 +63,12 @@ pub(super) struct GossipTask {
     started_at: Instant,
     generation: u64,
     live_nodes: LiveNodes,
-    /// Findings that the roster hasn't got yet.
+    /// Probe results that haven't been passed to the member tracker yet.
     probe_results: Vec<ProbeResult>,
     discovery: Discovery,
 }
 
-/// Why a run of chitchat ended.
+/// Why chitchat exited.
 enum GossipExit {
     Stopped,
     Failed,
@@ -116,7 +116,7 @@ impl GossipTask {
                 }
             };
             if let Ok(handle) = handle {
-                // The termination watcher has told the result already, or nobody needs it.
+                // The termination watcher has already reported the result, or it isn't needed.
                 let _ = handle.shutdown().await;
             }
             if matches!(exit, GossipExit::Stopped) || self.context.transport.is_closed().await {
@@ -165,12 +165,12 @@ impl GossipTask {
         .await
     }
 
-    /// Follows one run of chitchat until it ends or this task is stopped.
+    /// Handles events until chitchat exits or this task is stopped.
     async fn supervise(&mut self, handle: &ChitchatHandle) -> GossipExit {
         let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         live.mark_changed();
-        // The watcher above reports changes only at this node's next gossip round. This event tells
-        // at once that a node leaves.
+        // The watcher above reports changes only at this node's next gossip round. This subscription reports
+        // immediately that a node is leaving.
         let state_changed = Arc::new(Notify::new());
         let notify = |chitchat: &mut Chitchat| {
             let changed = Arc::clone(&state_changed);
@@ -186,7 +186,7 @@ impl GossipTask {
         let stop = self.context.stop.clone();
         loop {
             let mut is_tick = false;
-            // A source whose other end is gone is skipped. All arms are cancel-safe.
+            // An arm whose sender was dropped is skipped. All arms are cancel-safe.
             tokio::select! {
                 () = stop.cancelled() => return GossipExit::Stopped,
                 result = &mut terminated => {
@@ -210,7 +210,7 @@ impl GossipTask {
             if !is_tick {
                 self.member_tracker.mark_changed(now);
             }
-            // A death can't wait. That a lifeline was made can.
+            // A possible death is handled immediately. A new liveness connection can wait.
             let is_urgent = self.probe_results.iter().any(|result| !result.link_responds);
             if !self.member_tracker.is_throttled(now) || is_urgent {
                 self.publish(true);
@@ -232,7 +232,7 @@ impl GossipTask {
         let seeds = self.context.seeds.borrow_and_update();
         let recovering = *self.context.state.borrow() == MemberState::Recovering;
         if !seeds.has_remote && !recovering && !self.snapshots.borrow().has_recovering() {
-            // Every name turned out to be this node, so this node starts a cluster.
+            // Every seed name resolved to this node, so it bootstraps a new cluster.
             metadata::advance_state(&self.context.state, MemberState::Up);
         }
         let snapshot = self.member_tracker.observe(
@@ -259,7 +259,7 @@ impl GossipTask {
         }
     }
 
-    /// Gossips this node's facts if they have changed.
+    /// Gossips this node's metadata if it has changed.
     async fn announce_metadata(&self, handle: &ChitchatHandle, announced: &mut MemberMetadata) {
         let metadata = &self.member_tracker.me().metadata;
         if metadata == announced {
@@ -268,7 +268,7 @@ impl GossipTask {
         handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();
-                // A value that stays the same isn't sent again.
+                // Chitchat doesn't resend an unchanged value.
                 state.set(metadata::LINKS, metadata.encode_links());
                 state.set(metadata::UNLINKED, metadata.encode_unlinked());
                 state.set(metadata::MEMBER_DIGEST, metadata.encode_member_digest());
@@ -283,14 +283,14 @@ impl GossipTask {
             let snapshot = self.snapshots.borrow().clone();
             let peers = snapshot.members.iter().filter(|member| member.id != snapshot.me);
             for peer in peers.take(LEAVE_FANOUT_MAX) {
-                // Fails only if chitchat has ended.
+                // Fails only if chitchat has exited.
                 let _ = handle.gossip(peer.address);
             }
         }
         *announced = metadata.clone();
     }
 
-    /// Gossips this node's room if it has changed.
+    /// Gossips this node's headroom if it has changed.
     async fn announce_headroom(&mut self, handle: &ChitchatHandle, announced: &mut Headroom) {
         let headroom = *self.context.headroom.borrow_and_update();
         if std::mem::replace(announced, headroom) != headroom {
@@ -299,7 +299,7 @@ impl GossipTask {
         }
     }
 
-    /// Gossips which gateways in PHP are registered at this node, if that has changed.
+    /// Gossips the PHP gateways registered with this node if they have changed.
     async fn announce_gateways(
         &mut self,
         handle: &ChitchatHandle,
@@ -313,12 +313,12 @@ impl GossipTask {
         }
     }
 
-    /// Gossips with seeds and lost members, which chitchat doesn't know of.
+    /// Gossips with seeds and lost members, which chitchat doesn't know.
     fn probe_unknown_addresses(&mut self, handle: &ChitchatHandle) {
         let now = self.now();
         let snapshot = self.snapshots.borrow().clone();
         for address in self.discovery.due_addresses(now, &snapshot) {
-            // Fails only if chitchat has ended.
+            // Fails only if chitchat has exited.
             let _ = handle.gossip(address);
         }
     }

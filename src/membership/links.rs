@@ -1,4 +1,4 @@
-//! This node's report of its links: the peers with a working one, by the hash of their names.
+//! The links that this node gossips: the name hashes of the peers with a working link.
 use std::collections::BTreeMap;
 
 use super::metadata::LINKS_MAX;
@@ -6,11 +6,11 @@ use crate::ownership::view::NameHash;
 use crate::protocol::ids::{NodeId, NodeName};
 use crate::protocol::time::Millis;
 
-/// How long a link must be down to be reported as broken. The detector drops a dead node sooner, so
-/// a crash doesn't cost the living nodes their place in the view.
+/// How long a link must be down to be reported as broken. The failure detector drops a dead node sooner, so a crash
+/// doesn't remove the surviving nodes from the view.
 pub const BROKEN_AFTER_MS: u64 = 1_500;
 
-/// Remembers which links work, and which worked until a short time ago.
+/// Tracks which links work, and which worked until recently.
 #[derive(Clone, Debug, Default)]
 pub struct LinkReport {
     /// When the link was first seen down; `None` while it works.
@@ -18,7 +18,7 @@ pub struct LinkReport {
 }
 
 impl LinkReport {
-    /// Notes which peers have a working link now, and returns the sorted report.
+    /// Records which peers currently have a working link, and returns the sorted report.
     pub fn observe(&mut self, now: Millis, linked: &[NodeId]) -> Vec<NameHash> {
         for lost_at in self.lost_at.values_mut() {
             lost_at.get_or_insert(now);

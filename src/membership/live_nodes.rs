@@ -1,5 +1,5 @@
-//! The nodes that chitchat calls live, in the form that the roster takes. The gossip task calls
-//! this; the facts of a node are read again only when they change.
+//! Converts the nodes that chitchat reports as live into the input of the member tracker. The gossip task calls this. A
+//! node's metadata is parsed again only when it changes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,17 +11,16 @@ use super::metadata::MemberMetadata;
 use super::snapshot::LiveMember;
 use crate::protocol::ids::NodeId;
 
-/// The nodes that chitchat calls live.
+/// The nodes that chitchat reports as live.
 #[derive(Default)]
 pub(super) struct LiveNodes {
     pub(super) observations: Vec<MemberObservation>,
-    /// For each node, the version at which its facts were read, and the result; `None` if they
-    /// couldn't be read.
+    /// For each node, the version at which its metadata was parsed, and the result; `None` if it was invalid.
     cache: BTreeMap<ChitchatId, (u64, Option<MemberObservation>)>,
 }
 
 impl LiveNodes {
-    /// Takes the live nodes from chitchat, and warns of those that belong to another cluster.
+    /// Takes the live nodes from chitchat, and warns about those that belong to another cluster.
     pub(super) fn update(
         &mut self,
         states: &BTreeMap<ChitchatId, NodeState>,

@@ -1,5 +1,5 @@
-//! Decides which nodes are live: one incarnation of each name. A node that gossip drops stays live
-//! a little longer, unless it is known to be dead.
+//! Decides which nodes are live, with one incarnation per name. A node that gossip drops stays live for the suspicion
+//! timeout, unless it is confirmed dead.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::protocol::time::Millis;
 /// member from filling the memory of the others.
 pub const MEMBERS_MAX: usize = 2_048;
 
-/// A process that gossip calls live.
+/// A process that gossip reports as live.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberObservation {
-    /// Greater for a later start of the same name.
+    /// Larger for a later start under the same name.
     pub generation: u64,
     /// The process as a member.
     pub member: Arc<LiveMember>,
@@ -27,7 +27,7 @@ struct TrackedMember {
     missing_since: Option<Millis>,
 }
 
-/// Remembers which nodes are live.
+/// Tracks which nodes are live.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     suspicion_timeout_ms: u64,
@@ -35,13 +35,13 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Starts without live nodes. A node that gossip drops is held for `suspicion_timeout_ms`.
+    /// Starts without live nodes. A node that gossip drops stays live for `suspicion_timeout_ms`.
     pub fn new(suspicion_timeout_ms: u64) -> Self {
         Self { suspicion_timeout_ms, members: BTreeMap::new() }
     }
 
-    /// Takes the nodes that gossip calls live, and returns those that died. While this process is
-    /// `stalled`, no node dies of silence. A node with a verdict is dead, whatever gossip says.
+    /// Takes the nodes that gossip reports as live, and returns those that died. While this process is `stalled`, no
+    /// node is declared dead for being silent. A confirmed death overrides gossip.
     pub fn observe(
         &mut self,
         now: Millis,
@@ -79,7 +79,7 @@ impl Liveness {
         died
     }
 
-    /// Notes a sighting. An older incarnation never replaces a later one that is still held.
+    /// Records an observation. An older incarnation never replaces a newer one that is still tracked.
     fn record(&mut self, name: &NodeName, observation: &MemberObservation) {
         match self.members.get_mut(name) {
             Some(tracked) if tracked.observation.generation <= observation.generation => {
@@ -117,7 +117,7 @@ mod tests {
         liveness.live().map(id).collect()
     }
 
-    /// Observes without any verdict.
+    /// Observes with no confirmed deaths.
     fn observe(
         liveness: &mut Liveness,
         now: Millis,
@@ -155,7 +155,7 @@ mod tests {
         observe(&mut liveness, Millis(100), false, &[]);
         observe(&mut liveness, Millis(290), false, &[observation("a", 1)]);
         assert!(observe(&mut liveness, Millis(400), false, &[]).is_empty());
-        assert_eq!(live(&liveness), only_a(), "the hold begins anew");
+        assert_eq!(live(&liveness), only_a(), "the suspicion timeout restarts");
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! The roster: makes a snapshot from gossip and links. Pure: the gossip task calls it with its
-//! inputs and the time.
+//! Builds membership snapshots from gossip and links. Pure: the gossip task passes in the inputs and the time.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,50 +24,50 @@ use crate::protocol::time::Millis;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of lost members whose addresses are tried again, so that a long partition heals
-/// without seeds.
+/// Maximum number of lost members whose addresses are retried, so that a long partition heals without seeds.
 pub const LOST_MEMBERS_MAX: usize = 64;
-/// In a cluster of up to so many nodes, all gossip the list of their links. It is the surer one, because a node that has
-/// just been found is linked with nobody yet. In larger clusters, these lists would be most of what is gossiped.
+/// In a cluster of up to this many nodes, each node gossips the full list of its links. That list is more reliable than
+/// the list of missing links, because a newly discovered node has no links yet. In larger clusters, the full lists
+/// would dominate the gossip traffic.
 pub const FULL_LINK_LIST_NODES_MAX: usize = 100;
-/// How long they are tried again.
+/// How long the address of a lost member is retried.
 pub const LOST_MEMBER_TTL_MS: u64 = 3_600_000;
-/// For this long after its inputs have changed, the roster wants to make a snapshot at each tick. All its short waits are
-/// over by then.
+/// For this long after an input has changed, the tracker builds a snapshot at every tick. All its short timers have
+/// expired by then.
 const ACTIVE_PERIOD_MS: u64 = 2_500;
-/// After that, this is the pause between two snapshots. Each one looks at all members.
+/// The interval between snapshots after the active period. Each snapshot scans all members.
 const IDLE_INTERVAL_MS: u64 = 500;
-/// With more members than this, even news waits for the next snapshot, so that one serves for much of it. Otherwise the
-/// nodes of a large cluster that starts would be too busy with snapshots to answer each other.
+/// With more members than this, even changes wait for the next snapshot, so that one snapshot covers many of them.
+/// Otherwise the nodes of a large cluster would be too busy with snapshots at startup to respond to each other.
 const THROTTLE_THRESHOLD: usize = 20;
-/// How long it waits for each further member, but half a round of gossip at most.
+/// The delay added for each member above the threshold. The total is capped at half a gossip round.
 const THROTTLE_MS_PER_MEMBER: u64 = 10;
 
-/// The inputs that the gossip task has at one moment.
+/// The inputs for one snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Inputs<'a> {
-    /// The nodes that gossip calls live; this node itself may be missing.
+    /// The nodes that gossip reports as live. This node itself may be missing.
     pub observations: &'a [MemberObservation],
     /// Peers with a working link.
     pub linked: &'a [NodeId],
-    /// The findings since the last call, about members whose connection ended.
+    /// The probe results since the last call, for members whose connection closed.
     pub probe_results: &'a [ProbeResult],
     /// The known addresses of the seeds.
     pub seeds: &'a Seeds,
-    /// The stage of this node's life.
+    /// This node's lifecycle state.
     pub state: MemberState,
-    /// Whether gossip runs.
+    /// Whether gossip is running.
     pub healthy: bool,
 }
 
-/// The process that was lost at an address, and when.
+/// The incarnation that was lost at an address, and when.
 #[derive(Clone, Copy, Debug)]
 struct LostMember {
     node: Incarnation,
     lost_at: Millis,
 }
 
-/// Remembers what the next snapshot needs of the past.
+/// Tracks the members over time and builds snapshots.
 #[derive(Debug)]
 pub struct MemberTracker {
     me: Arc<LiveMember>,
@@ -80,18 +79,18 @@ pub struct MemberTracker {
     rejoin_barrier: RejoinBarrier,
     links: LinkReport,
     view_tracker: ViewTracker,
-    /// Only if `partition` is `majority`.
+    /// `Some` only if `partition` is `majority`.
     quorum: Option<Quorum>,
     address_lookup: AddressLookup,
     lost: BTreeMap<SocketAddr, LostMember>,
-    /// When the last snapshot was made.
+    /// When the last snapshot was built.
     last_snapshot_at: Millis,
-    /// When an input or the snapshot has changed last.
+    /// When an input or the snapshot last changed.
     last_change_at: Millis,
 }
 
 impl MemberTracker {
-    /// A roster that holds this node alone.
+    /// Creates a tracker that knows only this node.
     pub fn new(config: &MembershipConfig) -> Self {
         let millis = |duration: std::time::Duration| duration.as_millis() as u64;
         let gossip_interval_ms = millis(config.detector.gossip_interval);
@@ -118,12 +117,12 @@ impl MemberTracker {
         }
     }
 
-    /// This node, with the facts that it gossips.
+    /// This node, with the metadata that it gossips.
     pub fn me(&self) -> &LiveMember {
         &self.me
     }
 
-    /// Notes that an input or the snapshot has changed.
+    /// Records that an input or the snapshot has changed.
     pub fn mark_changed(&mut self, now: Millis) {
         self.last_change_at = now;
     }
@@ -142,8 +141,7 @@ impl MemberTracker {
             }
     }
 
-    /// Makes the snapshot of this moment. This or [`MemberTracker::is_throttled`] must be called at least every
-    /// [`super::stall::TICK_MS`].
+    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`super::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.last_snapshot_at = now;
         let was_late = self.stall_detector.observe(now);
@@ -189,16 +187,17 @@ impl MemberTracker {
         }
     }
 
-    /// Notes that gossip starts again after `outage_ms` without it: at first it knows no live node,
-    /// but none has died.
+    /// Records that gossip restarts after being down for `outage_ms`. At first it reports no live nodes, although none
+    /// has died.
     pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
         self.stall_detector.record_outage(now, outage_ms);
     }
 
-    /// Brings up to date what this node gossips of itself.
+    /// Updates the metadata that this node gossips about itself.
     fn update_own_metadata(&mut self, now: Millis, inputs: Inputs<'_>, others: &[Arc<LiveMember>]) {
         let linked = self.links.observe(now, inputs.linked);
-        // Those that this node takes for dead are among them, if gossip still calls them live: others may reach them.
+        // This includes nodes that this node considers dead but gossip still reports as live: other nodes may reach
+        // them.
         let seen = inputs.observations.iter().map(|observation| &observation.member).chain(others);
         let up = seen.filter(|member| {
             member.metadata.state == MemberState::Up
@@ -208,7 +207,8 @@ impl MemberTracker {
         let names: BTreeSet<NameHash> = up.map(|member| NameHash::of(&member.id.name)).collect();
         let unlinked: Vec<NameHash> =
             names.into_iter().filter(|name| linked.binary_search(name).is_err()).collect();
-        // As long as an earlier version is there, all go by the lists that it knows. Otherwise it would have another view.
+        // While an older version is in the cluster, all nodes use the full lists that it understands. Otherwise it
+        // would compute a different view.
         let all_support_unlinked = others.iter().all(|member| member.metadata.unlinked.is_some());
         let links = if all_support_unlinked && others.len() >= FULL_LINK_LIST_NODES_MAX {
             vec![]
@@ -273,7 +273,7 @@ impl MemberTracker {
         majority
     }
 
-    /// The live members of this cluster, by name. The entry of this node doesn't come from gossip.
+    /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
     fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
         for dead in self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths)
         {
@@ -312,8 +312,8 @@ impl MemberTracker {
         replacement.map(|observation| observation.member.clone())
     }
 
-    /// Whether a member belongs to this cluster. If it has another number of slots, it doesn't, even if it
-    /// names the same cluster.
+    /// Whether a member belongs to this cluster. A member with a different number of slots doesn't, even if it has the
+    /// same cluster name.
     pub fn is_same_cluster(&self, member: &LiveMember) -> bool {
         self.me.metadata.slots == member.metadata.slots
     }

@@ -1,4 +1,4 @@
-//! The facts that a member gossips of itself: rarely changed, and under 1 KiB beside the lists of nodes.
+//! The metadata that a member gossips about itself. It rarely changes, and is under 1 KiB without the lists of nodes.
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddrV4;
@@ -12,27 +12,27 @@ use crate::ownership::quorum::{NAMES_MAX, Names};
 use crate::ownership::view::{IncarnationHash, Links, NameHash};
 use crate::protocol::ids::Incarnation;
 
-/// Longest client URL in bytes: it travels to every node.
+/// Maximum length of the client URL in bytes, because it is gossiped to every node.
 pub const URL_BYTES_MAX: usize = 256;
-/// Longest `HOST:PORT` in bytes: the longest name of DNS, and a port.
+/// Maximum length of a `HOST:PORT` in bytes: the longest DNS name plus a port.
 const ADDRESS_BYTES_MAX: usize = 260;
-/// Greatest weight. A node then has 64 × 256 entries on the ring; a larger ring would take long to compute.
+/// Maximum weight. A node then has 64 × 256 entries on the ring; a larger ring would be slow to compute.
 pub const WEIGHT_MAX: u16 = 64;
-/// Maximum number of entries in a member's list of links, and in its list of nodes that it waits
-/// for: the gossip codec would corrupt a value longer than 64 KiB.
+/// Maximum number of entries in a member's list of links, and in its list of distrusted nodes. The gossip codec would
+/// corrupt a value longer than 64 KiB.
 pub const LINKS_MAX: usize = 4_096;
 
-/// The stage of a node's life. A node only moves on to later ones.
+/// A node's lifecycle state. A node only advances to later states.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberState {
-    /// The node has data of an earlier start, and looks for the nodes whose data may be newer. Earlier versions
-    /// can't read this, so they don't see the node yet.
+    /// The node has data from a previous run and looks for nodes whose data may be newer. Older versions can't parse
+    /// this state, so they don't see the node yet.
     Recovering,
-    /// The node learns: the others give it copies of what it will own.
+    /// The node is a learner: its peers send it snapshots of the slots that it will own.
     Joining,
     /// The node may be in views.
     Up,
-    /// The node is out of all views and still answers.
+    /// The node is out of all views but still responds.
     Leaving,
 }
 
@@ -56,55 +56,56 @@ pub(super) fn advance_state(state: &watch::Sender<MemberState>, new_state: Membe
     });
 }
 
-/// The facts that a member gossips of itself. Its name and link address aren't among them: they are
-/// its identity in gossip.
+/// The metadata that a member gossips about itself. Its name and link address aren't included: they are its gossip
+/// identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberMetadata {
     /// Its incarnation.
     pub incarnation: Incarnation,
     /// The URL at which clients reach it.
     pub client_url: String,
-    /// The stage of its life.
+    /// Its lifecycle state.
     pub state: MemberState,
-    /// The peers that it has a working link to, sorted. Empty in a large cluster, where all members read `unlinked`.
+    /// The peers that it has a working link to, sorted. Empty in a large cluster in which all members support
+    /// `unlinked`.
     pub links: Vec<NameHash>,
-    /// The `up` members that it has no working link to, sorted. Earlier versions don't gossip this.
+    /// The `up` members that it has no working link to, sorted. Older versions don't gossip this.
     pub unlinked: Option<Vec<NameHash>>,
-    /// How many members it knows, without those that join. Earlier versions don't gossip this.
+    /// A digest of the members that it knows, excluding joining ones. Older versions don't gossip this.
     pub member_digest: Option<MemberDigest>,
-    /// The nodes that it saw leave the view and waits for, sorted. Empty if it doesn't gossip this list.
+    /// The nodes that it saw leave the view and doesn't trust again yet, sorted. Empty if it doesn't gossip this list.
     pub distrusted: Vec<IncarnationHash>,
-    /// The stable memberships that it counts; empty unless its `partition` is `majority`.
+    /// The stable memberships that it counts. Empty unless its `partition` is `majority`.
     pub stable_memberships: BTreeSet<Names>,
-    /// The newest version of peer frames that it speaks.
+    /// The newest peer protocol version that it supports.
     pub protocol: u32,
-    /// The number of copies that it is set to. All go by the least.
+    /// Its configured replication factor. The smallest value among the members applies.
     pub copies: u8,
-    /// Its number of slots. A member with another number belongs to another cluster.
+    /// Its number of slots. A member with a different number belongs to another cluster.
     pub slots: u16,
-    /// Its share of the ring.
+    /// Its relative share of the ring.
     pub weight: u16,
     /// Whether it has memory for more data. A member that doesn't gossip this has enough.
     pub headroom: Headroom,
-    /// The address at which PHP workers of GatewayWorker reach it, if it serves them.
+    /// The address at which GatewayWorker's PHP workers reach it, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
-    /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
+    /// The `HOST:PORT` at which Redis clients reach it, if it serves them.
     pub redis: Option<String>,
-    /// The gateways in PHP that are registered at it.
+    /// The PHP gateways that are registered with it.
     pub gateways: Vec<SocketAddrV4>,
 }
 
-/// Tells a joining node whether it knows all members that another one knows.
+/// A digest of a set of members. A joining node compares digests to check that it knows every member that a peer knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemberDigest {
-    /// How many there are, without those that join.
+    /// The number of members, excluding joining ones.
     pub count: u32,
-    /// The sum of the hashes of their names.
+    /// The wrapping sum of their name hashes.
     pub hash_sum: u32,
 }
 
 impl MemberDigest {
-    /// Counts these members.
+    /// Computes the digest of these members.
     pub fn of(names: impl Iterator<Item = NameHash>) -> Self {
         names.fold(Self::default(), |digest, name| Self {
             count: digest.count + 1,
@@ -112,22 +113,22 @@ impl MemberDigest {
         })
     }
 
-    /// Whether it may count a member that `other` doesn't.
+    /// Whether this digest may cover a member that `other` doesn't.
     pub fn exceeds(self, other: Self) -> bool {
         self.count > other.count || (self.count == other.count && self != other)
     }
 }
 
-/// Why the facts of a node can't be used. Until they can, the node doesn't count as a member.
+/// An error in a node's metadata. The node doesn't count as a member until its metadata is valid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MetadataError {
-    /// The fact hasn't arrived yet, or the member doesn't gossip it.
+    /// The key hasn't arrived yet, or the member doesn't gossip it.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// The value of the fact can't be read.
-    #[error("{key} is {value:?}, which this version can't read")]
+    /// The value can't be parsed.
+    #[error("{key} is {value:?}, which this version can't parse")]
     Invalid {
-        /// The key of the fact.
+        /// The gossip key.
         key: &'static str,
         /// The first characters of the value.
         value: String,
@@ -136,31 +137,31 @@ pub enum MetadataError {
 
 const INCARNATION: &str = "id";
 const CLIENT_URL: &str = "url";
-/// Key of the state in gossip.
+/// Gossip key of the state.
 pub(super) const STATE: &str = "state";
-/// Key of the list of links in gossip.
+/// Gossip key of the list of links.
 pub(super) const LINKS: &str = "links";
-/// Key of the list of missing links in gossip.
+/// Gossip key of the list of missing links.
 pub(super) const UNLINKED: &str = "unlinked";
-/// Key of the census in gossip.
+/// Gossip key of the member digest.
 pub(super) const MEMBER_DIGEST: &str = "census";
-/// Key of the list of nodes that the member waits for, in gossip.
+/// Gossip key of the list of distrusted nodes.
 pub(super) const DISTRUSTED: &str = "awaits";
 const PROTOCOL: &str = "proto";
 const COPIES: &str = "copies";
 const SLOTS: &str = "slots";
 const WEIGHT: &str = "weight";
-/// Key of the stable memberships in gossip.
+/// Gossip key of the stable memberships.
 pub(super) const STABLE_MEMBERSHIPS: &str = "stable";
-/// Key of the room in gossip.
+/// Gossip key of the headroom.
 pub(super) const HEADROOM: &str = "room";
 const GATEWAYWORKER: &str = "gatewayworker";
 const REDIS: &str = "redis";
-/// Key of the gateways in PHP in gossip.
+/// Gossip key of the PHP gateways.
 pub(super) const GATEWAYS: &str = "gateways";
 
 impl MemberMetadata {
-    /// The keys and values that gossip carries.
+    /// Encodes the metadata as gossip key-value pairs.
     pub fn to_pairs(&self) -> Vec<(String, String)> {
         let mut pairs = vec![
             (INCARNATION, self.incarnation.to_string()),
@@ -197,24 +198,24 @@ impl MemberMetadata {
         pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
-    /// The value of the state's key.
+    /// Encodes the value of [`STATE`].
     pub(super) fn encode_state(&self) -> &'static str {
         self.state.as_str()
     }
 
-    /// The value of the links' key.
+    /// Encodes the value of [`LINKS`].
     pub(super) fn encode_links(&self) -> String {
         encode_list(self.links.iter().map(|link| link.0))
     }
 
-    /// The value of the key for missing links.
+    /// Encodes the value of [`UNLINKED`].
     pub(super) fn encode_unlinked(&self) -> String {
         encode_list(
             self.unlinked.iter().flatten().map(|link| link.0).collect::<Vec<_>>().into_iter(),
         )
     }
 
-    /// The value of the census' key.
+    /// Encodes the value of [`MEMBER_DIGEST`].
     pub(super) fn encode_member_digest(&self) -> String {
         let MemberDigest { count, hash_sum } = self.member_digest.unwrap_or_default();
         encode_list([count, hash_sum].into_iter())
@@ -228,12 +229,12 @@ impl MemberMetadata {
         }
     }
 
-    /// The value of the key for the nodes that the member waits for.
+    /// Encodes the value of [`DISTRUSTED`].
     pub(super) fn encode_distrusted(&self) -> String {
         encode_list(self.distrusted.iter().map(|node| node.0))
     }
 
-    /// The value of the key for the stable memberships: lists of names with commas between them.
+    /// Encodes the value of [`STABLE_MEMBERSHIPS`]: comma-separated lists of name hashes.
     pub(super) fn encode_stable_memberships(&self) -> String {
         let lists = self
             .stable_memberships
@@ -242,7 +243,7 @@ impl MemberMetadata {
         lists.collect::<Vec<_>>().join(",")
     }
 
-    /// Reads the facts from gossip; skips unknown keys.
+    /// Parses the metadata from gossip key-value pairs. Unknown keys are ignored.
     pub fn parse<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Result<Self, MetadataError> {
         let required = |key: &'static str| value_of(key).ok_or(MetadataError::Missing(key));
         let client_url = required(CLIENT_URL)?;
@@ -279,7 +280,7 @@ impl MemberMetadata {
             slots: parse_number(SLOTS, required(SLOTS)?)?,
             weight,
             headroom: value_of(HEADROOM).map_or(Headroom::Enough, parse_headroom),
-            // Workers can't be told any other address.
+            // Workers can only be given an IPv4 address, so any other value is ignored.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),
             gateways: parse_gateways(value_of(GATEWAYS).unwrap_or("")),
@@ -287,7 +288,7 @@ impl MemberMetadata {
     }
 }
 
-/// The value of the room's key.
+/// Encodes the value of [`HEADROOM`].
 pub(super) fn encode_headroom(headroom: Headroom) -> &'static str {
     match headroom {
         Headroom::Enough => "enough",
@@ -297,17 +298,17 @@ pub(super) fn encode_headroom(headroom: Headroom) -> &'static str {
     }
 }
 
-/// The value of the gateways' key: their addresses, with commas between them.
+/// Encodes the addresses of PHP gateways as a comma-separated list.
 pub fn encode_gateways(gateways: &[SocketAddrV4]) -> String {
     gateways.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Leaves out what isn't an address: workers can't be told of it.
+/// Skips entries that aren't IPv4 addresses, because workers can't be given those.
 fn parse_gateways(text: &str) -> Vec<SocketAddrV4> {
     text.split(',').filter_map(|address| address.parse().ok()).collect()
 }
 
-/// An unknown word comes from a later version and means even less room, so it counts as `Exhausted`.
+/// An unknown value comes from a newer version and means even less headroom, so it counts as `Headroom::Exhausted`.
 fn parse_headroom(text: &str) -> Headroom {
     Headroom::ALL
         .into_iter()
@@ -330,7 +331,7 @@ fn parse_state(text: &str) -> Result<MemberState, MetadataError> {
     state.ok_or_else(|| invalid_value(STATE, text))
 }
 
-/// Writes a list for gossip: eight hexadecimal digits for each entry.
+/// Encodes a list for gossip, with eight hexadecimal digits per entry.
 fn encode_list(list: impl ExactSizeIterator<Item = u32>) -> String {
     let mut text = String::with_capacity(8 * list.len());
     for entry in list.take(LINKS_MAX) {
@@ -358,7 +359,7 @@ fn parse_list<T: Ord>(
     Ok(list)
 }
 
-/// Nothing, if a later version writes something else.
+/// Returns `None` if a newer version uses another format.
 fn parse_member_digest(text: &str) -> Option<MemberDigest> {
     let parse_hex = |digits: &str| u32::from_str_radix(digits, 16).ok();
     let (count, hash_sum) = text.split_at_checked(8)?;
@@ -411,7 +412,7 @@ mod tests {
         assert_eq!(parse_pairs(&pairs), Ok(sample_metadata()));
         pairs.remove(DISTRUSTED);
         let without_distrusted = MemberMetadata { distrusted: vec![], ..sample_metadata() };
-        assert_eq!(parse_pairs(&pairs), Ok(without_distrusted), "an earlier version doesn't say");
+        assert_eq!(parse_pairs(&pairs), Ok(without_distrusted), "older versions omit the key");
     }
 
     #[test]
@@ -460,7 +461,11 @@ mod tests {
             ("00000009", "0000000200000001")
         );
         assert_eq!(parse_pairs(&pairs), Ok(both.clone()));
-        assert_eq!(both.links(), Links::Only(both.links.clone()), "an earlier version is there");
+        assert_eq!(
+            both.links(),
+            Links::Only(both.links.clone()),
+            "the cluster has an older version"
+        );
         let unlinked_only = MemberMetadata { links: vec![], ..both };
         assert_eq!(unlinked_only.links(), Links::AllExcept(vec![NameHash(9)]));
     }
@@ -502,7 +507,7 @@ mod tests {
     fn metadata_is_under_1_kib() {
         let bytes: usize =
             sample_metadata().to_pairs().iter().map(|(key, value)| key.len() + value.len()).sum();
-        assert!(bytes + URL_BYTES_MAX < 1_024, "{bytes} bytes of facts");
+        assert!(bytes + URL_BYTES_MAX < 1_024, "{bytes} bytes of metadata");
     }
 
     #[test]

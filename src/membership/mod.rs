@@ -1,22 +1,20 @@
-//! Membership by gossip: which nodes are there, which of them are in the view, and which ones this
-//! node should link with. The node starts it. It runs chitchat over two channels, which the node
-//! connects with its links. Membership never opens a socket, never decides which node owns what,
-//! and gossips nothing that grows with load.
+//! Gossip-based cluster membership: which nodes are live, which of them are in the view, and which ones this node
+//! should link with. It runs chitchat over two channels, which the node connects to its links. Membership never opens a
+//! socket, never decides ownership, and gossips nothing that grows with load.
 //!
 //! In reading order:
 //!
-//! - [`config`]: what the node gives it at the start.
-//! - [`metadata`]: what members gossip of themselves, as text and as types.
-//! - [`snapshot`]: its result.
-//! - [`member_tracker`]: makes a snapshot from gossip and links. Pure, like its parts: [`stall`] (was this
-//!   process stalled?), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are
-//!   known to be gone), [`rejoin_barrier`] (when lost members count again), [`links`] (what this node
-//!   reports of its links), [`view_tracker`] (which nodes are in the view), [`relay`] (which nodes
-//!   are reached through others). It asks [`crate::ownership::quorum`] whether this part of a cut
-//!   cluster may serve.
-//! - [`seeds`]: the addresses of the seeds; [`discovery`]: which addresses to try next; [`transport`]:
-//!   chitchat's socket; `live_nodes`: the nodes that chitchat calls live; `gossip`: the task.
-//! - [`cluster_state_builder`]: turns a snapshot into what the cores get.
+//! - [`config`]: the configuration that the node passes at startup.
+//! - [`metadata`]: the metadata that each member gossips about itself, and its encoding.
+//! - [`snapshot`]: the output of membership.
+//! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`stall`] (detects stalls of
+//!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
+//!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
+//!   the view), [`relay`] (which nodes are reached through others). It asks [`crate::ownership::quorum`] whether this
+//!   side of a partition may serve.
+//! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
+//!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
+//! - [`cluster_state_builder`]: turns a snapshot into the cluster state for the state machines.
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
@@ -58,10 +56,10 @@ pub use snapshot::Snapshot;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// A gossip message between membership and the links, with the address that the other node advertises.
+/// A gossip message passed between membership and the links, with the peer's advertised address.
 pub type GossipMessage = (std::net::SocketAddr, Bytes);
 
-/// Why membership can't start. Nothing was started.
+/// An invalid membership configuration. Nothing was started.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MembershipError {
     /// A seed that isn't `HOST:PORT`.
@@ -70,18 +68,18 @@ pub enum MembershipError {
     /// More seeds than a node can probe in time.
     #[error("{0} seeds are configured, at most {max} are allowed", max = seeds::SEEDS_MAX)]
     Seeds(usize),
-    /// A client URL that doesn't fit in gossip.
+    /// A client URL that is too long to gossip.
     #[error("client URL is {0} bytes long, at most {max} are allowed", max = metadata::URL_BYTES_MAX)]
     ClientUrl(usize),
     /// A weight outside the allowed range.
     #[error("weight is {0}, expected 1 to {max}", max = metadata::WEIGHT_MAX)]
     Weight(u16),
-    /// A gossip interval that the detector can't work with.
+    /// A gossip interval outside the range that the failure detector supports.
     #[error("gossip interval is {0} ms, expected 20 to 5000")]
     GossipInterval(u128),
 }
 
-/// Running membership; it stops when this is dropped.
+/// A handle to the running membership task. Dropping it stops the task.
 #[derive(Debug)]
 pub struct Membership {
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -93,10 +91,12 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Starts gossiping; must be called on a runtime. If `gossip_out` is full, messages are
-    /// dropped. `gossip_in` must bring authenticated messages only, each with the address that its
-    /// sender advertises. `linked` lists the peers with a working link now. `probe_results` may bring
-    /// what was found out about peers whose connection ended.
+    /// Starts gossiping. Must be called within a tokio runtime.
+    ///
+    /// - `gossip_out`: outgoing messages. They are dropped while the channel is full.
+    /// - `gossip_in`: authenticated messages only, each with its sender's advertised address.
+    /// - `linked`: the peers that currently have a working link.
+    /// - `probe_results`: the results of probing peers whose connection closed, if any.
     pub fn start(
         config: MembershipConfig,
         gossip_out: mpsc::Sender<GossipMessage>,
@@ -138,44 +138,44 @@ impl Membership {
         Ok(Self { snapshots, state, headroom, gateways, stop: stop.drop_guard(), task })
     }
 
-    /// The current snapshot, and each later one.
+    /// Subscribes to membership snapshots.
     pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshots.clone()
     }
 
-    /// Announces a later state of this node. States go one way: an earlier one is ignored.
+    /// Announces a new state of this node. States only advance, so an earlier state is ignored.
     pub fn set_state(&self, state: MemberState) {
         metadata::advance_state(&self.state, state);
     }
 
-    /// The state that this node announces now, and each later one.
+    /// Subscribes to the state that this node announces.
     pub fn state(&self) -> watch::Receiver<MemberState> {
         self.state.subscribe()
     }
 
-    /// [`Membership::set_state`] as a function that another task can own.
+    /// Returns [`Membership::set_state`] as a closure that another task can own.
     pub fn state_setter(&self) -> impl FnOnce(MemberState) + Send + 'static {
         let sender = self.state.clone();
         move |state| metadata::advance_state(&sender, state)
     }
 
-    /// Through this sender, the node tells the others whether it has memory for more copies.
+    /// Returns the sender through which the node announces whether it has memory for more replicas.
     pub fn headroom_sender(&self) -> watch::Sender<Headroom> {
         self.headroom.clone()
     }
 
-    /// Through this sender, the node tells the others of the gateways in PHP that are registered at it.
+    /// Returns the sender through which the node announces the PHP gateways that are registered with it.
     pub fn gateways_sender(&self) -> watch::Sender<Vec<SocketAddrV4>> {
         self.gateways.clone()
     }
 
-    /// Announces that this node leaves: it is out of every view within a few gossip intervals. It goes on
-    /// gossiping until [`Membership::shutdown`], so that the others know that it still answers.
+    /// Announces that this node is leaving. It drops out of every view within a few gossip intervals. It keeps
+    /// gossiping until [`Membership::shutdown`], so that its peers know that it still responds.
     pub fn leave(&self) {
         self.set_state(MemberState::Leaving);
     }
 
-    /// Stops gossiping and waits for the task to end.
+    /// Stops gossiping and waits for the task to exit.
     pub async fn shutdown(self) {
         drop(self.stop);
         if let Err(error) = self.task.await {

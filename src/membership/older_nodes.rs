@@ -1,22 +1,22 @@
-//! Whether the cluster has nodes of an older version, which know no replica sets. One that was here a moment ago counts,
-//! too: it may only be restarting or out of reach, and couldn't read the frames of the newer version.
+//! Detects whether the cluster has nodes of an older version, which don't support replica sets. A recently seen node
+//! counts, too: it may only be restarting or unreachable, and it couldn't parse the frames of the newer version.
 use std::collections::BTreeMap;
 
 use super::snapshot::Snapshot;
 use crate::protocol::ids::NodeName;
 use crate::protocol::time::Millis;
 
-/// How long an older node counts after it was last seen, unless its name comes back in a newer version.
+/// How long an older node counts after it was last seen, unless a node with its name returns with a newer version.
 const RETENTION_MS: u64 = 30_000;
 
-/// See the module.
+/// Tracks when each node of an older version was last seen.
 #[derive(Debug, Default)]
 pub(super) struct OlderNodes {
     last_seen: BTreeMap<NodeName, Millis>,
 }
 
 impl OlderNodes {
-    /// Returns whether there are some.
+    /// Returns whether the cluster has, or recently had, a node of an older version.
     pub(super) fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
         for member in &snapshot.members {
             match member.is_older_version() {
@@ -49,7 +49,7 @@ mod tests {
     fn an_older_node_counts_until_it_is_upgraded_or_has_been_gone_for_a_while() {
         let mut older = OlderNodes::default();
         assert!(older.observe(&snapshot_with_versions(&[5, 4]), Millis(0)));
-        assert!(older.observe(&snapshot_with_versions(&[5]), Millis(1)), "it restarts");
+        assert!(older.observe(&snapshot_with_versions(&[5]), Millis(1)), "it is restarting");
         assert!(!older.observe(&snapshot_with_versions(&[5, 5]), Millis(2)));
 
         assert!(older.observe(&snapshot_with_versions(&[5, 4]), Millis(10)));

@@ -1,5 +1,6 @@
-//! Lets lost members come back together. When a cut ends, gossip finds them one by one. A node that went on with the
-//! first of them would take the others for dead: it would claim their slots, and tell that their clients have left. Pure.
+//! Makes lost members rejoin together. When a partition heals, gossip rediscovers them one by one. A node that
+//! continued with only the first of them would consider the others dead: it would claim their slots and report that
+//! their clients have left. Pure.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -7,20 +8,20 @@ use super::snapshot::{KnownMembers, LiveMember};
 use crate::protocol::ids::Incarnation;
 use crate::protocol::time::Millis;
 
-/// How many rounds of gossip the first ones wait at most. A member that they tell of may have died just now.
+/// Maximum number of gossip rounds that the first members wait. A member that they report may have just died.
 pub const WAIT_ROUNDS_MAX: u64 = 10;
 
-/// Remembers since when members wait for others.
+/// Delays rejoining members until the members that they know have been rediscovered, too.
 #[derive(Clone, Debug)]
 pub struct RejoinBarrier {
     timeout_ms: u64,
     waiting_since: Option<Millis>,
-    /// The members that counted last.
+    /// The members that the last call admitted.
     admitted: Vec<Incarnation>,
 }
 
 impl RejoinBarrier {
-    /// Starts without members that wait. A round of gossip takes `gossip_interval_ms`.
+    /// Creates a barrier with no waiting members.
     pub fn new(gossip_interval_ms: u64) -> Self {
         Self {
             timeout_ms: WAIT_ROUNDS_MAX * gossip_interval_ms,
@@ -29,8 +30,8 @@ impl RejoinBarrier {
         }
     }
 
-    /// Takes the members that are back out of `members`, as long as one of them knows a member that is still missing. Nodes
-    /// that have joined during the cut wait with them. `members` includes this node.
+    /// Removes the rejoining members from `members` while one of them knows a member that is still missing. Nodes that
+    /// joined during the partition wait with them. `members` includes this node.
     pub fn filter(
         &mut self,
         now: Millis,

@@ -1,4 +1,4 @@
-//! Finds the peers that can relay to members without a link to this node, over one hop. Pure.
+//! Finds one-hop relays to the members that have no link to this node. Pure.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use super::snapshot::LiveMember;
 use crate::ownership::view::{Links, NameHash};
 use crate::protocol::ids::{Incarnation, NodeId};
 
-/// Maximum number of relays kept for a member: enough to have another one when one fails.
+/// Maximum number of relays kept per member: enough to have a fallback when one fails.
 pub const RELAYS_MAX: usize = 4;
 
-/// For each live member that this node has no link with: the linked peers that have a link to it.
-/// Peers to which the member has one, too, come first, because one end of a broken link reports it before
-/// the other. Then they are in order of their names. Members that no peer reaches are left out.
+/// Returns, for each live member that this node has no link with, the linked peers that have a link to it. Peers whose
+/// link the member also reports come first, because one endpoint of a broken link reports the failure before the other.
+/// Ties are ordered by name. Members that no peer reaches are omitted.
 pub fn relays(
     me: &NodeId,
     members: &[Arc<LiveMember>],
@@ -28,7 +28,8 @@ pub fn relays(
         direct.iter().map(|m| (&m.id, m.metadata.links())).collect();
     let relays_of = |member: &Arc<LiveMember>| -> Vec<Incarnation> {
         let (name, member_links) = (NameHash::of(&member.id.name), member.metadata.links());
-        // Members don't tell to which others they have no link, if these aren't `up`. Those tell it themselves.
+        // A peer's list of missing links covers only `up` members. For any other member, its own list must confirm the
+        // link.
         let is_up = member.metadata.state == MemberState::Up;
         let reaches = |(peer, links): &&(&NodeId, Links)| {
             links.reaches(name) && (is_up || member_links.reaches(NameHash::of(&peer.name)))

@@ -1,5 +1,5 @@
-//! Finds the addresses of the configured seeds. Names are looked up again and again, because a seed
-//! may start late or move; IP addresses are taken as they are.
+//! Resolves the addresses of the configured seeds. Host names are resolved periodically, because a seed may start late
+//! or move. IP addresses are used as they are.
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -20,29 +20,29 @@ use crate::tasks;
 
 /// Maximum number of seeds of a node; two or three are enough.
 pub const SEEDS_MAX: usize = 64;
-/// Maximum number of addresses taken from one name: a headless service may list every node.
+/// Maximum number of addresses used per host name: a Kubernetes headless service may list every node.
 pub const ADDRESSES_MAX: usize = 64;
-/// How often names are looked up.
+/// The interval between DNS lookups.
 pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a node does so that isn't up yet. It waits for others, and their addresses may be new.
+/// The interval between DNS lookups while the node isn't up yet. It is waiting for peers, whose addresses may be new.
 pub const STARTUP_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the names must stand for this node alone before it begins a cluster of its own. Others that start with it
-/// get their addresses at about the same time.
+/// How long the seed names must resolve to only this node before it bootstraps a new cluster. Nodes that start together
+/// with it get their addresses at about the same time.
 pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
-/// A lookup that takes longer has failed.
+/// The timeout of one DNS lookup.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answer to a lookup.
+/// A pending DNS lookup.
 pub type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
-/// Looks up `HOST:PORT`.
+/// Resolves a `HOST:PORT`.
 pub type Resolver = Arc<dyn Fn(String) -> LookupFuture + Send + Sync>;
 
-/// Looks names up as the operating system does.
+/// Returns the operating system's resolver.
 pub fn system_resolver() -> Resolver {
     Arc::new(|name| Box::pin(async move { Ok(tokio::net::lookup_host(name).await?.collect()) }))
 }
 
-/// Says which node has answered at an address. A seed's address needn't be the one that its node advertises.
+/// Returns the node that responded at an address. A seed address can differ from the address that its node advertises.
 #[derive(Clone)]
 pub struct AddressLookup(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
 
@@ -57,7 +57,7 @@ impl fmt::Debug for AddressLookup {
 pub enum Seed {
     /// An IP address with a port.
     Address(SocketAddr),
-    /// `HOST:PORT`, to be looked up.
+    /// A `HOST:PORT` that must be resolved.
     Name(String),
 }
 
@@ -84,20 +84,21 @@ impl FromStr for Seed {
     }
 }
 
-/// The seeds, as far as they are known.
+/// The seed addresses resolved so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Seeds {
     /// Addresses that aren't this node's own, sorted.
     pub addresses: Vec<SocketAddr>,
-    /// Whether some seed isn't this node itself. A name without an answer so far counts as another node.
+    /// Whether any seed is another node. A name that hasn't resolved yet counts as another node.
     pub has_remote: bool,
-    /// The names without an answer so far.
+    /// The names that haven't resolved yet.
     pub unresolved: Vec<String>,
 }
 
 impl Seeds {
-    /// The seeds at whose addresses no node `is_present`, for a node whose address is `own`. A name without an answer
-    /// counts as one. A host may have an address of each IP version, so only those of one version count.
+    /// Returns the seeds for whose addresses `is_present` is false. An unresolved name counts as one missing seed. A
+    /// host may have both an IPv4 and an IPv6 address, so only one address family counts, preferably that of
+    /// `own_address`.
     pub(super) fn missing(
         &self,
         own_address: SocketAddr,
@@ -110,7 +111,7 @@ impl Seeds {
         missing.map(SocketAddr::to_string).chain(self.unresolved.iter().cloned()).collect()
     }
 
-    /// The seeds before any name was looked up.
+    /// The seeds before any name has been resolved.
     pub(super) fn before_lookup(seeds: &[Seed], config: &MembershipConfig) -> Self {
         let resolved = seeds.iter().map(|seed| match seed {
             Seed::Address(address) => Some(vec![*address]),
@@ -119,7 +120,7 @@ impl Seeds {
         Self::from_lookups(seeds.iter().zip(resolved), config)
     }
 
-    /// Combines the answers for all seeds; `None` = no answer yet.
+    /// Combines the lookup results of all seeds. `None` means not resolved yet.
     fn from_lookups<'a>(
         resolved: impl Iterator<Item = (&'a Seed, Option<Vec<SocketAddr>>)>,
         config: &MembershipConfig,
@@ -139,8 +140,8 @@ impl Seeds {
     }
 }
 
-/// Starts looking up names, if there are any. The receiver always has the latest addresses. `state` is that of this
-/// node.
+/// Spawns the task that resolves the host names, if there are any. The receiver always has the latest addresses.
+/// `state` is this node's state.
 pub(super) fn spawn_resolver(
     seeds: Vec<Seed>,
     known: Seeds,
@@ -174,7 +175,7 @@ async fn resolve_loop(
             let failed_before = std::mem::replace(&mut failed[index], results.is_err());
             match results {
                 Ok(addresses) => resolved[index] = Some(addresses),
-                // The last answer stays: a name server that is down must not take a seed away.
+                // Keep the last result: a DNS outage must not remove a seed.
                 Err(error) if !failed_before => {
                     tracing::warn!(seed = %seeds[index], %error, "seed.unresolved");
                 }

@@ -1,4 +1,4 @@
-//! The snapshot: what membership sees at one moment, for the node, the links, the API and the cores.
+//! The membership snapshot: the cluster at one moment, as read by the node, the links, the API and the state machines.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,34 +18,34 @@ pub struct LiveMember {
     pub id: NodeId,
     /// The address at which peers reach it.
     pub address: SocketAddr,
-    /// The facts that it gossips of itself.
+    /// The metadata that it gossips about itself.
     pub metadata: MemberMetadata,
 }
 
 impl LiveMember {
-    /// The member in the form that views hold.
+    /// Converts the member to an entry of a view.
     pub fn to_view_member(&self) -> Member {
         Member { id: self.id.clone(), weight: self.metadata.weight }
     }
 
-    /// Whether its version keeps values without a history and a replica set.
+    /// Whether it runs an older version, which stores values without a history and a replica set.
     pub fn is_older_version(&self) -> bool {
         self.metadata.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
     }
 
-    /// Whether it doesn't join any more.
+    /// Whether it has finished joining.
     pub fn has_joined(&self) -> bool {
         self.metadata.state > MemberState::Joining
     }
 }
 
-/// The census of these members.
+/// Computes the digest of the members that have finished joining.
 pub(super) fn member_digest(members: &[Arc<LiveMember>]) -> MemberDigest {
     let joined = members.iter().filter(|member| member.has_joined());
     MemberDigest::of(joined.map(|member| NameHash::of(&member.id.name)))
 }
 
-/// The members that a node knows, to be compared with those that another one knows.
+/// The members that a node knows, for comparison with those that a peer knows.
 pub(super) struct KnownMembers {
     names: BTreeSet<NameHash>,
     member_digest: MemberDigest,
@@ -57,7 +57,7 @@ impl KnownMembers {
         Self { names, member_digest: member_digest(members) }
     }
 
-    /// Whether this member counts a further one, or is linked with it.
+    /// Whether `member` counts, or is linked with, a member that isn't in this set.
     pub(super) fn is_exceeded_by(&self, member: &LiveMember) -> bool {
         member.metadata.member_digest.is_some_and(|theirs| theirs.exceeds(self.member_digest))
             || member.metadata.links.iter().any(|link| !self.names.contains(link))
@@ -69,45 +69,43 @@ impl KnownMembers {
 pub struct Snapshot {
     /// This node.
     pub me: NodeId,
-    /// All live members, this node included, by name; one incarnation of each name.
+    /// All live members, including this node, sorted by name. There is one incarnation per name.
     pub members: Vec<Arc<LiveMember>>,
     /// The members that count for the placement.
     pub view: View,
-    /// Whether `partition` lets this node serve. It is false in a smaller part of a cluster that was cut apart.
+    /// Whether `partition` lets this node serve. It is false on the minority side of a network partition.
     pub has_majority: bool,
     /// With `partition = "majority"`, the stable memberships that this node counts.
     pub stable_memberships: Option<BTreeSet<Names>>,
     /// With `partition = "majority"`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
-    /// The addresses to link with: those of the other live members, of seeds, and of members lost of late.
+    /// The addresses to link with: those of the other live members, the seeds, and recently lost members.
     pub dial_targets: Vec<DialTarget>,
-    /// For each live member without a direct link: the linked peers that can relay to it, the best
-    /// ones first.
+    /// For each live member without a link to this node: the linked peers that can relay to it, best first.
     pub relays: BTreeMap<Incarnation, Vec<Incarnation>>,
     /// The addresses of the configured seeds, without this node's own.
     pub seeds: Vec<SocketAddr>,
-    /// The names of seeds that never had an address.
+    /// The seed names that have never resolved.
     pub unresolved_seeds: Vec<String>,
     /// Whether there is a seed that isn't this node itself.
     pub has_seeds: bool,
     /// Whether there is a working link to a peer.
     pub has_link: bool,
-    /// Incarnations whose process is known to be gone. For a while, gossip isn't believed if it
-    /// calls them live.
+    /// Incarnations that are confirmed dead. For a while, gossip that reports them as live is ignored.
     pub dead: Vec<NodeId>,
-    /// Whether this node's own ticks came late. Then its picture may be old, and it believes no death.
+    /// Whether this node's own ticks were late. Its information may then be stale, so it declares no node dead.
     pub stalled: bool,
-    /// Time between two rounds of gossip: news may be a few of them old.
+    /// The interval between gossip rounds. Information may be a few rounds old.
     pub gossip_interval_ms: u64,
-    /// Whether gossip runs. If not, the snapshot shows what was seen last, and the node isn't ready.
+    /// Whether gossip is running. If not, the snapshot shows the last known state, and the node isn't ready.
     pub healthy: bool,
-    /// A live process with this node's name that started later. The others believe in that one, and
-    /// this node must exit.
+    /// A live process that has this node's name and started later. The peers accept that process, so this node must
+    /// exit.
     pub replaced_by: Option<Arc<LiveMember>>,
 }
 
 impl Snapshot {
-    /// This node, with the facts that it gossips.
+    /// This node, with the metadata that it gossips.
     pub fn me(&self) -> Option<&LiveMember> {
         self.member(self.me.incarnation)
     }
@@ -117,23 +115,23 @@ impl Snapshot {
         self.members.iter().find(|member| member.id.incarnation == node).map(AsRef::as_ref)
     }
 
-    /// Whether a member, this node included, still looks for newer data than its own.
+    /// Whether any member, including this node, is still looking for data newer than its own.
     pub fn has_recovering(&self) -> bool {
         self.in_state(MemberState::Recovering).next().is_some()
     }
 
-    /// Members that want to enter the view, this node included if it does.
+    /// The members that are joining, which may include this node.
     pub fn joining(&self) -> impl Iterator<Item = &LiveMember> {
         self.in_state(MemberState::Joining)
     }
 
-    /// Members that announced that they leave, this node included if it does.
+    /// The members that have announced that they are leaving, which may include this node.
     pub fn leaving(&self) -> impl Iterator<Item = &LiveMember> {
         self.in_state(MemberState::Leaving)
     }
 
-    /// Whether this node joins and doesn't know all members yet: one that it knows counts or is linked with one that it
-    /// doesn't know. Gossip tells a joining node of one member at a time.
+    /// Whether this node is joining and doesn't know all members yet: a known member counts, or is linked with, an
+    /// unknown one. A joining node discovers the members one at a time.
     pub fn is_incomplete(&self) -> bool {
         if self.me().is_none_or(|me| me.metadata.state != MemberState::Joining) {
             return false;
@@ -142,8 +140,9 @@ impl Snapshot {
         self.members.iter().any(|member| known.is_exceeded_by(member))
     }
 
-    /// How many nodes are to hold each slot: the least number that a live member is set to. Joining members don't
-    /// count unless there are no others: they own nothing yet, and may never get in. Leaving ones still own slots.
+    /// The effective replication factor: the smallest value configured on a live member. Joining members count only if
+    /// there are no others, because they own nothing yet and may never finish joining. Leaving members still own slots,
+    /// so they count.
     pub fn replication_factor(&self) -> u8 {
         let smallest = |is_joining: bool| {
             let members = self.members.iter().map(|member| &member.metadata);

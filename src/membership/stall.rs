@@ -1,18 +1,18 @@
-//! The stall guard: a node whose own ticks come late doubts itself, not the others. After a process
-//! was stopped for a while, all others seem silent to it, although they live.
+//! Detects stalls of this process. After a process was paused for a while, all its peers seem silent to it, although
+//! they are alive. So a node whose own ticks are late suspects itself, not its peers, for a grace period.
 use crate::mutant::{Rule, without};
 use crate::protocol::time::Millis;
 
-/// How often the guard expects to be asked, in milliseconds.
+/// How often the detector expects to be called, in milliseconds.
 pub const TICK_MS: u64 = 50;
-/// A tick that is later than this is a stall; schedulers under load stay well below.
+/// A tick that is delayed by more than this is a stall. Schedulers under load stay well below it.
 pub const STALL_THRESHOLD_MS: u64 = 150;
-/// Longest doubt after one stall, beside the gossip rounds below.
+/// The maximum grace period after one stall, not counting the gossip rounds below.
 pub const GRACE_MS_MAX: u64 = 2_000;
-/// Gossip rounds until this node has heard from all others again.
+/// Number of gossip rounds until this node has received heartbeats from all peers again.
 const GRACE_ROUNDS: u64 = 3;
 
-/// Finds out whether this process was stalled, from the times at which it is asked.
+/// Detects from the times at which it is called whether this process was stalled.
 #[derive(Clone, Debug)]
 pub struct StallDetector {
     gossip_interval_ms: u64,
@@ -22,7 +22,7 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// A guard of a process that hasn't stalled yet.
+    /// Creates the detector of a process that hasn't stalled yet.
     pub fn new(gossip_interval_ms: u64) -> Self {
         Self {
             gossip_interval_ms,
@@ -32,27 +32,26 @@ impl StallDetector {
         }
     }
 
-    /// Whether this process is stalled, or was stalled so recently that it can't judge the others
-    /// yet. Must be asked at least every [`TICK_MS`].
+    /// Whether this process is stalled, or was stalled so recently that it can't judge its peers yet. Must be called at
+    /// least every [`TICK_MS`].
     pub fn observe(&mut self, now: Millis) -> bool {
         let delay_ms = self.last_tick.map_or(0, |last| now.since(last).saturating_sub(TICK_MS));
         self.last_tick = Some(now);
         if delay_ms > self.gossip_interval_ms.max(STALL_THRESHOLD_MS) {
             self.record_outage(now, delay_ms);
         } else if delay_ms > STALL_THRESHOLD_MS {
-            // It missed no whole round, so the others don't seem silent to it.
+            // The process didn't miss a whole round, so its peers don't seem silent to it.
             self.stalled_until = self.stalled_until.max(now + delay_ms);
         }
         now < self.stalled_until && !without(Rule::DetectOwnStall)
     }
 
-    /// The end of its doubt after a stall that was longer than a round of gossip. A shorter stall makes no node seem
-    /// silent.
+    /// The end of the grace period after a stall longer than a gossip round. A shorter stall makes no peer seem silent.
     pub fn outage_grace_until(&self) -> Millis {
         self.outage_grace_until
     }
 
-    /// Notes that this process heard nothing for the last `outage_ms`.
+    /// Records that this process received no gossip for the last `outage_ms`, and starts a grace period.
     pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
         let grace_ms = outage_ms.min(GRACE_MS_MAX) + GRACE_ROUNDS * self.gossip_interval_ms;
         self.outage_grace_until = self.outage_grace_until.max(now + grace_ms);
@@ -92,7 +91,7 @@ mod tests {
         assert!(detector.observe(Millis(1_350)), "300 ms late");
         assert!(detector.observe(Millis(1_500)));
         assert!(!detector.observe(Millis(1_650)));
-        assert_eq!(detector.outage_grace_until(), Millis(0), "the node has gone on serving");
+        assert_eq!(detector.outage_grace_until(), Millis(0), "the node kept serving");
         assert!(detector.observe(Millis(8_000)), "more than a round late");
         for tick in 1..=(GRACE_MS_MAX + 3 * 5_000) / TICK_MS {
             let is_over = tick * TICK_MS == GRACE_MS_MAX + 3 * 5_000;

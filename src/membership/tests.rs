@@ -1,4 +1,4 @@
-//! Membership in clusters of an in-memory network, on a paused clock.
+//! Tests of membership in clusters on an in-memory network, with a paused clock.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use crate::protocol::reachability::PortStatus;
 
 mod mesh;
 
-/// A receiver that never brings a finding.
+/// A receiver that never yields a probe result.
 pub(super) fn no_probe_results() -> mpsc::Receiver<ProbeResult> {
     mpsc::channel(1).1
 }
@@ -87,7 +87,7 @@ async fn php_gateways_are_gossiped_until_they_unregister_or_their_node_dies() {
             |it: &Arc<Snapshot>| it.members[0].metadata.gateways == gateways(addresses);
         timeout(Duration::from_secs(3), snapshots.wait_for(has_gateways))
             .await
-            .expect("in time")
+            .expect("no timeout")
             .unwrap();
     }
     mesh.kill('a');
@@ -95,7 +95,7 @@ async fn php_gateways_are_gossiped_until_they_unregister_or_their_node_dies() {
         |it: &Arc<Snapshot>| it.members.iter().all(|it| it.metadata.gateways.is_empty());
     timeout(Duration::from_secs(5), snapshots.wait_for(has_no_gateways))
         .await
-        .expect("in time")
+        .expect("no timeout")
         .unwrap();
 }
 
@@ -148,12 +148,16 @@ async fn a_killed_node_is_out_of_every_view_in_time() {
     mesh.kill('c');
     let elapsed = mesh.wait_for_view("abde").await;
     assert!(elapsed < Duration::from_millis(1_500), "took {elapsed:?}");
-    assert!(elapsed >= Duration::from_millis(200), "the hold was skipped: {elapsed:?}");
+    assert!(
+        elapsed >= Duration::from_millis(200),
+        "the suspicion timeout was skipped: {elapsed:?}"
+    );
     let target = mesh.snapshot('a').dial_targets.into_iter().find(|t| t.address == address_of('c'));
-    assert_eq!(target.map(|t| t.id), Some(None), "its address is tried again");
+    assert_eq!(target.map(|t| t.id), Some(None), "its address is retried");
 }
 
-/// Starts four nodes that gossip this often, and looks at their views for 25 rounds. Then one node is killed.
+/// Starts four nodes with this gossip interval and checks their views for 25 rounds. Then kills one node and checks
+/// that its death is detected.
 async fn check_failure_detection(gossip_interval: Duration) {
     let mut mesh = Mesh::default();
     for name in "abcd".chars() {
@@ -177,7 +181,7 @@ async fn check_failure_detection(gossip_interval: Duration) {
     let elapsed = mesh.wait_for_view("abd").await;
     assert!(
         elapsed <= 12 * gossip_interval + Duration::from_secs(1),
-        "missed it after {elapsed:?}"
+        "detected the death after {elapsed:?}"
     );
 }
 
@@ -222,7 +226,7 @@ async fn a_leaving_node_drops_out_of_the_view_immediately_but_stays_a_member() {
     assert_eq!(snapshot.leaving_names(), ["b".parse().unwrap()]);
     mesh.node('b').membership.set_state(MemberState::Up);
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(view(&mesh.snapshot('a')), "ac", "nobody comes back from leaving");
+    assert_eq!(view(&mesh.snapshot('a')), "ac", "a leaving node can't return to `up`");
 }
 
 #[tokio::test(start_paused = true)]
@@ -272,7 +276,7 @@ async fn a_node_unlinked_from_most_peers_drops_out_is_relayed_and_returns_later(
     let elapsed = mesh.wait_for_view("abcd").await;
     assert!(elapsed >= Duration::from_millis(links::BROKEN_AFTER_MS), "took {elapsed:?}");
     let (a, e) = (mesh.snapshot('a').me.incarnation, mesh.snapshot('e').me.incarnation);
-    // The two ends of a broken link report it one after the other.
+    // The two endpoints of a broken link report the failure one after the other.
     mesh.wait_for('b', |s| s.relays == BTreeMap::from([(e, vec![a])])).await;
     let snapshot = mesh.snapshot('b');
     assert!(snapshot.member(e).is_some() && !snapshot.view.contains(e));
@@ -315,7 +319,8 @@ async fn a_partition_heals() {
 
 #[tokio::test(start_paused = true)]
 async fn an_isolated_node_rediscovers_all_peers_at_the_same_moment() {
-    // Gossip finds the nodes in another order if they start, or the cut ends, at other times. The clock is paused.
+    // The order in which gossip discovers the nodes depends on when they start and when the partition heals. The clock
+    // is paused.
     for offset_ms in (5..100).step_by(4) {
         let mut mesh = Mesh::default();
         for name in "abc".chars() {
@@ -364,7 +369,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
         assert_eq!(
             serving(&mesh),
             "abc",
-            "a node that restarted there learns how many are missing"
+            "a node that restarted on the minority side learns how many nodes are missing"
         );
     }
     mesh.heal();
@@ -393,11 +398,11 @@ async fn seed_names_are_looked_up_until_they_resolve() {
         config.seeds = vec!["orbweb.internal:7400".to_owned()];
         config.resolver = resolver;
     });
-    assert!(mesh.snapshot('b').has_seeds, "an unknown name is somebody else");
+    assert!(mesh.snapshot('b').has_seeds, "an unresolved name counts as another node");
     mesh.wait_for('b', |s| s.unresolved_seeds == ["orbweb.internal:7400"]).await;
     let elapsed = mesh.wait_for_view("ab").await;
     assert!(elapsed >= 3 * seeds::STARTUP_LOOKUP_INTERVAL, "took {elapsed:?}");
-    assert_eq!(mesh.snapshot('b').seeds, [address_of('a')], "its own address is no seed");
+    assert_eq!(mesh.snapshot('b').seeds, [address_of('a')], "its own address is not a seed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -417,19 +422,26 @@ async fn a_changed_dns_record_is_picked_up() {
     });
     sleep(seeds::LOOKUP_INTERVAL).await;
     assert_eq!(mesh.snapshot('b').seeds, [address_of('x')]);
-    assert!(mesh.snapshot('b').view.is_empty(), "nobody is at its first address");
+    assert!(mesh.snapshot('b').view.is_empty(), "no node is at its first address");
     moved.send_replace(address_of('a'));
     let elapsed = mesh.wait_for_view("ab").await;
-    assert!(elapsed < seeds::LOOKUP_INTERVAL / 2, "took {elapsed:?}: a node that waits asks often");
+    assert!(
+        elapsed < seeds::LOOKUP_INTERVAL / 2,
+        "took {elapsed:?}: a joining node resolves names more often"
+    );
     assert_eq!(mesh.snapshot('b').seeds, [address_of('a')]);
     sleep(seeds::LOOKUP_INTERVAL).await;
     let before = lookups.load(Ordering::Relaxed);
     sleep(2 * seeds::LOOKUP_INTERVAL).await;
-    assert_eq!(lookups.load(Ordering::Relaxed), before + 2, "one that is up asks every interval");
+    assert_eq!(
+        lookups.load(Ordering::Relaxed),
+        before + 2,
+        "a node that is up resolves names once per interval"
+    );
 }
 
-/// Starts nodes whose only seed is a name that stands for all who have `records`, as that of a headless service of
-/// Kubernetes does.
+/// Starts a node whose only seed is a name that resolves to all nodes started so far (`records`), like a Kubernetes
+/// headless service.
 fn start_with_shared_name(mesh: &mut Mesh, node: char, records: &watch::Sender<Vec<SocketAddr>>) {
     records.send_modify(|records| records.push(address_of(node)));
     let records = records.subscribe();
@@ -458,7 +470,7 @@ async fn nodes_behind_a_shared_name_that_start_together_form_one_cluster() {
     let (mut mesh, records) = (Mesh::default(), watch::Sender::default());
     start_with_shared_name(&mut mesh, 'a', &records);
     sleep(seeds::BOOTSTRAP_DELAY / 2).await;
-    assert!(mesh.snapshot('a').view.is_empty(), "others may be about to come");
+    assert!(mesh.snapshot('a').view.is_empty(), "other nodes may be about to start");
     start_with_shared_name(&mut mesh, 'b', &records);
     mesh.wait_for_view("ab").await;
     assert!(mesh.snapshot('a').has_seeds && mesh.snapshot('b').has_seeds);
@@ -515,8 +527,8 @@ async fn gossip_stops_and_reports_unhealthy_when_its_channel_closes() {
     membership.shutdown().await;
 }
 
-/// A gossip message that breaks an assertion of chitchat: it has a version above the greatest one
-/// that it states.
+/// A gossip message that fails an assertion in chitchat: it contains a version above the maximum version that it
+/// declares.
 fn malformed_message(name: char, generation: u64) -> Bytes {
     let text = |text: &str| [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat();
     let SocketAddr::V4(address) = address_of(name) else { unreachable!("addresses are v4") };
@@ -546,7 +558,7 @@ async fn crashed_gossip_restarts_before_any_view_changes() {
     let mut snapshots = mesh.node('b').membership.snapshots();
     mesh.inject_gossip('b', malformed_message('b', 2));
     let result = timeout(Duration::from_secs(1), snapshots.wait_for(|s| !s.healthy)).await;
-    assert!(result.is_ok_and(|result| result.is_ok()), "the poison had no effect");
+    assert!(result.is_ok_and(|result| result.is_ok()), "the malformed message had no effect");
     for _ in 0..100 {
         sleep(Duration::from_millis(50)).await;
         assert!(mesh.snapshots().iter().all(|s| view(s) == "abc"), "{:#?}", mesh.snapshots());

@@ -1,5 +1,5 @@
-//! The socket of chitchat: two channels that the node connects with its links. It never waits to
-//! send, and drops what it can't read.
+//! The chitchat transport: two channels that the node connects to its links. Sending never blocks, and messages that
+//! can't be decoded are dropped.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::GossipMessage;
 
-/// Longest gossip message in bytes: chitchat's own are below 64 KiB.
+/// Maximum size of a gossip message in bytes. Chitchat's own messages are below 64 KiB.
 pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
 
-/// Opens sockets over one pair of channels. Gossip that is started again uses the same pair.
+/// Opens chitchat sockets over one pair of channels. A restarted chitchat uses the same pair.
 #[derive(Clone, Debug)]
 pub struct ChannelTransport {
     gossip_out: mpsc::Sender<GossipMessage>,
@@ -29,7 +29,7 @@ impl ChannelTransport {
         Self { gossip_out, gossip_in: Arc::new(Mutex::new(gossip_in)) }
     }
 
-    /// Whether the links are gone for good.
+    /// Whether the channel from the links is closed.
     pub(super) async fn is_closed(&self) -> bool {
         self.gossip_in.lock().await.is_closed()
     }
@@ -45,16 +45,17 @@ impl Transport for ChannelTransport {
 #[async_trait]
 impl Socket for ChannelTransport {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        // A full queue drops the message: gossip repeats itself in a later round.
+        // A full queue drops the message; gossip repeats it in a later round.
         let _ = self.gossip_out.try_send((to, message.serialize_to_vec().into()));
         Ok(())
     }
 
-    /// Cancel-safe: taking a message and returning it are one step.
+    /// Cancel-safe: there is no await between receiving a message and returning it.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let mut gossip_in = self.gossip_in.lock().await;
         loop {
-            let (from, bytes) = gossip_in.recv().await.context("the links are gone")?;
+            let (from, bytes) =
+                gossip_in.recv().await.context("the gossip channel from the links is closed")?;
             if bytes.len() > MESSAGE_BYTES_MAX {
                 tracing::debug!(%from, bytes = bytes.len(), "gossip.oversized");
                 continue;

@@ -1,32 +1,32 @@
-//! Decides which eligible nodes are in the view. New nodes enter at once, and ineligible ones leave
-//! at once. A node that left must first be eligible for a while, so that the slots of a flapping
-//! node don't move to and fro all the time. Each node measures this wait by its own clock and
-//! gossips which nodes it waits for; the majority decides, so that all have the same view. Pure.
+//! Decides which eligible nodes are in the view, with flap damping. New nodes enter immediately, and ineligible ones
+//! leave immediately. A node that left must stay eligible for a while before it re-enters, so that the slots of a
+//! flapping node don't keep moving. Each node measures this delay by its own clock and gossips which nodes it still
+//! distrusts. The majority decides, so that all nodes have the same view. Pure.
 use std::collections::BTreeMap;
 
 use crate::ownership::view::{Candidate, IncarnationHash, View};
 use crate::protocol::ids::Incarnation;
 use crate::protocol::time::Millis;
 
-/// How long an incarnation that left must be eligible before it comes back.
+/// How long an incarnation that left must stay eligible before it re-enters.
 pub const REENTRY_DELAY_MS: u64 = 2_000;
-/// The longest wait; it doubles up to this.
+/// The maximum delay. The delay doubles up to this value.
 pub const REENTRY_DELAY_MS_MAX: u64 = 60_000;
-/// A node that leaves again so soon after it came back waits twice as long.
+/// If a node leaves again within this time after re-entering, its delay doubles.
 pub const FLAP_WINDOW_MS: u64 = 60_000;
-/// How long an incarnation outside the view is remembered; longer than any wait.
+/// How long an incarnation outside the view is remembered; longer than any delay.
 const FORGET_AFTER_MS: u64 = 2 * REENTRY_DELAY_MS_MAX;
 
-/// The place of an incarnation, inside or outside the view.
+/// Whether an incarnation is inside or outside the view.
 #[derive(Clone, Debug)]
 enum ViewStatus {
     Inside {
-        /// When it came back; `None` if it never left.
+        /// When it re-entered; `None` if it never left.
         reentered_at: Option<Millis>,
-        /// How long it had to wait before that.
+        /// The delay that it had to wait before it re-entered.
         last_delay_ms: u64,
-        /// Whether it has qualified since it entered. If not, it is inside only because no node
-        /// qualified while links were still being made. Then dropping out is no flap.
+        /// Whether it has qualified since it entered. If not, it is inside only because no node qualified while links
+        /// were still being established. Dropping out then doesn't count as a flap.
         qualified: bool,
     },
     Outside {
@@ -36,12 +36,12 @@ enum ViewStatus {
     },
 }
 
-/// Remembers which nodes are eligible, which were, and when.
+/// Tracks which nodes are eligible, which were, and when.
 #[derive(Clone, Debug)]
 pub struct ViewTracker {
     me: Incarnation,
     statuses: BTreeMap<Incarnation, ViewStatus>,
-    /// The last result. It changes rarely.
+    /// The cached last result, which rarely changes.
     last: Option<Eligibility>,
 }
 
@@ -53,13 +53,13 @@ struct Eligibility {
 }
 
 impl ViewTracker {
-    /// The tracker of a node that has seen no members yet.
+    /// Creates the tracker of a node that has seen no members yet.
     pub fn new(me: Incarnation) -> Self {
         Self { me, statuses: BTreeMap::new(), last: None }
     }
 
-    /// The nodes that this node waits for, sorted, to be gossiped: they left the view and haven't
-    /// been eligible for long enough since. They may be live or not.
+    /// The nodes that this node distrusts, sorted for gossip: they left the view and haven't been eligible for long
+    /// enough since. They may or may not be live.
     pub fn distrusted(&self) -> Vec<IncarnationHash> {
         let outside = self.statuses.iter().filter(|(node, status)| {
             matches!(status, ViewStatus::Outside { .. }) && **node != self.me
@@ -70,8 +70,8 @@ impl ViewTracker {
         distrusted
     }
 
-    /// The view at this moment. The candidates are the live `up` members, with their links and the
-    /// nodes that they wait for.
+    /// Returns the current view. The candidates are the live `up` members, with their links and the nodes that they
+    /// distrust.
     pub fn observe(&mut self, now: Millis, candidates: Vec<Candidate>) -> View {
         let eligibility = match self.last.take() {
             Some(last) if last.candidates == candidates => last,
@@ -93,7 +93,7 @@ impl ViewTracker {
             .eligible
             .without_distrusted(&eligibility.candidates, (self.me, &distrusted));
         if view.is_empty() && !eligibility.eligible.is_empty() {
-            // The majority waits for each of them. An empty view would help nobody, so all enter.
+            // The majority distrusts every eligible node. An empty view would be useless, so all of them enter.
             view = eligibility.eligible.clone();
             for member in view.members() {
                 self.enter(now, member.id.incarnation, &eligibility.qualified);
@@ -103,7 +103,7 @@ impl ViewTracker {
         view
     }
 
-    /// Takes every node that isn't eligible out at once.
+    /// Removes every ineligible node immediately.
     fn remove_ineligible(&mut self, now: Millis, eligible: &View) {
         self.statuses.retain(|&node, status| {
             if eligible.contains(node) {
@@ -157,8 +157,8 @@ mod tests {
     use crate::membership::tests::live_member;
     use crate::ownership::view::{Links, NameHash};
 
-    /// The tracker of node `a`. The name of each node is one letter, and all are linked with each
-    /// other. All nodes in the view see what `a` sees.
+    /// The tracker of node `a`. Node names are single letters, and all nodes are linked with each other. All nodes in
+    /// the view observe the same as `a`.
     struct Fixture {
         tracker: ViewTracker,
         now: Millis,
@@ -191,7 +191,7 @@ mod tests {
             self.observe_linked(nodes, nodes)
         }
 
-        /// Sees nodes of which only some have links.
+        /// Observes nodes of which only some have links.
         fn observe_linked(&mut self, nodes: &str, linked: &str) -> String {
             let links = |name: char| if linked.contains(name) { linked } else { "" };
             let distrusted = self.tracker.distrusted();
@@ -201,7 +201,7 @@ mod tests {
             names(&self.tracker.observe(self.now, candidates.collect()))
         }
 
-        /// Sees the same nodes for this long, in small steps, and returns the last view.
+        /// Observes the same nodes for `ms`, in small steps, and returns the last view.
         fn observe_for(&mut self, ms: u64, nodes: &str) -> String {
             let end = self.now + ms;
             while self.now < end {
@@ -211,7 +211,7 @@ mod tests {
             self.observe(nodes)
         }
 
-        /// How long it takes until all of these are in the view.
+        /// Returns how long it takes until all of these nodes are in the view.
         fn time_until_in_view(&mut self, nodes: &str) -> u64 {
             let start = self.now;
             while self.observe(nodes) != nodes {
@@ -222,8 +222,8 @@ mod tests {
         }
     }
 
-    /// Nodes whose names are one letter, each with its own tracker. Their gossip reaches all nodes
-    /// of the same part.
+    /// Nodes with single-letter names, each with its own tracker. Their gossip reaches all nodes on the same side of a
+    /// partition.
     struct Cluster {
         trackers: BTreeMap<char, ViewTracker>,
         now: Millis,
@@ -235,7 +235,7 @@ mod tests {
             Self { trackers: names.chars().map(tracker).collect(), now: Millis(0) }
         }
 
-        /// Each node sees its own part, with what was gossiped before. Returns the views of all.
+        /// Lets each node observe its own side, with the gossip of the previous step. Returns every node's view.
         fn observe(&mut self, sides: &[&str]) -> Vec<String> {
             let distrusted: BTreeMap<char, Vec<IncarnationHash>> =
                 self.trackers.iter().map(|(name, tracker)| (*name, tracker.distrusted())).collect();
@@ -243,14 +243,14 @@ mod tests {
             for side in sides {
                 for observer in side.chars() {
                     let others = side.chars().map(|name| candidate(name, side, &distrusted[&name]));
-                    let tracker = self.trackers.get_mut(&observer).expect("one of them");
+                    let tracker = self.trackers.get_mut(&observer).expect("a known node");
                     views.push(names(&tracker.observe(self.now, others.collect())));
                 }
             }
             views
         }
 
-        /// Splits the nodes for a while, and then unites them. Returns the view that all have then.
+        /// Partitions the nodes for a while, then heals the partition. Returns the view that all nodes then have.
         fn partition_and_heal(&mut self, sides: &[&str]) -> String {
             assert_eq!(
                 self.observe(sides),
@@ -261,7 +261,7 @@ mod tests {
             self.converged_view()
         }
 
-        /// The view that all have once each has heard what the others gossip.
+        /// Returns the view that all nodes have once each has received the others' gossip.
         fn converged_view(&mut self) -> String {
             let all: String = self.trackers.keys().collect();
             self.observe(&[&all]);
@@ -270,7 +270,7 @@ mod tests {
             views[0].clone()
         }
 
-        /// How long it takes until all nodes see all; at each step they have the same view.
+        /// Returns how long it takes until the view contains all nodes. All nodes must have the same view at each step.
         fn time_until_full_view(&mut self) -> u64 {
             let (start, all) = (self.now, self.trackers.keys().collect::<String>());
             while self.converged_view() != all {
@@ -316,7 +316,7 @@ mod tests {
         nodes.converged_view();
         let without_d =
             ["a", "b", "c"].map(|name| candidate(name.chars().next().unwrap(), "abc", &[]));
-        let tracker = nodes.trackers.get_mut(&'a').expect("one of them");
+        let tracker = nodes.trackers.get_mut(&'a').expect("a known node");
         assert_eq!(names(&tracker.observe(Millis(0), without_d.to_vec())), "abc");
         assert_eq!(nodes.converged_view(), "abcd");
     }
@@ -336,7 +336,7 @@ mod tests {
         fixture.observe("ab");
         assert_eq!(fixture.observe_for(REENTRY_DELAY_MS - 50, "abc"), "ab");
         fixture.observe("ab");
-        assert_eq!(fixture.time_until_in_view("abc"), REENTRY_DELAY_MS, "stability begins anew");
+        assert_eq!(fixture.time_until_in_view("abc"), REENTRY_DELAY_MS, "the delay restarts");
     }
 
     #[test]
@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(
             fixture.time_until_in_view("abc"),
             REENTRY_DELAY_MS,
-            "a quiet minute is forgiven"
+            "a stable minute resets the delay"
         );
     }
 
@@ -379,7 +379,7 @@ mod tests {
     #[test]
     fn waiting_for_links_at_startup_is_not_a_flap() {
         let mut fixture = Fixture::default();
-        assert_eq!(fixture.observe_linked("abc", ""), "abc", "nobody qualifies yet");
+        assert_eq!(fixture.observe_linked("abc", ""), "abc", "no node qualifies yet");
         assert_eq!(fixture.observe_linked("abc", "ab"), "ab");
         assert_eq!(fixture.observe("abc"), "abc");
     }

@@ -1,9 +1,9 @@
-//! The memory that this process can have: the lowest limit of its cgroups and the machine. It is
-//! read once, when the node starts.
+//! The memory available to this process: the smallest of its cgroup limits and the machine's physical memory. It is
+//! read once, at startup.
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Bytes that the process can have.
+/// Bytes available to the process.
 pub(super) fn available() -> u64 {
     let machine = of_machine();
     let own_cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -17,7 +17,7 @@ fn of_machine() -> u64 {
     (machine.totalram as u64).saturating_mul(u64::from(machine.mem_unit))
 }
 
-/// macOS tells it only to C, and to its own program. If that fails, a small machine is assumed.
+/// macOS exposes this only through a C API and the `sysctl` program. If that fails, a small machine is assumed.
 #[cfg(not(target_os = "linux"))]
 fn of_machine() -> u64 {
     const UNFRAGMENTED_BYTES: u64 = 4 << 30;
@@ -26,15 +26,15 @@ fn of_machine() -> u64 {
     output.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(UNFRAGMENTED_BYTES)
 }
 
-/// The lowest limit of the cgroups that `own` names, and of those above them. `own` is in the
-/// format of `/proc/self/cgroup`. If a container mounts only its own cgroup, the named folder is
-/// missing, and the limit is at the top.
+/// The smallest limit of the cgroups in `own_cgroups` and of their ancestors. `own_cgroups` has the format of
+/// `/proc/self/cgroup`. If a container mounts only its own cgroup, the named directory is missing, and the limit is at
+/// the root.
 fn of_cgroups(root: &Path, own_cgroups: &str) -> Option<u64> {
     let limits = own_cgroups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?.trim_start_matches('/'));
         let (mount, files) = match controllers {
-            // Above `memory.high`, the system slows the process down until it hardly runs.
+            // Above `memory.high`, the kernel throttles the process until it hardly runs.
             "" => (root.to_owned(), &["memory.max", "memory.high"][..]),
             _ if controllers.split(',').any(|name| name == "memory") => {
                 (root.join("memory"), &["memory.limit_in_bytes"][..])
@@ -55,10 +55,10 @@ mod tests {
     use super::*;
 
     fn cgroups(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         for (path, text) in files {
             let path = root.path().join(path);
-            fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         }
         root

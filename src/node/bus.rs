@@ -1,5 +1,5 @@
-//! Connects the bus with the other nodes: tells it who they are, and carries its letters. Also joins it to the shared
-//! namespace.
+//! Connects the bus to the other nodes: feeds it the member list and transports its packets. Also bridges the bus to
+//! the shared namespace.
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -19,7 +19,7 @@ use crate::protocol::peer::{Lane, PeerFrame};
 const SHARED_SPACES: &[SharedSpace] =
     &[SharedSpace::passthrough(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
 
-/// Shares `processes.shared_namespace`, if it is set, in the name of a shard.
+/// Starts the bridge to `processes.shared_namespace`, if that is set. The bridge acts as the given shard.
 pub(super) fn share_namespace(
     shared: &SharedHandles,
     api: Arc<ArcSwap<Api>>,
@@ -40,15 +40,15 @@ pub(super) fn share_namespace(
 }
 
 pub(super) fn connect(bus: &Bus, peers: &Peers, membership: &Membership, tasks: &mut TaskSet) {
-    tasks.spawn_critical("members of the bus", sync_members(bus.clone(), membership.snapshots()));
+    tasks.spawn_critical("bus members", sync_members(bus.clone(), membership.snapshots()));
     let peers = peers.clone();
-    // A letter that doesn't leave is written again, like one that gets lost.
+    // A packet that can't be sent is retransmitted, like a lost one.
     let send = move |to, packet| {
         if let Err(error) = peers.send(&[to], Lane::Data, &PeerFrame::Bus { packet }) {
             tracing::error!(%error, "frame.not_encoded");
         }
     };
-    tasks.spawn_critical("letters of the bus", bus.clone().send_packets(send));
+    tasks.spawn_critical("bus packets", bus.clone().send_packets(send));
 }
 
 async fn sync_members(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {

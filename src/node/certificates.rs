@@ -1,5 +1,5 @@
-//! Keeps the certificates of links fresh while the node runs: reads their files again, and warns before a
-//! certificate ends. [`clients`] does so for the one that clients see.
+//! Reloads the link certificates from their files while the node runs, and warns before a certificate expires.
+//! [`clients`] does the same for the certificate of the client listener.
 use std::fs::metadata;
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::peers::identity::{Renewal, WarningThrottle};
 
 pub(super) mod clients;
 
-/// Pause between two looks at the files.
+/// The interval at which the files are reread.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Looks at the files again and again. Ends at once if the certificates are derived from the secret.
+/// Polls the certificate files. Returns immediately if the certificates are derived from the secret.
 pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
     let (mut reminder, mut last_error) = (WarningThrottle::default(), None);
     while tls.cert.is_some() {
@@ -34,20 +34,20 @@ pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
     }
 }
 
-/// Reads the files again now, and uses what they hold for new links. After an error, the node goes on with what
-/// it has. The log tells of a change; the caller tells of an error.
+/// Rereads the files and uses their contents for new links. After an error, the node keeps its current certificates. A
+/// change is logged here; the caller must log an error.
 pub(super) async fn reload(tls: &LinkTls, peers: &Peers) -> anyhow::Result<Renewal> {
     let tls = tls.clone();
-    // In a thread of its own, because a file may be on a disk that doesn't answer.
+    // Uses a blocking thread, because the file may be on an unresponsive disk.
     match spawn_blocking(move || read_certificates(&tls, read_regular_file)).await?? {
         Some(pem) => Ok(peers.renew_certificates(&pem)?),
         None => Ok(Renewal::Unchanged),
     }
 }
 
-/// Reads a file that was read before. A pipe has nothing more to give, and might never answer.
+/// Rereads a file. Refuses a pipe, which has already been consumed and might block forever.
 fn read_regular_file(path: &Path) -> anyhow::Result<Vec<u8>> {
-    ensure!(metadata(path)?.is_file(), "it is no regular file, so it was read at the start only");
+    ensure!(metadata(path)?.is_file(), "it is not a regular file, so it is only read at startup");
     read(path)
 }
 

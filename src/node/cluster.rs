@@ -1,4 +1,4 @@
-//! The place of a node in its cluster: how it joins the others, and what it does to serve beside them, or alone.
+//! Joins a node to its cluster and starts serving, either together with its peers or standalone.
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,33 +28,34 @@ use crate::ownership::view::{Member, View};
 use crate::peers::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
 use crate::protocol::ids::NodeId;
 
-/// A silent link is lost after so many rounds of gossip: about when gossip takes a silent node for dead. So where gossip
-/// is set to be rare, as in large clusters, signs of life are rare, too.
+/// The idle timeout of a link in gossip rounds: about when gossip declares a silent node dead. So with a long gossip
+/// interval, as in large clusters, keep-alives are rare too.
 const IDLE_ROUNDS: u32 = 10;
-/// Bounds of that time.
+/// The bounds of the idle timeout.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(8);
 
-/// Maximum number of batches of frames that wait for the engine. If it is reached, a link waits,
-/// which slows the peer that sends.
+/// The maximum number of frame batches queued for the engine. When the queue is full, a link waits, which applies
+/// backpressure to the sending peer.
 const PEER_EVENTS_LEN: usize = 1_024;
 
-/// The facts that a node tells others of itself, beside its configuration.
+/// What a node advertises about itself in addition to its configuration.
 pub(super) struct LocalMember {
-    /// The address at which PHP workers of GatewayWorker reach it, if it serves them.
+    /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
     pub(super) gatewayworker: Option<SocketAddrV4>,
-    /// The shortcuts for that.
+    /// The channels for GatewayWorker's direct links.
     pub(super) direct_links: Option<DirectLinkConfig>,
-    /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
+    /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
     pub(super) redis: Option<String>,
-    /// Whether it has data of an earlier start.
+    /// Whether the node has data from an earlier run.
     pub(super) is_recovering: bool,
 }
 
-/// The links to the other nodes, and the list of them.
+/// The links to the other nodes, and the membership.
 type JoinedMesh = (Peers, Membership);
 
-/// Links this node with others, if there is a mesh, and returns what they send to its cores.
+/// Starts the links and the membership, if there is a mesh. Also returns the receiver of peer events for the state
+/// machines.
 pub(super) fn join(
     shared: &SharedHandles,
     local_member: LocalMember,
@@ -80,7 +81,7 @@ pub(super) fn join(
         Peers::start(peers_config, mesh.socket, mesh.runtime, events)?;
     let certificate_watcher = super::certificates::watch_files(config.tls.clone(), peers.clone());
     tasks.spawn_background("certificate", certificate_watcher);
-    // Time since 1970: a later start of the same name has a later time.
+    // Unix time, so that a later incarnation with the same name has a higher generation.
     let generation = (shared.clocks.wall)().as_micros() as u64;
     let mut membership = MembershipConfig::new(id.clone(), generation, mesh.advertise);
     membership.cluster = config.cluster.clone();
@@ -99,7 +100,7 @@ pub(super) fn join(
     membership.address_lookup.0 = Arc::new(peers.address_lookup());
     membership.spawner = tasks.spawner.clone();
     let (linked, linked_rx) = watch::channel(Vec::new());
-    tasks.spawn_critical("list of links", forward_linked_peers(peers.linked(), linked));
+    tasks.spawn_critical("linked peers", forward_linked_peers(peers.linked(), linked));
     let probe_results = match mesh.liveness_listener {
         Some(listener) => peers.start_liveness(listener, local_member.direct_links)?,
         None => mpsc::channel(1).1,
@@ -122,7 +123,7 @@ async fn forward_linked_peers(
     }
 }
 
-/// Lets the cores own slots, as the others do. Before, the node takes back what its disk kept.
+/// Lets the state machines own slots. The node first restores the data from its disk.
 pub(super) async fn start_serving<L: Listener>(
     shared: &SharedHandles,
     node: &mut Node<L>,
@@ -142,7 +143,7 @@ pub(super) async fn start_serving<L: Listener>(
             });
         }
         None => node.tasks.spawn_background(
-            "age",
+            "cluster age",
             sync_cluster_age(node_context.clone(), shared.cluster_clock.clone()),
         ),
     }
@@ -164,10 +165,11 @@ pub(super) async fn start_serving<L: Listener>(
         notifications.clone(),
         shared.clocks.monotonic,
     );
-    node.tasks.spawn_critical("outlook", task.run(membership.snapshots(), shared.outage.clone()));
+    node.tasks
+        .spawn_critical("cluster state", task.run(membership.snapshots(), shared.outage.clone()));
     let (stats, moves) = (node.gateway.stats(), node.gateway.rebalancer());
     let rebalancer = RebalanceTask::new(node_context.clone(), stats, moves, membership.snapshots());
-    node.tasks.spawn_critical("even out", rebalancer.run());
+    node.tasks.spawn_critical("rebalancer", rebalancer.run());
     let disk_ready = async move {
         if let Some(disk) = data {
             disk.wait_until_may_go_up(node_context).await;
@@ -175,7 +177,7 @@ pub(super) async fn start_serving<L: Listener>(
     };
     let (state, progress) = (membership.state(), node.progress.clone());
     node.tasks
-        .spawn_background("turn up", go_up(state, progress, disk_ready, membership.state_setter()));
+        .spawn_background("join", go_up(state, progress, disk_ready, membership.state_setter()));
     Ok(())
 }
 
@@ -198,7 +200,7 @@ async fn serve_standalone<L: Listener>(
         .context("the engine has just started")
 }
 
-/// The outlook of a node without a mesh.
+/// Returns the cluster state of a node without a mesh.
 fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
     let view = View::new([Member { id: id.clone(), weight: config.weight }]);
     let placement = Arc::new(Placement::compute(&view, config.slots));

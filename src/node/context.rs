@@ -1,4 +1,4 @@
-//! The facts about this node and its cluster that the API tells. Other nodes are asked over the links.
+//! Provides the information about this node and its cluster that the API reports. Queries other nodes over the links.
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -34,12 +34,12 @@ use crate::protocol::peer::{Lane, PeerFrame};
 use crate::tasks::{self, lock};
 use crate::traces::Tracer;
 
-/// How long other nodes may take to send their reports.
+/// The timeout for the responses of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of questions to the cluster that wait for answers at the same time.
+/// The maximum number of concurrent cluster queries.
 const PENDING_QUERIES_MAX: usize = 64;
 
-/// See the module.
+/// The implementation of [`NodeContext`] for a running node.
 pub(super) struct LocalNodeContext {
     id: NodeId,
     client_url: String,
@@ -57,24 +57,24 @@ pub(super) struct LocalNodeContext {
     drain_state: DrainState,
     /// The age of the cluster.
     cluster_clock: Arc<ClusterClock>,
-    /// How the disk keeps up, if this node has one.
+    /// The health of the disk, if this node has a data directory.
     disk_health: Option<Arc<DiskHealth>>,
     self_check: Arc<SelfCheck>,
     tracer: Tracer,
     query_handler: OnceLock<Arc<QueryHandler>>,
 }
 
-/// Questions about other nodes that wait for answers.
+/// The queries to other nodes that are waiting for responses.
 #[derive(Default)]
 pub(super) struct PendingQueries {
     senders: Mutex<BTreeMap<u64, mpsc::Sender<(Incarnation, Bytes)>>>,
 }
 
 impl PendingQueries {
-    /// Hands an answer to the caller that asked for it.
+    /// Passes a response to the requester.
     pub(super) fn complete(&self, from: Incarnation, query_id: u64, report: Bytes) {
         if let Some(requester) = lock(&self.senders).get(&query_id) {
-            // The queue has room for one answer from each node. If it is full, this answer is one too many.
+            // The queue has capacity for one response per node. If it is full, this response is surplus.
             let _surplus = requester.try_send((from, report));
         }
     }
@@ -94,7 +94,7 @@ impl PendingQueries {
     }
 }
 
-/// A question that waits for answers. The caller may go away at any time.
+/// Unregisters a pending query on drop, because the caller may be cancelled at any time.
 struct QueryGuard<'a> {
     queries: &'a PendingQueries,
     id: u64,
@@ -107,7 +107,7 @@ impl Drop for QueryGuard<'_> {
 }
 
 impl LocalNodeContext {
-    /// `mesh`: the links to other nodes and the list of them, if there is a mesh. `disk`: how it keeps up.
+    /// `mesh` has the links and the membership, if the node has peers. `disk` is the health of the data directory.
     pub(super) fn new(
         shared: &SharedHandles,
         mesh: Option<(Peers, watch::Receiver<Arc<Snapshot>>)>,
@@ -139,18 +139,21 @@ impl LocalNodeContext {
         }
     }
 
-    /// Lets people ask more than the report; called once the gateway has started.
+    /// Enables queries other than the node report. Called after the gateway has started.
     pub(super) fn set_query_handler(&self, query_handler: QueryHandler) {
         let _unset = self.query_handler.set(Arc::new(query_handler));
     }
 
-    /// The registry, while the parts of the node still register their metrics.
+    /// Returns the registry while the components are still registering their metrics.
     pub(super) fn registry_mut(&self) -> anyhow::Result<MutexGuard<'_, Registry>> {
-        anyhow::ensure!(self.registry.get().is_none(), "metrics are registered once, at the start");
+        anyhow::ensure!(
+            self.registry.get().is_none(),
+            "metrics are registered only once, at startup"
+        );
         Ok(lock(&self.registry_builder))
     }
 
-    /// Ends the registering of metrics; called once the gateway has started.
+    /// Finishes the registration of metrics. Called after the gateway has started.
     pub(super) fn set_gateway(
         &self,
         stats: Arc<GatewayStats>,
@@ -169,7 +172,7 @@ impl LocalNodeContext {
         let _unset = self.registry.set(Arc::new(registry));
     }
 
-    /// Answers a peer: its question, or else with this node's report.
+    /// Responds to a peer's query. Without a query, responds with this node's report.
     pub(super) fn handle_query(&self, to: Incarnation, query_id: u64, query: Option<Bytes>) {
         let Some(peers) = self.peers.clone() else { return };
         let send = move |report| {
@@ -179,11 +182,11 @@ impl LocalNodeContext {
             }
         };
         match (query, self.query_handler.get().cloned()) {
-            // Some answers take a while. A peer has no more than [`PENDING_QUERIES_MAX`] questions at one time.
+            // Some queries are slow. A peer has at most [`PENDING_QUERIES_MAX`] queries in flight.
             (Some(query), Some(query_handler)) => {
                 tasks::spawn_isolated(async move { send(query_handler.handle(&query).await) });
             }
-            // The node has just started; the peer counts it as missing.
+            // The node has just started, so the peer counts it as missing.
             (Some(_), None) => {}
             (None, _) => match serde_json::to_vec(&self.report()) {
                 Ok(json) => send(json.into()),
@@ -225,7 +228,7 @@ impl LocalNodeContext {
         self.query_peers(others, |query_id| PeerFrame::Inspect { number: query_id }, decode).await
     }
 
-    /// Asks other nodes, and returns what has come in time. Each answer is read when it comes.
+    /// Queries other nodes and returns the responses that arrive in time. Each response is decoded on arrival.
     async fn query_peers<T>(
         &self,
         others: &[NodeId],
@@ -251,7 +254,7 @@ impl LocalNodeContext {
         results
     }
 
-    /// A sentence about the nodes that this one doesn't reach; `None` if all that it knows of are linked.
+    /// Describes the nodes that this node can't reach. Returns `None` if all known nodes are linked.
     fn unreachable_nodes_reason(&self) -> Option<String> {
         let unreachable = self.peers.as_ref()?.dial_failures();
         let snapshot = self.snapshot()?;
@@ -261,9 +264,9 @@ impl LocalNodeContext {
         })
     }
 
-    /// A sentence for each other member that has another view or too few copies. A member that
-    /// doesn't answer has none, and neither has one that can't write to its disk: it says so itself, and may never get
-    /// its copies.
+    /// Returns a reason for each other member that has a different view or under-replicated slots. Skips members that
+    /// don't respond. Also skips members that can't write to their disk: they report that themselves, and may never get
+    /// their replicas.
     async fn peer_not_ready_reasons(&self) -> Vec<String> {
         let snapshot = self.snapshot();
         let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
@@ -419,7 +422,7 @@ impl NodeContext for LocalNodeContext {
     }
 
     async fn wait_for_events(&self, known_count: u64) {
-        // A node that has just started has news.
+        // A node that has just started always has new events.
         if let Some(query_handler) = self.query_handler.get() {
             query_handler.event_log.wait_for_events(known_count).await;
         }

@@ -1,4 +1,4 @@
-//! Reads the secrets and certificates with which the node proves itself to peers.
+//! Reads the secrets and certificates with which the node authenticates to its peers.
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -7,11 +7,14 @@ use crate::config::{Config, LinkTls};
 use crate::peers::{NodeCredentials, OperatorPem, Secret};
 use crate::reading;
 
-/// Longest certificate file in bytes. The authorities that a system trusts take a quarter of it.
+/// The maximum size of a certificate file in bytes. A system's bundle of root CAs takes about a quarter of it.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn load_credentials(config: &Config) -> anyhow::Result<NodeCredentials> {
-    let secret = config.secret.as_ref().context("`secret`: peers need one; see `orbweb secret`")?;
+    let secret = config
+        .secret
+        .as_ref()
+        .context("`secret`: required for links to peers; generate one with `orbweb secret`")?;
     let previous = config.previous_secret.as_ref();
     let secret = Secret::parse(secret.expose()).context("`secret`")?;
     Ok(NodeCredentials {
@@ -23,7 +26,7 @@ pub(super) fn load_credentials(config: &Config) -> anyhow::Result<NodeCredential
     })
 }
 
-/// Reads the certificate files, each with `read`. `None` if the certificates are derived from the secret.
+/// Reads each certificate file with `read`. Returns `None` if the certificates are derived from the secret.
 pub(super) fn read_certificates(
     tls: &LinkTls,
     read: fn(&Path) -> anyhow::Result<Vec<u8>>,

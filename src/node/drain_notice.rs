@@ -1,4 +1,4 @@
-//! The notice that a node gives before it leaves, so that balancers send clients and calls elsewhere first.
+//! The notice period before a node drains. It lets load balancers route clients and API calls to other nodes first.
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -10,8 +10,8 @@ use crate::gateway::socket::Listener;
 use crate::membership::{MemberState, Membership, Snapshot};
 
 impl<L: Listener> Node<L> {
-    /// Says on `/readyz` that this node leaves, goes on as before for the time `notice_period`, and then drains. All of
-    /// this takes at most `time_limit`. Fails as draining does.
+    /// Reports on `/readyz` that this node is leaving, keeps serving for `notice_period`, and then drains. All of this
+    /// takes at most `time_limit`. Fails if the drain fails.
     pub async fn leave(
         self,
         notice_period: Duration,
@@ -35,9 +35,9 @@ impl<L: Listener> Node<L> {
     }
 }
 
-/// Waits until every other node is gone, or leaves, too.
+/// Waits until every other node is gone or is also leaving.
 async fn wait_until_no_active_peers(membership: &Membership) {
-    // An error means that membership has ended, and then nobody is seen either.
+    // An error means that membership has stopped, and then no peer is visible either.
     let mut snapshots = membership.snapshots();
     let _stopped = snapshots.wait_for(|snapshot| !has_active_peers(snapshot)).await;
 }

@@ -1,5 +1,5 @@
-//! The environment of a node: sockets, clocks, threads, and the address that peers are told. In
-//! production it is the machine's; a simulation brings its own.
+//! The environment of a node: sockets, clocks, threads and the advertised address. In production it comes from the
+//! operating system; a simulation injects its own.
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
 use std::num::NonZero;
@@ -30,39 +30,39 @@ mod dns_wait;
 
 use advertise::{AddressFamilies, AddressSelector};
 
-/// Maximum number of connections that wait to be accepted.
+/// The maximum number of connections that wait to be accepted.
 const LISTEN_BACKLOG: i32 = 4_096;
 
-/// Everything outside a node that it is started with.
+/// The external resources with which a node is started.
 #[derive(Debug)]
 pub struct Environment<L = TcpListener> {
-    /// The socket for clients and HTTP.
+    /// The listener for clients and HTTP.
     pub listener: L,
-    /// The socket for server API, metrics and health checks, if `listener` doesn't serve them.
+    /// The listener for the server API, metrics and health checks, if they aren't served on `listener`.
     pub admin: Option<L>,
     /// The address of `listener`.
     pub local_address: SocketAddr,
     /// The sockets for peers, if there is a mesh.
     pub mesh: Option<MeshSockets>,
-    /// How many files all clients together may have open.
+    /// The maximum number of file descriptors for all clients together.
     pub client_files_max: usize,
     /// The clocks that the node reads.
     pub clocks: Clocks,
     /// The threads that serve clients.
     pub threads: Threads,
-    /// Starts the tasks in which the node decides.
+    /// Spawns the tasks that run the state machines and membership.
     pub tasks: Spawner,
-    /// The disks.
+    /// The disk storage.
     pub storage: Arc<dyn Storage>,
 }
 
-/// An environment by the way in which clients connect. It is chosen once, at the start, so that connections without
-/// TLS know nothing of it.
+/// An environment with or without TLS for clients. The choice is made once, at startup, so that plain connections
+/// involve no TLS code.
 #[derive(Debug)]
 pub enum PreparedEnvironment {
-    /// Over TCP.
+    /// Clients connect over plain TCP.
     Plain(Environment),
-    /// Over TLS.
+    /// Clients connect over TLS.
     Tls(Environment<TlsListener>),
 }
 
@@ -73,18 +73,18 @@ pub struct MeshSockets {
     pub socket: Arc<dyn AsyncUdpSocket>,
     /// The runtime that drives `socket`.
     pub runtime: Arc<dyn Runtime>,
-    /// The TCP socket for lifelines, at the same address and port number; `None` if it couldn't be bound.
+    /// The TCP listener for liveness connections, on the same address and port. `None` if it couldn't be bound.
     pub liveness_listener: Option<std::net::TcpListener>,
     /// The address at which peers reach this node.
     pub advertise: SocketAddr,
-    /// The versions of peer frames that this node speaks.
+    /// The peer protocol versions that this node supports.
     pub versions: RangeInclusive<u16>,
 }
 
 impl Environment {
-    /// Binds the addresses that the configuration names. If the address that peers are told follows from a name
-    /// that has none yet, waits until it has; meanwhile the node answers health checks. Must be called on a
-    /// Tokio runtime of the kind that [`threads`] needs.
+    /// Binds the configured addresses. If the advertised address depends on a host name that doesn't resolve yet, waits
+    /// until it does, and serves health checks meanwhile. Must be called on the kind of Tokio runtime that [`threads`]
+    /// requires.
     pub async fn prepare(config: &Config) -> anyhow::Result<PreparedEnvironment> {
         let sockets = NodeSockets::bind(config)?;
         let resolved = sockets.wait_for_advertised_name(config).await;
@@ -97,7 +97,7 @@ impl Environment {
         })
     }
 
-    /// Speaks TLS with clients. Operators who have a listener of their own go on without.
+    /// Enables TLS for clients. A separate admin listener stays without TLS.
     fn with_tls(self, certificate: Arc<Certificate>) -> Environment<TlsListener> {
         let Self {
             listener,
@@ -125,24 +125,24 @@ impl Environment {
         }
     }
 
-    /// Does the same as [`Environment::prepare`] for clients without TLS, but fails if `mesh_advertise` has no
-    /// address now.
+    /// Like [`Environment::prepare`] for clients without TLS, but fails instead of waiting if `mesh_advertise` doesn't
+    /// resolve.
     pub fn bind(config: &Config) -> anyhow::Result<Self> {
         let resolved = config.mesh_advertise.as_ref().map(advertise::resolve).unwrap_or_default();
         if let Some(name) = config.mesh_advertise.as_ref().filter(|_| resolved.is_empty()) {
             anyhow::bail!(
-                "`mesh_advertise`: {name} has no address; peers could not reach this node"
+                "`mesh_advertise`: {name} doesn't resolve to an address, so peers could not reach this node"
             );
         }
         NodeSockets::bind(config)?.into_environment(config, &resolved)
     }
 }
 
-/// The bound sockets of a node that may not know its own address yet.
+/// The bound sockets of a node that may not know its advertised address yet.
 struct NodeSockets {
     listener: TcpListener,
     admin: Option<TcpListener>,
-    /// The certificate that clients see on `listener`, if they connect with TLS.
+    /// The certificate of `listener`, if it uses TLS.
     certificate: Option<Arc<Certificate>>,
     peers: Option<(UdpSocket, AddressFamilies)>,
 }
@@ -173,33 +173,33 @@ impl NodeSockets {
         Ok(Self { listener, admin, certificate, peers })
     }
 
-    /// Returns the addresses of the name in `mesh_advertise`, as soon as it has some; none if there is no name.
+    /// Waits until the host name in `mesh_advertise` resolves, and returns its addresses. Returns none if there is no
+    /// host name.
     async fn wait_for_advertised_name(&self, config: &Config) -> Vec<SocketAddr> {
         let name = config.mesh_advertise.as_ref().filter(|host| host.literal().is_none());
         let Some((name, (_, families))) = name.zip(self.peers.as_ref()) else {
             return Vec::new();
         };
         let resolver = system_resolver();
-        let reason = format!("waits until the name in `mesh_advertise` has an address: {name}");
+        let reason = format!("waiting for the name in `mesh_advertise` to resolve: {name}");
         tokio::select! {
             resolved = dns_wait::wait_for_addresses(name, *families, &resolver) => resolved,
             never = self.serve_health_checks(&reason) => match never {},
         }
     }
 
-    /// Waits while only the way to a node in `join` can tell this machine's own address, and none of them has
-    /// an address yet.
+    /// Waits while this machine's address can only be derived from the route to a seed, and no seed resolves yet.
     async fn wait_for_route(&self, config: &Config) -> anyhow::Result<()> {
         let peers = self.peers.as_ref().filter(|_| config.mesh_advertise.is_none());
         let Some((socket, families)) = peers else { return Ok(()) };
-        let reason = "waits until a node in `join` has an address";
+        let reason = "waiting for a name in `join` to resolve";
         tokio::select! {
             result = dns_wait::wait_for_route(socket.local_addr()?, *families, &config.join) => result,
             never = self.serve_health_checks(reason) => match never {},
         }
     }
 
-    /// Answers health checks until it is dropped.
+    /// Serves health checks until the future is dropped.
     async fn serve_health_checks(&self, reason: &str) -> Infallible {
         tokio::select! {
             never = dns_wait::serve_health_checks(Some(&self.listener), self.certificate.as_ref(), reason) => never,
@@ -207,7 +207,7 @@ impl NodeSockets {
         }
     }
 
-    /// `found`: the addresses of the name in `mesh_advertise`.
+    /// Builds the environment. `resolved` has the addresses of the host name in `mesh_advertise`.
     fn into_environment(
         self,
         config: &Config,
@@ -241,8 +241,8 @@ impl NodeSockets {
     }
 }
 
-/// Chooses the threads that serve clients. Unless each shard has its own thread,
-/// [`Environment::bind`] must be called where tasks that aren't `Send` can be spawned.
+/// Chooses the threads that serve clients. Unless each shard has its own thread, [`Environment::bind`] must be called
+/// in a context that can spawn `!Send` tasks.
 pub fn thread_mode(config: &Config) -> Threads {
     match (config.client.threads(), worker_thread_count()) {
         (1, _) => Threads::Shared,
@@ -251,8 +251,8 @@ pub fn thread_mode(config: &Config) -> Threads {
     }
 }
 
-/// How many threads the mesh and the cores have. Few are better: a message goes through several
-/// tasks, and each change of thread costs a wake-up.
+/// Returns the number of threads for the mesh and the state machines. Fewer are better: a message passes through
+/// several tasks, and each thread switch costs a wake-up.
 pub fn worker_thread_count() -> usize {
     (available_parallelism().map_or(1, NonZero::get) / 2).max(1)
 }
@@ -274,8 +274,8 @@ impl MeshSockets {
     }
 }
 
-/// Listens for lifelines (TCP) beside the mesh's UDP. If that fails, the node works all the same,
-/// but notices dead processes a little later.
+/// Listens for liveness connections (TCP) on the address of the mesh's UDP socket. If that fails, the node still works,
+/// but detects dead processes slightly later.
 fn bind_liveness_listener(address: SocketAddr) -> Option<std::net::TcpListener> {
     let listener = listen(address);
     listener.inspect_err(|error| tracing::info!(%address, %error, "lifeline.no_listener")).ok()

@@ -1,5 +1,5 @@
-//! Post between nodes: brings commands to the node that holds their client's connection, and passes on its
-//! answers. Nodes that serve applications of GatewayWorker also write to each other by it.
+//! Forwards client commands to the node that has the client's connection, and relays that node's acknowledgements. Also
+//! transports the messages between nodes that serve GatewayWorker applications.
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,22 +19,22 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{Lane, PeerFrame};
 use crate::tasks::lock;
 
-/// How long another node may take to answer. It only hands the commands on.
+/// The timeout for the other node's acknowledgement. That node only has to pass the commands on.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Letters that may wait for answers.
+/// The maximum number of forwarded requests that wait for an acknowledgement.
 const PENDING_MAX: usize = 8192;
 
-/// Where letters end.
+/// The handlers for messages that other nodes send to this one.
 pub(super) struct InboundHandlers {
-    /// For clients.
+    /// Handles forwarded client commands.
     pub(super) gateway: CommandSink,
-    /// `None` if this node serves no applications of GatewayWorker.
+    /// `None` if this node doesn't serve GatewayWorker applications.
     pub(super) gatewayworker: Option<EnvelopeHandler>,
-    /// For messages between processes.
+    /// Handles messages between application processes.
     pub(super) bus: Bus,
 }
 
-/// See the module.
+/// Sends forwarded commands and GatewayWorker messages over the links, and tracks the pending acknowledgements.
 pub(super) struct Forwarder {
     local_node: Incarnation,
     peers: Option<Peers>,
@@ -51,7 +51,7 @@ impl Forwarder {
         Self { local_node, peers, cluster_state, pending: Mutex::default() }
     }
 
-    /// Waits for the answer to a letter that isn't sent yet; `None` if too many wait.
+    /// Registers a request before it is sent. Returns `None` if too many are pending.
     fn register(&self, from: Incarnation) -> Option<(PendingGuard<'_>, oneshot::Receiver<bool>)> {
         let (request_id, (sender, ack)) = (rand::random(), oneshot::channel());
         let mut pending = lock(&self.pending);
@@ -62,18 +62,18 @@ impl Forwarder {
         Some((PendingGuard { forwarder: self, id: request_id }, ack))
     }
 
-    /// Takes the answer of a node to a letter.
+    /// Handles a node's acknowledgement of forwarded commands.
     pub(super) fn handle_ack(&self, from: Incarnation, request_id: u64, accepted: bool) {
         let mut pending = lock(&self.pending);
         if pending.get(&request_id).is_some_and(|(to, _)| *to == from)
             && let Some((_, sender)) = pending.remove(&request_id)
         {
-            // An error means that nobody waits any more.
+            // An error means that the caller is no longer waiting.
             let _late = sender.send(accepted);
         }
     }
 
-    /// Hands in a letter that another node has brought, and tells that node whether it was taken.
+    /// Passes forwarded commands to the gateway, and reports to the sending node whether they were accepted.
     pub(super) fn handle_forwarded(
         &self,
         from: Incarnation,
@@ -92,7 +92,7 @@ impl Forwarder {
     }
 }
 
-/// An answer that a caller waits for. The caller may go away at any time.
+/// Unregisters a pending request on drop, because the caller may be cancelled at any time.
 struct PendingGuard<'a> {
     forwarder: &'a Forwarder,
     id: u64,

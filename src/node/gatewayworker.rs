@@ -1,4 +1,4 @@
-//! Binds the sockets for applications of GatewayWorker, and tells the part that serves them what it needs of the node.
+//! Binds the sockets for GatewayWorker applications, and connects the GatewayWorker frontend to the rest of the node.
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -21,22 +21,22 @@ use crate::membership::{MemberState, Snapshot};
 use crate::peers::{DirectLink, DirectLinkConfig};
 use crate::protocol::ids::{Incarnation, NodeName};
 
-/// New shortcuts that may wait.
+/// The maximum number of new direct links that wait to be picked up.
 const PENDING_DIRECT_LINKS_MAX: usize = 64;
 
-/// The bound sockets, and the settings.
+/// The bound sockets and the settings of the GatewayWorker frontend.
 #[derive(Debug)]
 pub(super) struct GatewayWorkerSetup {
     sockets: Sockets,
     settings: GatewayWorkerSettings,
-    /// The way to the cores, if groups are channels.
+    /// The bridge to the state machines, if groups are mapped to channels.
     bridge: Option<BridgeContext>,
     direct_links: DirectLinkChannels,
 }
 
 impl GatewayWorkerSetup {
-    /// `None` if it is off. `mesh`: the address that other nodes are told. If groups are channels, the way to the cores
-    /// has a shard of its own.
+    /// Returns `None` if GatewayWorker is disabled. `mesh` is the address advertised to other nodes. If groups are
+    /// mapped to channels, the bridge gets its own shard.
     pub(super) fn bind(
         shared: &SharedHandles,
         mesh: Option<SocketAddr>,
@@ -89,7 +89,7 @@ impl GatewayWorkerSetup {
         self.settings.node_address
     }
 
-    /// Serves beside the other nodes that do.
+    /// Starts serving, together with the other nodes that have GatewayWorker enabled.
     pub(super) fn serve<L: Listener>(
         self,
         shared: &SharedHandles,
@@ -103,7 +103,7 @@ impl GatewayWorkerSetup {
                 let (nodes, cluster) = watch::channel(Cluster::default());
                 let sync_task =
                     sync_cluster(membership.snapshots(), nodes, (address, peer_gateways));
-                node.tasks.spawn_critical("nodes of gatewayworker", sync_task);
+                node.tasks.spawn_critical("gatewayworker nodes", sync_task);
                 (cluster, membership.gateways_sender())
             }
             None => (
@@ -124,19 +124,19 @@ impl GatewayWorkerSetup {
             bridge_context: bridge,
         };
         let started = GatewayWorker::start(self.settings, self.sockets, parts);
-        started.context("applications of GatewayWorker can't be served")
+        started.context("cannot serve GatewayWorker applications")
     }
 }
 
-/// The channels that are groups, if the operator wants that.
+/// Returns the configuration that maps groups to channels, if the operator has enabled that.
 pub(super) fn bridge_config(config: &Config) -> Option<BridgeConfig> {
     let namespace = config.gatewayworker.namespace.clone()?;
     let message_bytes_max = config.bounds.message_bytes();
     Some(BridgeConfig { namespace, channels: config.channels.clone(), message_bytes_max })
 }
 
-/// Checks that workers can be told an address, without a socket or a DNS lookup. A mesh address that only these
-/// would reveal is assumed to be IPv4.
+/// Checks that an address can be advertised to workers, without opening a socket or querying DNS. A mesh address that
+/// can't be determined without them is assumed to be IPv4.
 pub fn check_workers_address(config: &Config) -> anyhow::Result<()> {
     let gatewayworker = &config.gatewayworker;
     if gatewayworker.listen.is_none() {
@@ -150,7 +150,7 @@ pub fn check_workers_address(config: &Config) -> anyhow::Result<()> {
     advertised_workers_address(gatewayworker, gatewayworker.workers_listen, mesh).map(drop)
 }
 
-/// The address that workers are told.
+/// Returns the address that is advertised to workers.
 fn advertised_workers_address(
     config: &config::GatewayWorkerConfig,
     bound: SocketAddr,
@@ -161,29 +161,28 @@ fn advertised_workers_address(
         (Some(address), _) => Ok(address),
         (None, Some(IpAddr::V4(ip))) => Ok(SocketAddrV4::new(ip, bound.port())),
         _ => bail!(
-            "`gatewayworker.workers_advertise` is needed: workers must be told an IPv4 address, and `gatewayworker.workers_listen` is {bound}"
+            "`gatewayworker.workers_advertise` is required: workers need an IPv4 address, and `gatewayworker.workers_listen` is {bound}"
         ),
     }
 }
 
-/// The list of a node without a mesh.
+/// Returns the node list of a node without a mesh.
 fn standalone_cluster(node: Incarnation, address: SocketAddrV4) -> Cluster {
     let nodes = [(node, ServingNode { address, is_draining: false })].into();
     Cluster { nodes, joined: true, ..Cluster::default() }
 }
 
-/// Tells with which nodes there should be shortcuts, and brings these.
+/// A sender for the set of nodes to which direct links are wanted, and a receiver for the established links.
 type DirectLinkChannels = (watch::Sender<BTreeSet<Incarnation>>, mpsc::Receiver<DirectLink>);
 
-/// The two ends of that.
+/// Creates both sides of the [`DirectLinkChannels`].
 fn direct_link_channels() -> (DirectLinkConfig, DirectLinkChannels) {
     let (peer_gateways, wanted_peers) = watch::channel(BTreeSet::new());
     let (established, direct_links) = mpsc::channel(PENDING_DIRECT_LINKS_MAX);
     (DirectLinkConfig { peers: wanted_peers, established }, (peer_gateways, direct_links))
 }
 
-/// Keeps the list of the nodes that serve applications of GatewayWorker, and of those among them that have the
-/// `address` of this one.
+/// Maintains the list of nodes that serve GatewayWorker applications, and the subset that shares this node's `address`.
 async fn sync_cluster(
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     cluster: watch::Sender<Cluster>,
@@ -192,7 +191,7 @@ async fn sync_cluster(
     let mut unreachable = BTreeSet::new();
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
-        // While this node's own view is old, nobody is taken for dead.
+        // While this node's own view is stale, no node is considered dead.
         if snapshot.healthy && !snapshot.stalled {
             let current = cluster_of(&snapshot);
             let same_address = current.nodes_at(address);
@@ -217,13 +216,14 @@ fn replace_if_changed<T: PartialEq>(old: &mut T, new: T) -> bool {
     changed
 }
 
-/// The gateways in PHP that are registered at other nodes, with these.
+/// Returns the PHP gateways that are registered at other nodes, each with its node.
 fn remote_php_gateways(snapshot: &Snapshot) -> impl Iterator<Item = (&LiveMember, SocketAddrV4)> {
     let others = snapshot.members.iter().filter(|member| member.id != snapshot.me);
     others.flat_map(|member| member.metadata.gateways.iter().map(|gateway| (&**member, *gateway)))
 }
 
-/// Whether only workers on another machine reach this gateway: it names an address such as 127.0.0.1.
+/// Whether only workers on another machine can reach this gateway, because its address is a loopback address such as
+/// 127.0.0.1.
 fn is_unreachable(snapshot: &Snapshot, (member, gateway): &(&LiveMember, SocketAddrV4)) -> bool {
     let is_same_machine = snapshot.me().is_some_and(|me| me.address.ip() == member.address.ip());
     gateway.ip().is_loopback() && !is_same_machine
@@ -263,7 +263,7 @@ mod tests {
     fn all_gateways_that_may_register_fit_into_gossip() {
         let gateway = |port| SocketAddrV4::new([255, 255, 255, 255].into(), 64_000 + port);
         let all: Vec<_> = (0..GATEWAYS_MAX as u16).map(gateway).collect();
-        // Longer values than 64 KiB would break the codec, and a message has others beside them.
+        // Values over 64 KiB would break the codec, and a gossip message also contains other values.
         assert!(encode_gateways(&all).len() < 32 * 1024);
     }
 
@@ -272,7 +272,8 @@ mod tests {
         let member = |name: &str, incarnation, address: &str, gateways: &[&str]| {
             let mut member = live_member(name, incarnation);
             member.address = address.parse().expect("an address");
-            member.metadata.gateways = gateways.iter().map(|it| it.parse().expect("it")).collect();
+            member.metadata.gateways =
+                gateways.iter().map(|it| it.parse().expect("an address")).collect();
             Arc::new(member)
         };
         let snapshot = snapshot_of(vec![
@@ -286,7 +287,7 @@ mod tests {
         assert_eq!(
             advertised,
             ["10.0.0.1:2", "10.0.0.3:3", "127.0.0.1:2"],
-            "its own are known already"
+            "local gateways are already known"
         );
         let unreachable = unreachable_gateways(&snapshot).into_iter();
         let unreachable: Vec<_> =
@@ -301,9 +302,9 @@ mod tests {
         let advertised_for = |bound, mesh| {
             advertised_workers_address(&config, address(bound), mesh).map(|it| it.to_string())
         };
-        assert_eq!(advertised_for("10.0.0.1:5", None).expect("its own"), "10.0.0.1:5");
+        assert_eq!(advertised_for("10.0.0.1:5", None).expect("the bound address"), "10.0.0.1:5");
         let mesh = Some(address("10.0.0.2:7400"));
-        assert_eq!(advertised_for("0.0.0.0:5", mesh).expect("that of the mesh"), "10.0.0.2:5");
+        assert_eq!(advertised_for("0.0.0.0:5", mesh).expect("the mesh address"), "10.0.0.2:5");
         for mesh in [None, Some(address("[fd00::1]:7400"))] {
             let error = advertised_for("0.0.0.0:5", mesh).expect_err("no address").to_string();
             assert!(error.contains("workers_advertise"), "{error}");

@@ -1,7 +1,7 @@
-//! The node's metrics for Prometheus. Other parts keep the counters; they are read when Prometheus asks.
+//! The node's Prometheus metrics. The components own the counters, and this collector reads them on each scrape.
 //!
-//! To add a metric, count in the part that knows it, read the count here, write its help text in `help_texts.rs`, and
-//! add a row to the table in `docs/metrics.md`.
+//! To add a metric, count it in the relevant component, read the count here, write its help text in `help_texts.rs`, and add
+//! a row to the table in `docs/metrics.md`.
 mod help_texts;
 mod process;
 
@@ -29,10 +29,10 @@ use crate::peers::Peers;
 use crate::protocol::link::PROTOCOL_MAX;
 use crate::traces::LostSpans;
 
-/// The names of all metrics begin with this.
+/// The prefix of all metric names.
 const PREFIX: &str = "orbweb_";
 
-/// See the module.
+/// The Prometheus collector of a node.
 pub(super) struct NodeMetrics {
     gateway: Arc<GatewayStats>,
     status: Arc<ArcSwap<StateMachineStatus>>,
@@ -40,7 +40,7 @@ pub(super) struct NodeMetrics {
     peers: Option<Peers>,
     memory: MemoryBudget,
     event_log: Arc<EventLog>,
-    /// Spans that were lost, if there is a collector.
+    /// The number of dropped spans, if a trace collector is configured.
     lost_spans: Option<LostSpans>,
 }
 
@@ -56,7 +56,7 @@ impl NodeMetrics {
         Self { gateway, status, cluster_state, peers, memory, event_log, lost_spans }
     }
 
-    /// All metrics: the name, whether it is a gauge, and the value.
+    /// Returns each metric's name, whether it is a gauge, and its value.
     fn values(&self) -> Vec<(String, bool, u64)> {
         let mut values: Vec<(String, bool, u64)> = Vec::new();
         let mut add = |part: &str, name: &str, is_gauge: bool, value: u64| {
@@ -146,19 +146,19 @@ impl NodeMetrics {
             (
                 "orbweb_gateway_publish_seconds",
                 self.gateway.publish_latency.snapshot(),
-                "Seconds from a client's publication to its answer. Usually below 0.005; seconds while a dead node's \
+                "Seconds from a client's publish command to its reply. Usually below 0.005; several seconds while a dead node's \
                  channels get a new owner",
             ),
             (
                 "orbweb_gateway_delivery_seconds",
                 self.gateway.delivery_latency.snapshot(),
-                "Seconds from a publication at any node until this one has written it to its subscribers. Usually \
-                 below 0.01. If the clocks of nodes differ, so does this",
+                "Seconds from a publication at any node until this node has written it to its subscribers. Usually \
+                 below 0.01. Clock skew between nodes distorts it",
             ),
             (
                 "orbweb_claim_seconds",
                 self.status.load().counters.claim_durations,
-                "Seconds that claims of slots took. Channels of a dead node wait that long; usually below 0.5",
+                "Duration of slot claims in seconds. The channels of a dead node wait that long; usually below 0.5",
             ),
         ];
         for (name, durations, help) in durations {
@@ -169,15 +169,15 @@ impl NodeMetrics {
     }
 }
 
-/// The version of the program, as a label, so that dashboards show which node runs which.
+/// Exports the program version as a label, so that dashboards can show which version each node runs.
 fn encode_build(encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let protocol = PROTOCOL_MAX.to_string();
     let build = Info::new([("version", env!("CARGO_PKG_VERSION")), ("protocol", &protocol)]);
-    let help = "The version of the program, and of the protocol between nodes. Several: an upgrade isn't finished";
+    let help = "The program version and the peer protocol version. Several values in a cluster: an upgrade isn't finished";
     build.encode(encoder.encode_descriptor("orbweb_build", help, None, MetricType::Info)?)
 }
 
-/// Seconds until the end of each certificate that comes from a file; negative after it.
+/// Exports the seconds until each file-based certificate expires. The value is negative after expiry.
 fn encode_certificates(
     encoder: &mut DescriptorEncoder<'_>,
     certificates: &[(&str, i64)],
@@ -186,7 +186,7 @@ fn encode_certificates(
     if certificates.is_empty() {
         return Ok(());
     }
-    let help = "Seconds until a certificate that this node shows to others ends. Below some days: renew it";
+    let help = "Seconds until a certificate that this node presents to peers expires. Less than a few days: renew it";
     let mut family = encoder.encode_descriptor(NAME, help, None, MetricType::Gauge)?;
     for &(certificate, seconds_left) in certificates {
         let labels = [("certificate", certificate)];

@@ -1,21 +1,21 @@
-//! The limit of open files. Each connection needs one file, and a process may usually open only
-//! 1,024 unless it asks for more.
+//! Raises the open file limit (`RLIMIT_NOFILE`). Each connection needs one file descriptor, and the default soft limit
+//! is usually only 1,024.
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::gateway::ConnectionLimits;
 
-/// Maximum number of files kept for the node itself: sockets and lifelines between nodes, pipes of
-/// its runtime. If the limit is small, an eighth of it is kept, but never less than [`RESERVED_MIN`].
+/// The maximum number of files reserved for the node itself: sockets and liveness connections to peers, and the
+/// runtime's pipes. With a small limit, an eighth of it is reserved, but never less than [`RESERVED_MIN`].
 const RESERVED_MAX: u64 = 1024;
 const RESERVED_MIN: u64 = 64;
-/// Files for clients that don't count as connections: they speak HTTP, or are turned away.
+/// Files for client sockets that don't count as connections: HTTP connections, and those being rejected.
 const UNCOUNTED_SOCKETS_MAX: u64 = 8192 + 16;
-/// The files that a process may have if its hard limit names no number.
-/// macOS means its `OPEN_MAX`, and refuses more.
+/// The ceiling to use if the hard limit is unlimited. On macOS that means `OPEN_MAX`, and higher values are refused.
 const UNLIMITED_FALLBACK: u64 = if cfg!(target_os = "macos") { 10_240 } else { u64::MAX };
 
-/// Raises the limit of open files as far as `connections_max` clients need it and the system
-/// allows. Returns how many files are for clients. The connections at the ports for `processes` get up to a quarter.
+/// Raises the open file limit as far as `connections_max` clients need and the system allows. Returns the number of
+/// files available to clients. The ports for application processes get `port_connections_max` files, but at most a
+/// quarter.
 pub(super) fn raise_limit_for_clients(connections_max: u32, port_connections_max: u64) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let needed =
@@ -48,8 +48,8 @@ pub(super) fn warn_if_too_low(limits: &ConnectionLimits, connections_max: u32) {
     }
 }
 
-/// Raises a limit to what is wanted and allowed. It never lowers one, because the operator had
-/// reasons to set it higher.
+/// Returns the limit raised to what is needed and allowed. Never lowers it, because the operator may have set it higher
+/// on purpose.
 fn raised_limit(limit: Rlimit, needed: u64) -> Rlimit {
     let hard_limit = limit.maximum.unwrap_or(UNLIMITED_FALLBACK);
     let current = limit.current.map(|current| current.max(needed.min(hard_limit)));

@@ -1,4 +1,4 @@
-//! Lets this node publish the rows of a table in PostgreSQL, if it is the one of the cluster that is to do it.
+//! Lets this node publish the rows of a PostgreSQL outbox table, if it is the cluster's designated reader.
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -10,20 +10,20 @@ use crate::outbox_table::batch::{CommandFailure, RowId};
 use crate::outbox_table::{OutboxNode, OutboxSettings, SettingsError};
 use crate::protocol::ids::NodeId;
 
-/// The settings of the table; `None` = there is none.
+/// Returns the outbox settings, or `None` if no outbox is configured.
 pub fn outbox_settings(config: &Config) -> Result<Option<OutboxSettings>, SettingsError> {
     let outbox = &config.outbox;
     let Some(database) = &outbox.database else { return Ok(None) };
     OutboxSettings::new(database.expose(), &outbox.table, outbox.ca.as_deref()).map(Some)
 }
 
-/// This node as a reader.
+/// This node in its role as outbox reader.
 pub(super) struct OutboxReader {
     local_node: NodeRef,
-    /// The name of the table. Its home on the ring reads it.
+    /// The table name. The node that the ring assigns to this name reads the table.
     table: String,
     node_context: Arc<dyn NodeContext>,
-    /// The API with the present configuration.
+    /// The API with the current configuration.
     api: Arc<ArcSwap<Api>>,
 }
 

@@ -1,4 +1,4 @@
-//! Tries whether the other nodes of the cluster can be reached from a new UDP port, when a person looks for faults.
+//! Probes whether the other nodes are reachable from a new UDP port. `orbweb doctor` uses the result.
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -7,11 +7,11 @@ use crate::api::cluster_query::UnreachablePort;
 use crate::membership::Snapshot;
 use crate::peers::Peers;
 
-/// The other nodes; none for a node alone.
+/// Probes the other nodes. Contains `None` for a standalone node.
 pub(super) struct PortProbe(pub(super) Option<(Peers, watch::Receiver<Arc<Snapshot>>)>);
 
 impl PortProbe {
-    /// The nodes that don't answer.
+    /// Returns the nodes that don't respond to the probe.
     pub(super) async fn unreachable_peers(&self) -> Vec<UnreachablePort> {
         let Some((peers, snapshots)) = &self.0 else { return Vec::new() };
         let snapshot = snapshots.borrow().clone();

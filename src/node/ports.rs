@@ -1,4 +1,4 @@
-//! Binds the ports for an application's own processes, and gives each protocol the parts of the node that it needs.
+//! Binds the ports for application processes, and gives each protocol the components that it needs.
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use crate::protocol::time::WallClock;
 use crate::store::Store;
 use crate::workerman::{ChannelService, GlobalDataService};
 
-/// Pause between two looks at a node that isn't ready yet.
+/// The interval between readiness checks of a node that isn't ready yet.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After so many looks at a node that serves, the ports open although it still waits for copies.
+/// After this many checks in which the node is serving, the ports open even if it is still waiting for snapshots.
 const SERVING_POLLS_MAX: u32 = 40;
 
-/// The parts of the node that protocols use.
+/// The components of the node that the protocols use.
 pub(super) struct PortDependencies<'a> {
-    /// The configuration at the start.
+    /// The configuration at startup.
     pub(super) config: &'a Config,
     pub(super) ports: Ports,
     pub(super) node_context: Arc<dyn NodeContext>,
@@ -50,7 +50,7 @@ impl PortSockets {
         config.ports.enabled().map(bind).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The address at which processes reach the port of Redis. `mesh`: the address that other nodes are told.
+    /// Returns the address at which processes reach the Redis port. `mesh` is the address advertised to other nodes.
     pub(super) fn redis_address(&self, config: &Config, mesh: Option<IpAddr>) -> Option<HostPort> {
         let listener = self.0.iter().find(|it| it.protocol == PortProtocol::Redis)?;
         if let Some(advertised) = &config.ports.redis.advertise {
@@ -74,7 +74,7 @@ impl PortSockets {
         }
         registry.register_collector(Box::new(deps.ports.clone()));
         tasks.spawn_background(
-            "opening of ports",
+            "open ports",
             open_when_ready(deps.ports.clone(), deps.node_context.clone()),
         );
         let mut unassigned = UnassignedListeners { listeners: self.0, ports: &deps.ports, tasks };
@@ -88,7 +88,7 @@ impl PortSockets {
     }
 }
 
-/// The sockets that no protocol has yet.
+/// The listeners that aren't assigned to a protocol yet.
 struct UnassignedListeners<'a> {
     listeners: Vec<PortListener>,
     ports: &'a Ports,
@@ -96,7 +96,7 @@ struct UnassignedListeners<'a> {
 }
 
 impl UnassignedListeners<'_> {
-    /// Makes the service only if its port is open.
+    /// Creates the service only if its port is configured.
     fn serve<S: PortService>(&mut self, protocol: PortProtocol, service: impl FnOnce() -> Arc<S>) {
         if let Some(index) = self.listeners.iter().position(|it| it.protocol == protocol) {
             self.ports.serve(self.listeners.swap_remove(index), service(), &self.tasks.spawner);
@@ -104,7 +104,7 @@ impl UnassignedListeners<'_> {
     }
 }
 
-/// The addresses of Redis' port at this node, and at those that gossip knows.
+/// Returns the Redis addresses of this node and of the nodes known through gossip.
 pub(super) fn redis_addresses(
     own: Option<HostPort>,
     membership: Option<&Membership>,
@@ -115,7 +115,7 @@ pub(super) fn redis_addresses(
     })
 }
 
-/// A loopback address of a node on another machine would lead a client to the wrong one.
+/// Skips loopback addresses of nodes on other machines, because they would lead a client to the wrong node.
 fn peer_redis_addresses(snapshot: &Snapshot) -> Vec<HostPort> {
     let local_ip = snapshot.me().map(|me| me.address.ip());
     let address = |member: &Arc<LiveMember>| {
@@ -129,7 +129,8 @@ fn peer_redis_addresses(snapshot: &Snapshot) -> Vec<HostPort> {
     others.filter(|it| it.metadata.state == MemberState::Up).filter_map(address).collect()
 }
 
-/// Copying much data may take long, and the owners answer meanwhile. So a node that serves doesn't wait for all of it.
+/// Opens the ports when the node is ready. Large snapshot transfers may take long, and the current owners respond
+/// meanwhile. So a node that is serving doesn't wait for all of them.
 async fn open_when_ready(ports: Ports, node_context: Arc<dyn NodeContext>) {
     let mut serving_polls = 0;
     while serving_polls < SERVING_POLLS_MAX && node_context.ready().await.is_err() {

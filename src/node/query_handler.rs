@@ -1,4 +1,4 @@
-//! Answers the questions that people ask about the cluster, for this node and for others that pass them on.
+//! Handles the operator's cluster queries, both local ones and those that other nodes forward.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use crate::ports::{PortProtocol, Ports};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::NodeName;
 
-/// Longest question in bytes: two names, in which each character may be escaped.
+/// The maximum size of a query in bytes: two names in which every character may be escaped.
 const QUERY_BYTES_MAX: usize = 8 * 1024;
-/// The answer to a question that this version doesn't know.
+/// The response to a query that this version doesn't support.
 const UNKNOWN_QUERY_RESPONSE: &[u8] = b"null";
 
-/// See the module.
+/// Handles a [`ClusterQuery`] with the local state of this node.
 pub(super) struct QueryHandler {
     pub(super) node: NodeName,
     pub(super) engine: EngineSender,
@@ -42,18 +42,18 @@ pub(super) struct QueryHandler {
 }
 
 impl QueryHandler {
-    /// Bytes that all parts of the node take.
+    /// Returns the memory that all components use, in bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
         MemoryCategory::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
     }
 
-    /// The connections of processes, by protocol.
+    /// Returns the number of connections from application processes, by protocol.
     pub(super) fn connections_by_protocol(&self) -> BTreeMap<String, u64> {
         let count = |it: PortProtocol| (it.name().to_owned(), self.ports.connection_count(it));
         self.ports.protocols().map(count).collect()
     }
 
-    /// This node's own knowledge of a user and a channel.
+    /// Returns what this node knows about a user and a channel.
     async fn user_diagnostics(&self, user: &str, channel: Option<&str>) -> FindResponse {
         let incidents =
             self.gateway_stats.refusals.incidents(user).into_iter().map(|incident| UserIncident {
@@ -75,13 +75,13 @@ impl QueryHandler {
         diagnostics
     }
 
-    /// Lets the slots go on that wait for missing replicas, and returns them. `None` if the cores have ended.
+    /// Unblocks the slots that wait for missing replicas, and returns them. Returns `None` if the engine has stopped.
     async fn give_up_values(&self) -> Option<MissingSlots> {
         let missing = self
             .engine_handle
             .call(|state_machine, _| state_machine.ownership().missing_values())
             .await?;
-        // Without the event, a claim that begins just now keeps waiting for its answers.
+        // No event is sent in this case, so a claim that is just starting keeps waiting for its responses.
         let Some(slots) = MissingSlots::from_missing(missing) else {
             return Some(MissingSlots::default());
         };
@@ -90,7 +90,7 @@ impl QueryHandler {
         Some(slots)
     }
 
-    /// The answer in JSON to a question in JSON.
+    /// Handles a JSON query and returns the JSON response.
     pub(super) async fn handle(&self, query: &[u8]) -> Bytes {
         let truncated = query.get(..query.len().min(QUERY_BYTES_MAX));
         let query = truncated.and_then(|query| serde_json::from_slice(query).ok());

@@ -1,4 +1,4 @@
-//! Gives the door for Redis the parts of the node that it needs.
+//! Builds the Redis frontend from the components of the node.
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;

@@ -1,5 +1,5 @@
-//! Loads the configuration again while the node runs, and applies what can change without a restart. The node
-//! calls this on SIGHUP. A wrong configuration leaves everything as it was.
+//! Reloads the configuration while the node runs, and applies the settings that can change without a restart. The node
+//! calls this on SIGHUP. An invalid configuration changes nothing.
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
@@ -16,7 +16,7 @@ use crate::ports::PortSettings;
 
 pub(super) mod changes;
 
-/// The keys and tables that apply without a restart. The options of channels do so, too.
+/// The keys and tables that apply without a restart. Channel options also do.
 const RELOADABLE: &[&str] = &[
     "hooks",
     "client.connect_hook",
@@ -55,9 +55,9 @@ const RELOADABLE: &[&str] = &[
     "message_max",
 ];
 
-/// The parts of a reload that the command line does.
+/// The callbacks that the CLI provides for a reload.
 pub struct ConfigSource {
-    /// Loads the configuration from the same layers as at the start, with its secrets.
+    /// Loads the configuration, including its secrets, from the same layers as at startup.
     pub load: Box<dyn Fn() -> anyhow::Result<Config> + Send + Sync>,
     /// Applies `log.level`.
     pub set_log_level: SetLevel,
@@ -67,24 +67,25 @@ pub struct ConfigSource {
 #[derive(Debug)]
 pub struct Reloader {
     source: ConfigSource,
-    /// The configuration at the start. Settings that need a restart still have these values.
+    /// The configuration at startup. Settings that need a restart still have these values.
     initial: Config,
     /// The configuration that was applied last.
     applied: Config,
 }
 
 impl Reloader {
-    /// Reloads for a node that was started with this configuration.
+    /// Creates a reloader for a node that was started with this configuration.
     pub fn new(initial: Config, source: ConfigSource) -> Self {
         Self { source, applied: initial.clone(), initial }
     }
 
-    /// Loads the configuration, applies it, and tells the log what has changed and what needs a restart. It
-    /// never fails: the log says what is wrong, and the node goes on as before.
+    /// Loads and applies the configuration, and logs what has changed and what needs a restart. Never fails: errors are
+    /// logged, and the node keeps its current configuration.
     pub async fn reload<L: Listener>(&mut self, node: &Node<L>) {
         match self.try_reload(node).await {
             Ok(changed_settings) => {
-                // The new level may hide this, or the old one.
+                // Either the old or the new log level may suppress this event, so it is logged under the one that shows
+                // it.
                 let is_enabled = tracing::enabled!(tracing::Level::INFO);
                 if is_enabled {
                     changed_settings.log();
@@ -106,10 +107,10 @@ impl Reloader {
         let next = (self.source.load)()?;
         ensure!(
             next.dev == self.initial.dev,
-            "`dev` changes what everybody may do: restart the node"
+            "`dev` changes the permissions of all clients and can't be reloaded: restart the node"
         );
         self.check_no_lockout(&next)?;
-        // The port stays where it is until a restart, whatever the new `redis.listen` says.
+        // The listener keeps its address until a restart, regardless of the new `redis.listen`.
         if let Some(problem) =
             next.ports.redis.exposure_error(self.initial.ports.redis.listen.as_ref())
         {
@@ -124,29 +125,30 @@ impl Reloader {
         Ok(changed_settings)
     }
 
-    /// Refuses a configuration that locks everybody out. An editor may have just emptied the file, to write it anew.
+    /// Refuses a configuration that locks all clients out. An editor may have just truncated the file in order to
+    /// rewrite it.
     fn check_no_lockout(&self, next: &Config) -> anyhow::Result<()> {
         let has_file = |config: &Config| {
             config.origins.values().any(|origin| matches!(origin, SettingOrigin::File(_)))
         };
         ensure!(
             has_file(next) || !has_file(&self.applied),
-            "the configuration file has no settings any more: restart the node if that is meant"
+            "the configuration file has no settings any more: restart the node if that is intended"
         );
         ensure!(
             admits_clients(next) || !admits_clients(&self.applied),
-            "no client could connect any more, because no key for tokens, no `client.connect_hook` and no `client.allow_anonymous` is left: restart the node if that is meant"
+            "no client could connect any more, because no token key, no `client.connect_hook` and no `client.allow_anonymous` is left: restart the node if that is intended"
         );
         Ok(())
     }
 
-    /// Gives each part its new settings. Steps that can fail come first.
+    /// Applies the new settings to each component. Fallible steps come first.
     async fn apply<L: Listener>(&self, next: &Config, node: &Node<L>) -> anyhow::Result<()> {
         if let Some(certificate) = &node.certificate {
             certificates::clients::reload(&self.initial.client.tls, certificate).await?;
         }
         if let Some(peers) = &node.peers {
-            // From the paths of the start: other ones need a restart.
+            // Uses the paths from startup, because new paths need a restart.
             certificates::reload(&self.initial.tls, peers).await?;
         }
         let jwks = node.jwks.prepare(next);
@@ -187,7 +189,7 @@ impl fmt::Debug for ConfigSource {
     }
 }
 
-/// The changes for the log: settings with their new values, secrets masked.
+/// The changed settings with their new values, formatted for the log. Secrets are masked.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ChangedSettings {
     changed: String,
@@ -215,13 +217,13 @@ impl ChangedSettings {
             append_setting(&mut changed_settings.needs_restart, &key, &value);
         }
         if webhooks(initial) != webhooks(next) {
-            append_setting(&mut changed_settings.needs_restart, "pusher.apps", "other webhooks");
+            append_setting(&mut changed_settings.needs_restart, "pusher.apps", "changed webhooks");
         }
         changed_settings
     }
 }
 
-/// The settings of webhooks, by the ids of their apps.
+/// Returns the webhook settings by app id.
 fn webhooks(config: &Config) -> BTreeMap<&str, (&HookName, &HookName, bool)> {
     let apps = config.pusher.apps.0.iter().filter(|app| app.has_webhooks());
     apps.map(|app| (&*app.id, (&app.webhooks, &app.user_webhooks, app.webman_names))).collect()

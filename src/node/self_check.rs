@@ -1,4 +1,4 @@
-//! Gathers what this node tells `orbweb doctor` of itself.
+//! Collects the diagnostics that this node reports to `orbweb doctor`.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::gateway::socket::tls::Certificate;
 use crate::peers::{LinkStatus, Peers};
 use crate::protocol::time::WallClock;
 
-/// The tables and settings that must be the same on all nodes, beside the options of channels.
+/// The tables and settings that must be equal on all nodes, in addition to the channel options.
 const CLUSTER_WIDE: &[&str] = &[
     "session.",
     "token.",
@@ -33,10 +33,10 @@ const CLUSTER_WIDE: &[&str] = &[
     "client.rpc_hook",
     "client.send_hook",
 ];
-/// Most addresses that are told: the first ones say enough.
+/// The maximum number of unreachable addresses to report. The first few are enough for a diagnosis.
 const UNREACHABLE_MAX: usize = 8;
 
-/// See the module.
+/// The source of this node's diagnostics.
 pub(super) struct SelfCheck {
     wall: WallClock,
     clients_max: u64,
@@ -46,7 +46,7 @@ pub(super) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// `files`: how many files clients may have open. `certificate`: the one that they see.
+    /// `client_files_max` is the number of files available to clients. `certificate` is that of the client listener.
     pub(super) fn new(
         config: &Config,
         client_files_max: usize,
@@ -64,12 +64,12 @@ impl SelfCheck {
         }
     }
 
-    /// Tells the settings of another configuration from now on.
+    /// Recomputes the fingerprints after a reload.
     pub(super) fn update_config(&self, config: &Config) {
         self.fingerprints.store(Arc::new(fingerprints(config)));
     }
 
-    /// Notes in another node's report when it came, so that both clocks can be compared.
+    /// Records the arrival time in another node's report, so that the two clocks can be compared.
     pub(super) fn stamp_arrival(&self, report: &mut NodeReport) {
         if let Some(diagnostics) = &mut report.checkup {
             diagnostics.heard_ms = Some(self.now_ms());
@@ -118,8 +118,8 @@ fn link_diagnostics(link: &LinkStatus) -> LinkDiagnostics {
     }
 }
 
-/// The fingerprints, by table. Only settings that differ from their defaults count, so a node of a later version, which
-/// has more of them, isn't taken for a different one.
+/// Returns a fingerprint for each table. Only non-default settings count, so a newer node with more settings doesn't
+/// appear to differ.
 fn fingerprints(config: &Config) -> BTreeMap<String, String> {
     let Some(secret) = &config.secret else { return BTreeMap::new() };
     let mut entries: Vec<(String, String)> = changes(&Config::default(), config);
@@ -142,7 +142,8 @@ fn fingerprints(config: &Config) -> BTreeMap<String, String> {
     let mut tables = BTreeMap::from([("secret".to_owned(), String::new())]);
     for (key, value) in entries {
         let table = key.split('.').next().unwrap_or_default().to_owned();
-        writeln!(tables.entry(table).or_default(), "{key} = {value}").expect("a text takes all");
+        writeln!(tables.entry(table).or_default(), "{key} = {value}")
+            .expect("writing to a string never fails");
     }
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes());
     let fingerprint = |text: String| {
@@ -177,6 +178,9 @@ mod tests {
         with_history.channels.namespaces.entry("chat".to_owned()).or_default().history_size = 5;
         assert_ne!(one["namespaces"], fingerprints(&with_history)["namespaces"]);
         assert_ne!(one["secret"], fingerprints(&config("s2", "t"))["secret"]);
-        assert!(fingerprints(&Config::default()).is_empty(), "a node alone agrees with itself");
+        assert!(
+            fingerprints(&Config::default()).is_empty(),
+            "a standalone node needs no fingerprints"
+        );
     }
 }

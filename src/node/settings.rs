@@ -1,4 +1,4 @@
-//! Turns the node's configuration into that of each part.
+//! Derives each component's configuration from the node's configuration.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The gateway's configuration at the start. `files`: how many files clients may have open. `keys`: those of
-/// `token.jwks_url`.
+/// Returns the gateway's configuration at startup. `client_files_max` is the number of files available to clients.
+/// `keys` are the keys from `token.jwks_url`.
 pub(super) fn gateway_config(
     config: &Config,
     id: &NodeId,
@@ -56,8 +56,7 @@ pub(super) fn gateway_config(
     Ok(gateway)
 }
 
-/// The part of the gateway's configuration that may change while the node runs. `super::reload` lists its
-/// keys.
+/// Returns the part of the gateway's configuration that can change at runtime. `super::reload` lists its keys.
 pub(super) fn reloadable_gateway_config(
     config: &Config,
     node: NodeName,
@@ -103,16 +102,16 @@ fn origins(allowed: &[String]) -> Origins {
     }
 }
 
-/// The parts of a node by which the gateway reaches backends. They stay when the configuration changes.
+/// The handles through which the gateway reaches backends. They survive a reload.
 #[derive(Clone, Copy)]
 pub(super) struct BackendHandles<'a> {
-    /// Counts what hooks are asked.
+    /// Counts the hook calls.
     pub(super) hooks: &'a HookStats,
-    /// Takes what only this node knows.
+    /// Receives the webhook events that originate on this node.
     pub(super) local_events: &'a LocalEvents,
 }
 
-/// The apps whose clients and services speak Pusher.
+/// Returns the apps whose clients and backends use the Pusher protocol.
 pub(super) fn pusher_apps(
     config: &Config,
     local_events: &LocalEvents,
@@ -120,7 +119,7 @@ pub(super) fn pusher_apps(
     config.pusher.apps.0.iter().map(|app| {
         let allowed = [&app.allowed_origins, &config.client.allowed_origins];
         let allowed = allowed.into_iter().find(|allowed| !allowed.is_empty());
-        // Signatures protect these channels, and not the browser's cookies.
+        // These channels are protected by signatures, not by browser cookies.
         let origins = allowed.map_or(Origins::Any, |allowed| origins(allowed));
         let pusher_app = App::new(app, &config.channels, origins);
         if app.webhooks.get().is_some() {
@@ -131,7 +130,7 @@ pub(super) fn pusher_apps(
     })
 }
 
-/// The backends that are told what happens, and the form of what each is told.
+/// Returns the backends that receive webhook events, each with its payload format.
 pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookEndpoint> {
     let plain = NativeFormat(config.events.wanted(&config.channels.private_prefix));
     let format: Arc<dyn WebhookFormat> = Arc::new(plain);

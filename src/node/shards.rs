@@ -1,19 +1,20 @@
-//! The shards of a node. Each is a mailbox for what the cores answer and deliver, and they know it by its id.
+//! The shards of a node. Each shard has a mailbox for replies and deliveries, which the state machines address by shard
+//! id.
 use crate::delivery::event::ShardId;
 use crate::gateway;
 use crate::mailbox::{ShardReceiver, ShardSender};
 
-/// The mailboxes, at the places that their ids name.
+/// The mailbox senders, indexed by shard id.
 pub(super) struct ShardMailboxes(Vec<ShardSender>);
 
 impl ShardMailboxes {
-    /// The shards that serve clients have the first ids, from 0 on.
+    /// Creates the shards that serve clients. They get the first ids, starting at 0.
     pub(super) fn for_clients(n: u16) -> (Self, Vec<ShardReceiver>) {
         let (senders, mailboxes) = gateway::shards(usize::from(n));
         (Self(senders), mailboxes)
     }
 
-    /// Opens one more, and returns its id. No part may rely on the number.
+    /// Adds a shard, and returns its id and mailbox. No component may rely on the value of the id.
     pub(super) fn add(&mut self) -> (ShardId, ShardReceiver) {
         let id = ShardId(self.0.len() as u16);
         let (sender, mailbox) = ShardSender::channel();
@@ -21,7 +22,7 @@ impl ShardMailboxes {
         (id, mailbox)
     }
 
-    /// For the engine, which looks them up by their ids.
+    /// Returns the senders for the engine, which indexes them by shard id.
     pub(super) fn into_senders(self) -> Vec<ShardSender> {
         self.0
     }

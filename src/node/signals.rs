@@ -1,16 +1,16 @@
-//! The signals that a node listens to. SIGTERM and SIGINT ask it to leave, and the second one ends it at once.
-//! SIGHUP asks it to read its configuration again, and never ends it.
+//! Unix signal handling. SIGTERM and SIGINT start a graceful shutdown, and a second one exits the process immediately.
+//! SIGHUP reloads the configuration and never stops the node.
 use std::io;
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
-/// A second SIGTERM within this time counts as the first one: systemd sends two to a service with an
-/// `ExecStop`, and a container's init may pass on one that the node got already.
+/// A second SIGTERM within this time is a duplicate of the first. systemd sends two to a service with an `ExecStop`,
+/// and a container's init may forward one that the node has already received.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The signal streams of a node.
 #[derive(Debug)]
 pub(super) struct Signals {
     terminate: Signal,
@@ -19,7 +19,7 @@ pub(super) struct Signals {
     stop_tracker: StopTracker,
 }
 
-/// The request that a signal makes of a running node.
+/// The action that a signal requests from a running node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SignalRequest {
     Leave,
@@ -33,12 +33,12 @@ enum StopSignal {
     Interrupt,
 }
 
-/// The first signal to stop that came.
+/// The first stop signal and its arrival time.
 #[derive(Debug, Default)]
 struct StopTracker(Option<(StopSignal, Instant)>);
 
 impl StopTracker {
-    /// Notes a signal. Returns whether it is a second request, and not the first one or a repetition of it.
+    /// Records a signal. Returns `true` for a second stop request, and `false` for the first one or a duplicate of it.
     fn record_is_second(&mut self, stop: StopSignal, now: Instant) -> bool {
         let Some((first, at)) = self.0 else {
             self.0 = Some((stop, now));
@@ -50,7 +50,7 @@ impl StopTracker {
 }
 
 impl Signals {
-    /// From now on these signals don't end the process by themselves.
+    /// Installs the handlers. From here on, these signals don't terminate the process.
     pub(super) fn listen() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -71,12 +71,12 @@ impl Signals {
         }
     }
 
-    /// Waits until a node that hasn't started yet is asked to end.
+    /// Waits for a stop signal while the node is still starting.
     pub(super) async fn wait_for_stop(&mut self) {
         while self.next().await != SignalRequest::Leave {}
     }
 
-    /// Waits until a node that leaves is asked once more to end.
+    /// Waits for a second stop request while the node is leaving.
     pub(super) async fn wait_for_second_stop(mut self) {
         loop {
             let stop = recv_stop(&mut self.terminate, &mut self.interrupt).await;

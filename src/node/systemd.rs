@@ -1,5 +1,5 @@
-//! Tells systemd how this node is, in the protocol of `sd_notify`: a datagram for each message, to the socket
-//! that `$NOTIFY_SOCKET` names. Without this variable, nobody is told.
+//! Reports the node's state to systemd with the `sd_notify` protocol: one datagram per message, sent to the socket in
+//! `$NOTIFY_SOCKET`. Without this variable, nothing is sent.
 use std::ffi::{OsStr, OsString};
 use std::io;
 #[cfg(target_os = "linux")]
@@ -18,30 +18,30 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use crate::delivery::event::StateMachineStatus;
 use crate::maintenance::service_status::ServiceStatus;
 
-/// How long a message may wait while systemd is busy.
+/// The send timeout, in case systemd is busy.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two looks at a node that isn't ready yet.
+/// The interval between status checks while the node isn't ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The same, once it is ready.
+/// The interval between status checks once the node is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Signs of life within the time that systemd allows for one. One or two may come late.
+/// The number of keep-alive pings per watchdog timeout. One or two may be late.
 const PINGS_PER_WATCHDOG_TIMEOUT: u32 = 4;
 
-/// The service manager that started this process, if it wants to be told.
+/// The connection to the service manager that started this process, if it expects notifications.
 #[derive(Debug)]
 pub(super) struct SystemdNotifier {
     socket: Option<UnixDatagram>,
-    /// How long systemd waits for a sign of life.
+    /// How long systemd waits for a keep-alive ping.
     watchdog_timeout: Option<Duration>,
     ready: AtomicBool,
 }
 
 impl SystemdNotifier {
-    /// The service manager that the environment names. Needs a Tokio runtime.
+    /// Connects to the socket that the environment specifies. Requires a Tokio runtime.
     pub(super) fn from_env(get_env: impl Fn(&str) -> Option<OsString>) -> Self {
         let socket = get_env("NOTIFY_SOCKET").filter(|name| !name.is_empty()).and_then(|name| {
             let socket = connect(&name);
-            // The node runs as well without it. But systemd may end it, because it never hears that it is ready.
+            // The node works without the socket. But systemd may kill it, because it never receives `READY=1`.
             socket.inspect_err(|error| tracing::warn!(?name, %error, "service.unreachable")).ok()
         });
         Self {
@@ -51,16 +51,16 @@ impl SystemdNotifier {
         }
     }
 
-    /// Tells how the node is until the task is aborted.
+    /// Reports the node's state until the task is aborted.
     pub(super) async fn run(self: Arc<Self>, vitals: ServiceStatus) {
         if self.socket.is_some() {
             tokio::join!(self.report_status(&vitals), self.ping_watchdog(&vitals.engine));
         }
     }
 
-    /// Tells that the node takes over a new configuration while `work` runs.
+    /// Reports that the node is reloading its configuration while `work` runs.
     pub(super) async fn reload(&self, work: impl Future<Output = ()>) {
-        // Before a service is ready, systemd knows no reload.
+        // systemd doesn't support a reload before the service is ready.
         let ready = self.ready.load(Ordering::Relaxed);
         if ready {
             let now = clock_gettime(ClockId::Monotonic);
@@ -73,12 +73,12 @@ impl SystemdNotifier {
         }
     }
 
-    /// Tells that the node leaves.
+    /// Reports that the node is leaving.
     pub(super) async fn stopping(&self) {
         self.notify("STOPPING=1").await;
     }
 
-    /// Tells when the node is ready, and what it does in a line for people.
+    /// Reports readiness, and a human-readable status line.
     async fn report_status(&self, vitals: &ServiceStatus) {
         let (started_at, mut last_status) = (Instant::now(), String::new());
         loop {
@@ -95,7 +95,7 @@ impl SystemdNotifier {
         }
     }
 
-    /// Gives signs of life as long as the engine gives some.
+    /// Pings the watchdog as long as the engine makes progress.
     async fn ping_watchdog(&self, engine: &ArcSwap<StateMachineStatus>) {
         let Some(watchdog) = self.watchdog_timeout else { return };
         let mut ticker = interval(watchdog / PINGS_PER_WATCHDOG_TIMEOUT);
@@ -103,7 +103,7 @@ impl SystemdNotifier {
         let mut before = engine.load_full();
         loop {
             ticker.tick().await;
-            // The engine stores a new status some times a second.
+            // The engine publishes a new status several times per second.
             let now = engine.load_full();
             if !Arc::ptr_eq(&before, &now) {
                 self.notify("WATCHDOG=1").await;
@@ -112,7 +112,7 @@ impl SystemdNotifier {
         }
     }
 
-    /// Sends a message. Returns whether systemd has it.
+    /// Sends a message. Returns whether it was sent.
     async fn notify(&self, message: &str) -> bool {
         let Some(socket) = &self.socket else { return false };
         let sent = timeout(NOTIFY_TIMEOUT, socket.send(message.as_bytes())).await;
@@ -126,7 +126,7 @@ impl SystemdNotifier {
     }
 }
 
-/// Connects with a socket by its path, or by its abstract name behind an `@`, which only Linux has.
+/// Connects to a socket by its path or, on Linux only, by an abstract name that starts with `@`.
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     let address = match name.as_bytes().strip_prefix(b"@") {
         #[cfg(target_os = "linux")]
@@ -139,10 +139,10 @@ fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     UnixDatagram::from_std(socket)
 }
 
-/// How long systemd waits for a sign of life of this process; `None` if it doesn't.
+/// Returns the watchdog timeout for this process, or `None` if it isn't watched.
 fn read_watchdog_timeout(get_env: impl Fn(&str) -> Option<OsString>) -> Option<Duration> {
     let number = |name| get_env(name)?.to_str()?.parse::<u64>().ok();
-    // The variables may be meant for the process that started this one.
+    // The variables may be meant for the parent process.
     if number("WATCHDOG_PID").is_some_and(|pid| pid != u64::from(std::process::id())) {
         return None;
     }

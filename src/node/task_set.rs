@@ -1,11 +1,11 @@
-//! The tasks of a node, which end with it.
+//! The tasks of a node, which are aborted when it stops.
 use tokio::task::JoinHandle;
 
 use crate::tasks::Spawner;
 
-/// Starts tasks, and keeps what ends them.
+/// Spawns tasks and keeps their handles.
 pub(super) struct TaskSet {
-    /// The function that starts them.
+    /// Spawns the tasks.
     pub(super) spawner: Spawner,
     handles: Vec<JoinHandle<()>>,
 }
@@ -15,7 +15,7 @@ impl TaskSet {
         Self { spawner, handles: Vec::new() }
     }
 
-    /// Starts a task without which the node can't go on.
+    /// Spawns a critical task: the node can't continue without it.
     pub(super) fn spawn_critical(
         &mut self,
         name: &'static str,
@@ -24,7 +24,7 @@ impl TaskSet {
         self.handles.push(self.spawner.spawn_critical(name, task));
     }
 
-    /// Starts a task that ends by itself.
+    /// Spawns a background task, which may finish on its own.
     pub(super) fn spawn_background(
         &mut self,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! Nodes started as `orbweb serve` starts them, on sockets of loopback.
+//! Tests of nodes that are started as in `orbweb serve`, on loopback sockets.
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -16,19 +16,19 @@ mod ca;
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// The configuration of a node alone, on ports that the kernel chooses.
+/// Returns the configuration of a standalone node on ephemeral ports.
 fn standalone_config(name: &str) -> Config {
     let mut config = Config {
-        name: name.parse().expect("a legal name"),
+        name: name.parse().expect("a valid name"),
         listen: ([127, 0, 0, 1], 0).into(),
         ..Config::default()
     };
-    // Not all on one thread.
+    // Uses more than one thread.
     config.client.shards = 2;
     config
 }
 
-/// A node of a cluster whose certificates are in files.
+/// Returns the configuration of a cluster node with file-based certificates.
 fn cluster_config(name: &str, tls: LinkTls) -> Config {
     Config {
         secret: Some(SecretString::new(SECRET)),
@@ -38,13 +38,13 @@ fn cluster_config(name: &str, tls: LinkTls) -> Config {
     }
 }
 
-/// Writes the certificate files that an operator makes for a node.
+/// Writes the certificate files that an operator would create for a node.
 fn write_certificates(dir: &Path, ca: &TestCa, name: &str) -> LinkTls {
     let secret = Secret::parse(SECRET).expect("a secret");
     let pem = ca.credentials(name, true, &secret).operator.expect("an operator's files");
     let write = |kind: &str, text: Vec<u8>| -> Option<PathBuf> {
         let path = dir.join(format!("{name}.{kind}"));
-        std::fs::write(&path, text).expect("a writable folder");
+        std::fs::write(&path, text).expect("a writable directory");
         Some(path)
     };
     LinkTls { ca: write("ca", pem.ca), cert: write("cert", pem.cert), key: write("key", pem.key) }
@@ -62,21 +62,21 @@ async fn nodes_link_with_certificates_from_files() {
 }
 
 async fn link_with_certificates_from_files() {
-    let (dir, ca) = (TempDir::new().expect("a folder"), TestCa::new());
+    let (dir, ca) = (TempDir::new().expect("a directory"), TestCa::new());
     let first = cluster_config("n1", write_certificates(dir.path(), &ca, "n1"));
     let environment = Environment::bind(&first).expect("free ports");
     let seed = environment.mesh.as_ref().expect("a mesh").advertise;
     let first = Node::start(first, environment).await.expect("a node");
     let mut second = cluster_config("n2", write_certificates(dir.path(), &ca, "n2"));
     second.join = vec![seed.to_string().parse().expect("an address")];
-    // This node runs on this thread alone.
+    // This node runs only on this thread.
     second.client.shards = 1;
     let environment = Environment::bind(&second).expect("free ports");
     let second = Node::start(second, environment).await.expect("a node");
     for (node, other) in [(&first, "n2"), (&second, "n1")] {
         let mut linked = node.peers.as_ref().expect("a mesh").linked();
         let seen = timeout(TEST_TIMEOUT, linked.wait_for(|linked| !linked.is_empty())).await;
-        let linked = seen.expect("a link in time").expect("a node that lives");
+        let linked = seen.expect("a link in time").expect("a running node");
         assert_eq!(linked[0].name.as_str(), other);
     }
     second.stop(STOP_TIMEOUT_MIN).await;
@@ -85,7 +85,7 @@ async fn link_with_certificates_from_files() {
 
 #[tokio::test]
 async fn mismatched_or_missing_certificate_files_prevent_startup() {
-    let (dir, ca) = (TempDir::new().expect("a folder"), TestCa::new());
+    let (dir, ca) = (TempDir::new().expect("a directory"), TestCa::new());
     let other_node_tls = write_certificates(dir.path(), &ca, "n2");
     let missing = LinkTls { key: Some("/nonexistent/key".into()), ..other_node_tls.clone() };
     let error = startup_error(cluster_config("n1", other_node_tls)).await;
@@ -105,7 +105,7 @@ async fn a_node_with_a_stuck_engine_drains_in_time() {
     while stuck.try_push(Event::Leave).is_ok() {}
     node.engine = stuck;
     let started_at = Instant::now();
-    let result = timeout(TEST_TIMEOUT, node.drain(TIME_LIMIT)).await.expect("an end");
+    let result = timeout(TEST_TIMEOUT, node.drain(TIME_LIMIT)).await.expect("the drain finishes");
     result.expect("it has no disk");
     crate::timing::assert_within(TIME_LIMIT, started_at.elapsed(), "the drain");
 }

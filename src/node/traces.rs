@@ -1,5 +1,5 @@
-//! Sends spans to a collector by OTLP, as JSON over HTTP. All collectors take that, and it needs no library beside
-//! those that are here.
+//! Exports spans to a collector with OTLP, as JSON over HTTP. All collectors accept this encoding, and it needs no
+//! additional dependency.
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,19 +19,19 @@ use crate::protocol::time::WallClock;
 use crate::root_cas::{explain_error, http_agent};
 use crate::traces::{LostSpans, SpanKind, TraceSpan, Tracer};
 
-/// Most spans in a request.
+/// The maximum number of spans per request.
 const BATCH_SPANS_MAX: usize = 512;
-/// How long the first span of a request waits for others.
+/// How long the first span of a batch waits for more.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How long the collector may take to answer.
+/// The timeout for the collector's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How often spans are sent that a busy collector wants later.
+/// The maximum number of attempts to send a batch to a busy collector.
 const ATTEMPTS_MAX: u32 = 3;
-/// The pause before that, if the collector names none, and the longest one.
+/// The retry delay if the collector specifies none, and the maximum delay.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The tracer of a node, and the task that sends its spans, if there is a collector.
+/// Returns the node's tracer and, if a collector is configured, the task that exports its spans.
 pub(super) fn start(
     config: &Config,
     node: &NodeId,
@@ -43,7 +43,7 @@ pub(super) fn start(
     (tracer, Some(export_loop(spans, url, node.name.clone(), lost)))
 }
 
-/// Sends what comes, until no tracer is left. What a collector doesn't take is lost.
+/// Exports spans until all tracers are dropped. Spans that the collector doesn't accept are lost.
 async fn export_loop(
     mut spans: mpsc::Receiver<TraceSpan>,
     url: String,
@@ -63,7 +63,7 @@ async fn export_loop(
         let Err(ExportFailure { spans, error }) = export_with_retries(&url, body).await else {
             continue;
         };
-        // A collector that answers sensibly rejects no more than it got.
+        // Guards against a collector that reports more rejected spans than it received.
         let refused = spans.unwrap_or(count).min(count);
         lost.fetch_add(refused, Ordering::Relaxed);
         unlogged += refused;
@@ -74,14 +74,14 @@ async fn export_loop(
     }
 }
 
-/// Spans that a collector hasn't taken.
+/// Spans that the collector didn't accept.
 struct ExportFailure {
-    /// How many; `None` = all.
+    /// The number of spans, or `None` for all of them.
     spans: Option<u64>,
     error: anyhow::Error,
 }
 
-/// Sends spans, again if the collector is busy.
+/// Sends a batch, and retries while the collector is busy.
 async fn export_with_retries(url: &str, body: Arc<Value>) -> Result<(), ExportFailure> {
     for _ in 0..ATTEMPTS_MAX {
         match export_once(url, &body).await? {
@@ -89,11 +89,11 @@ async fn export_with_retries(url: &str, body: Arc<Value>) -> Result<(), ExportFa
             None => return Ok(()),
         }
     }
-    let error = anyhow!("{} has been busy {ATTEMPTS_MAX} times", masked_url(url));
+    let error = anyhow!("{} was busy {ATTEMPTS_MAX} times", masked_url(url));
     Err(ExportFailure { spans: None, error })
 }
 
-/// Sends spans once. Returns the pause that a busy collector asks for.
+/// Sends a batch once. Returns the retry delay if the collector is busy.
 async fn export_once(url: &str, body: &Arc<Value>) -> Result<Option<Duration>, ExportFailure> {
     let (to, body) = (url.to_owned(), body.clone());
     let result = spawn_blocking(move || post(&to, &body)).await;
@@ -103,23 +103,23 @@ async fn export_once(url: &str, body: &Arc<Value>) -> Result<Option<Duration>, E
         CollectorResponse::Busy(delay) => Ok(Some(delay)),
         CollectorResponse::Accepted(PartialSuccess { rejected: 0, .. }) => Ok(None),
         CollectorResponse::Accepted(PartialSuccess { rejected, reason }) => {
-            let error = anyhow!("{} rejects spans: {reason}", masked_url(url));
+            let error = anyhow!("{} rejected spans: {reason}", masked_url(url));
             Err(ExportFailure { spans: Some(rejected), error })
         }
     }
 }
 
-/// What a collector says.
+/// The response of a collector.
 enum CollectorResponse {
     Accepted(PartialSuccess),
-    /// It wants the same spans again after this time.
+    /// The collector wants the same spans again after this delay.
     Busy(Duration),
 }
 
-/// The body of an answer with status 200, if the collector didn't take all.
+/// The body of a 200 response if the collector didn't accept all spans.
 #[derive(Deserialize, Default)]
 struct PartialSuccess {
-    /// JSON has numbers of 64 bits as strings; some collectors send a number.
+    /// OTLP encodes 64-bit integers as JSON strings, but some collectors send a number.
     #[serde(rename = "rejectedSpans", default, deserialize_with = "deserialize_u64")]
     rejected: u64,
     #[serde(rename = "errorMessage", default)]
@@ -136,7 +136,7 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
     let mut response = request
         .send_json(body)
         .map_err(explain_error)
-        .with_context(|| format!("{} doesn't answer", masked_url(url)))?;
+        .with_context(|| format!("{} doesn't respond", masked_url(url)))?;
     let status = response.status();
     if [429, 502, 503, 504].contains(&status.as_u16()) {
         let delay =
@@ -146,13 +146,16 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
         ));
     }
     let url = masked_url(url);
-    ensure!(status.is_success(), "{url} answers with status {status}: it must take OTLP as JSON");
+    ensure!(
+        status.is_success(),
+        "{url} responded with status {status}: it must accept OTLP as JSON"
+    );
     #[derive(Deserialize, Default)]
     struct CollectorBody {
         #[serde(rename = "partialSuccess", default)]
         partial: Option<PartialSuccess>,
     }
-    // Many collectors send nothing, and what isn't JSON names no rejected spans.
+    // Many collectors send an empty body, and a body that isn't JSON reports no rejected spans.
     let body: CollectorBody = response.body_mut().read_json().unwrap_or_default();
     Ok(CollectorResponse::Accepted(body.partial.unwrap_or_default()))
 }
@@ -169,7 +172,7 @@ fn request_body(node: &NodeName, spans: &[TraceSpan]) -> Value {
 }
 
 fn span_json(span: &TraceSpan) -> Value {
-    // In OTLP's numbers, 2 is a server and 1 a step inside; a status of 2 is an error.
+    // In OTLP, span kind 2 is `SERVER` and 1 is `INTERNAL`. Status code 2 is `ERROR`.
     let kind = if span.kind == SpanKind::Publish { 2 } else { 1 };
     let attributes =
         [("messaging.system", "orbweb"), ("messaging.destination.name", span.channel.as_str())];

@@ -1,4 +1,4 @@
-//! Starts the parts of a node in order and connects them.
+//! Starts the components of a node in order and connects them.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -62,25 +62,25 @@ use crate::pusher::{self, Apps};
 use crate::store::{LocalReader, Outage, Store};
 use crate::traces::Tracer;
 
-/// Maximum number of questions and news from links that wait for the node. Most are commands of clients, which
-/// the node hands on at once.
+/// The maximum number of queued requests and notifications from links. Most are forwarded client commands, which the
+/// node passes on immediately.
 const NOTIFICATIONS_LEN: usize = 8_192;
 
-/// Work on the cores that isn't an event.
+/// Closures to run on the state machine, for work that isn't an event.
 type EngineCalls = mpsc::Receiver<Box<dyn FnOnce(&mut StateMachine, Millis) + Send>>;
 
-/// The values that many parts of a node need.
+/// The values and handles that many components of a node share.
 pub(super) struct SharedHandles {
     pub(super) config: Config,
     pub(super) id: NodeId,
-    /// The URL for clients that others are told.
+    /// The client URL that is advertised to others.
     pub(super) client_url: String,
     pub(super) clocks: Clocks,
     pub(super) memory: MemoryBudget,
     pub(super) engine: EngineSender,
-    /// Carries messages between processes.
+    /// Carries messages between application processes.
     pub(super) bus: Bus,
-    /// Takes what links bring that isn't for the cores.
+    /// Receives the link traffic that isn't for the state machines.
     pub(super) notifications: mpsc::Sender<LinkNotification>,
     pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
     pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
@@ -171,7 +171,7 @@ pub(super) async fn start<L: Listener>(
         store_shard,
         config.slots,
     );
-    tasks.spawn_critical("replies of the store", store.clone().read_replies(store_replies));
+    tasks.spawn_critical("store replies", store.clone().read_replies(store_replies));
     let shared_namespace_shard = shards.add();
     let gatewayworker_setup =
         GatewayWorkerSetup::bind(&shared, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
@@ -213,7 +213,7 @@ pub(super) async fn start<L: Listener>(
     if let Some(certificate) = &certificate {
         let certificate_watcher =
             clients::watch_files(config.client.tls.clone(), certificate.clone());
-        tasks.spawn_critical("certificate of clients", certificate_watcher);
+        tasks.spawn_critical("client certificate", certificate_watcher);
     }
 
     let api_access = (
@@ -302,13 +302,13 @@ pub(super) async fn start<L: Listener>(
         (forwarder, handlers),
         fatal_errors,
     );
-    node.tasks.spawn_critical("news of links", handler_task);
+    node.tasks.spawn_critical("link notifications", handler_task);
     cluster::start_serving(&shared, &mut node, loaded_data).await?;
     tracing::info!(node = %id, clients = %local_address, "node.listening");
     Ok(node)
 }
 
-/// The URL that others are told. On all addresses, they reach the clients' side where they reach the mesh.
+/// Returns the advertised client URL. If the listener is bound to all addresses, the URL uses the advertised mesh IP.
 fn client_url(config: &Config, local_address: SocketAddr, mesh: Option<&MeshSockets>) -> String {
     config.client_url(match mesh {
         Some(mesh) if local_address.ip().is_unspecified() && config.mesh_advertise.is_none() => {
@@ -329,7 +329,7 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     SharedStateMachine::new(state_machine.into())
 }
 
-/// Runs the cores. Returns how far they come, and the events that the operator's backend wants.
+/// Spawns the engine. Returns receivers for its progress and for the webhook events.
 fn spawn_engine(
     shared: &SharedHandles,
     state_machine: SharedStateMachine,
@@ -361,7 +361,7 @@ fn spawn_engine(
     (progress_rx, events)
 }
 
-/// Registers the metrics of parts that count by themselves.
+/// Registers the metrics of the components that have their own collectors.
 fn register_metrics(
     node_context: &LocalNodeContext,
     bus: &Bus,
@@ -379,7 +379,7 @@ fn register_metrics(
     Ok((ApiMetrics::register(&mut registry), HookStats::register(&mut registry)))
 }
 
-/// Answers calls of the API, makes those that a table has, and brings the operator's backend the events that it wants.
+/// Starts the server API, the outbox reader and the webhook dispatch.
 fn serve_backends(
     shared: &SharedHandles,
     node_context: &Arc<LocalNodeContext>,
@@ -402,7 +402,7 @@ fn serve_backends(
     let memory = shared.memory.clone();
     let api =
         Api::new(config, api_handles, hooks, node_context.clone(), metrics, memory, clocks.wall);
-    tasks.spawn_critical("answers of the API", api.read_replies(api_replies));
+    tasks.spawn_critical("API replies", api.read_replies(api_replies));
     let api = Arc::new(ArcSwap::new(api));
     if let Some(settings) = outbox_settings(config)? {
         let reader = OutboxReader::new(id.clone(), &settings, node_context.clone(), api.clone());
@@ -411,7 +411,7 @@ fn serve_backends(
     Ok(api)
 }
 
-/// Lets people ask what happens on this node, and writes the chronicle of it.
+/// Starts the query handler and the event log, with which operators inspect this node.
 fn start_diagnostics<L: Listener>(
     shared: &SharedHandles,
     node: &mut Node<L>,
@@ -454,10 +454,10 @@ fn start_diagnostics<L: Listener>(
         memory: memory.clone(),
         wall_clock: shared.clocks.wall,
     };
-    node.tasks.spawn_critical("chronicle", event_log::run(event_log, sources));
+    node.tasks.spawn_critical("event log", event_log::run(event_log, sources));
 }
 
-/// The routes of an API, for the gateway.
+/// Returns the HTTP routes of an API, for the gateway.
 pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
     let page = page_router(api.clone()).layer(map_request(set_caller_address));
     let admin = admin_router(api.clone()).merge(page);
@@ -467,7 +467,7 @@ pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
     Routes { clients: clients.merge(pusher_routes.unwrap_or_default()), admin }
 }
 
-/// Tells the API where a request comes from.
+/// Passes the client address of a request to the API.
 async fn set_caller_address(mut request: Request) -> Request {
     if let Some(ClientAddress(from)) = request.extensions().get().copied() {
         request.extensions_mut().insert(CallerAddress(from));
@@ -475,7 +475,7 @@ async fn set_caller_address(mut request: Request) -> Request {
     request
 }
 
-/// Answers the questions of other nodes, and takes their answers to ours.
+/// Handles the requests of other nodes, and their responses to this node's requests.
 async fn handle_link_notifications(
     mut notifications: mpsc::Receiver<LinkNotification>,
     node_context: Arc<LocalNodeContext>,
@@ -487,7 +487,7 @@ async fn handle_link_notifications(
         match notifications {
             LinkNotification::Refused(reason) => {
                 if let Err(error) = cluster_refusal_error(reason) {
-                    // If there is no room, the node has other reasons to end already.
+                    // If the queue is full, the node already has other fatal errors.
                     let _already_failing = fatal_errors.try_send(error);
                 }
             }
@@ -516,7 +516,7 @@ async fn handle_link_notifications(
                     }
                 }
                 PeerFrame::Bus { packet: payload } => handlers.bus.handle_packet(from, &payload),
-                other => debug_assert!(false, "{other:?} is for the cores"),
+                other => debug_assert!(false, "{other:?} is for the state machines"),
             },
         }
     }

@@ -1,4 +1,4 @@
-//! Lines stay whole, in order and counted, whatever becomes of the output.
+//! Tests that lines stay whole, ordered and counted, whatever happens to the output.
 use std::io::{BufRead as _, BufReader, pipe};
 
 use super::*;
@@ -9,7 +9,7 @@ fn loss_notice() -> LossNotice {
     Box::new(|lost| format!("{lost} lost\n").into_bytes())
 }
 
-/// Reads numbered lines, and the places of those that are missing. Returns how many are missing.
+/// Checks numbered lines and the loss notices between them. Returns the number of lost lines.
 fn count_missing(lines: impl Iterator<Item = String>, total: u64) -> u64 {
     let (mut next, mut missing) = (0, 0);
     for line in lines {
@@ -34,7 +34,7 @@ fn count_missing(lines: impl Iterator<Item = String>, total: u64) -> u64 {
     missing
 }
 
-/// A disk with room for so many more bytes.
+/// A disk with its content and its free space in bytes.
 #[derive(Clone, Default)]
 struct FakeDisk(Arc<Mutex<(Vec<u8>, usize)>>);
 
@@ -58,12 +58,12 @@ fn a_stalled_reader_does_not_block_the_caller() {
     let (reader, writer) = pipe().unwrap();
     let writer = NonBlockingWriter::new(writer, "log", loss_notice()).unwrap();
     for number in 0..TOTAL {
-        // Some are longer than what a pipe takes as a whole.
+        // Some lines are longer than an atomic pipe write.
         let padding = if number % 100 == 0 { 5_000 } else { 100 };
         writer.push(format!("{number} {} end\n", "x".repeat(padding)).as_bytes());
     }
     writer.flush(Duration::from_millis(10));
-    // It knows, so it doesn't wait again.
+    // The first flush timed out, so this one returns immediately.
     writer.flush(Duration::MAX);
     let lost = writer.lost();
     assert!(lost > 0 && lost < TOTAL, "{lost}");
@@ -80,9 +80,9 @@ fn lines_are_lost_only_while_the_disk_is_full() {
         writer.flush(TIMEOUT);
     };
     push(0, 8); // two bytes more than the line
-    push(1, 0); // cut after two bytes
+    push(1, 0); // the write stops after two bytes
     push(2, 0);
-    push(3, 6); // room for the rest of line 1, and for two bytes of the line that tells
+    push(3, 6); // space for the rest of line 1, and for two bytes of the loss notice
     push(4, 0);
     push(5, 1_000);
     let text = String::from_utf8(disk.0.lock().unwrap().0.clone()).unwrap();

@@ -1,6 +1,6 @@
-//! Runs the commands of several rows. Those for one channel run one after another, in the order of their ids, and those
-//! for different channels together. A command that names no channel waits for all before it, and all behind it wait
-//! for it.
+//! Executes the commands of a batch of rows. Commands for the same channel run sequentially, in id order; commands for
+//! different channels run concurrently. A command without a channel is a barrier: it waits for all earlier commands,
+//! and all later ones wait for it.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -10,46 +10,46 @@ use serde::Deserialize;
 use super::OutboxNode;
 use super::lease::ReaderLease;
 
-/// Channels whose commands run at the same time.
+/// Maximum number of channels whose commands run concurrently.
 const CONCURRENCY_MAX: usize = 32;
 
 /// A row of the table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OutboxRow {
-    /// Which one it is.
+    /// The row's identity.
     pub id: RowId,
     /// A method of the server API.
     pub method: String,
-    /// Its parameters in JSON, or why there are none.
+    /// Its JSON parameters, or the reason why they can't be read.
     pub payload: Result<String, &'static str>,
 }
 
-/// Names a row as it was written. Emptying the table may give its number to another one.
+/// Identifies one version of a row. After the table is truncated, another row may get the same number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowId {
-    /// The column `id`. Rows run in the order of these numbers.
+    /// The `id` column. Rows are executed in this order.
     pub number: i64,
-    /// The number of the transaction that wrote the row.
+    /// The id of the transaction that wrote the row.
     pub xmin: String,
 }
 
-/// Why a command isn't done.
+/// Why a command failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandFailure {
-    /// It can be done later; the text says what is missing.
+    /// A temporary failure, with its cause.
     Retryable(String),
-    /// It can never be done as it is, for this reason.
+    /// A permanent failure, with its cause.
     Refused(String),
 }
 
-/// The outcome of a batch of rows. Rows that it doesn't name are to run again.
+/// The outcome of a batch of rows. Rows that it doesn't list must be retried.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct BatchOutcome {
     /// The rows whose commands are done.
     pub done: Vec<RowId>,
     /// Refused rows, with the reasons.
     pub refused: Vec<(RowId, String)>,
-    /// Why a row must wait, if one must.
+    /// Why a row must be retried, if one must.
     pub retry_reason: Option<String>,
 }
 
@@ -65,8 +65,8 @@ impl OutboxRow {
     }
 }
 
-/// Runs rows that are in the order of their ids. After one that must wait, no row of the same channel runs. None begins
-/// after the lease, because then another node may run them.
+/// Executes rows, which must be sorted by id. After a row that must be retried, no later row of the same channel runs.
+/// No row starts after the lease has expired, because another node may then execute it.
 pub async fn run_batch(
     rows: &[OutboxRow],
     node: &dyn OutboxNode,
@@ -106,7 +106,7 @@ async fn run_in_order(
     for row in rows {
         if !lease.is_valid() {
             outcome.retry_reason =
-                Some("the node has lost the table's lock while it ran rows".to_owned());
+                Some("the node lost the table's lock while it was executing rows".to_owned());
             break;
         }
         let result = match &row.payload {

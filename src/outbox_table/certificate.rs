@@ -1,6 +1,6 @@
-//! Whether the database at the other end is the right one, by its certificate. The ways of PostgreSQL's manual make
-//! certificates of version 1, without a list of names, or signed by themselves. TLS libraries of today refuse those, so
-//! they are checked here if the operator has named the file that vouches for them.
+//! Verifies the database's TLS certificate. The recipes in PostgreSQL's manual produce certificates that are X.509 v1,
+//! have no subject alternative names, or are self-signed. Current TLS libraries refuse those, so they are verified here
+//! if the operator has configured a CA file.
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -16,19 +16,19 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// See the module.
+/// A certificate verifier that also accepts the certificates that PostgreSQL's manual produces.
 #[derive(Debug)]
 pub struct DatabaseVerifier {
     roots: RootCertStore,
-    /// The certificates in the operator's file: authorities, or the database's own one.
+    /// The certificates in the operator's CA file: CAs, or the database's own certificate.
     pinned: Vec<CertificateDer<'static>>,
-    /// Whether the certificate must be for the host in the URL.
+    /// Whether the certificate must match the host in the URL.
     verify_host: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl DatabaseVerifier {
-    /// TLS that trusts `roots`, and what the operator has named.
+    /// Builds a TLS configuration that trusts `roots` and the `pinned` certificates.
     pub fn config(
         roots: RootCertStore,
         pinned: Vec<CertificateDer<'static>>,
@@ -45,7 +45,7 @@ impl DatabaseVerifier {
             .with_no_client_auth()
     }
 
-    /// Whether a certificate is in the operator's file, or signed by one of those there.
+    /// Whether a certificate is in the operator's CA file, or is signed by a certificate in it.
     fn is_trusted_by_pinned(&self, end_entity: &CertificateDer<'_>, now: UnixTime) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(end_entity) else { return false };
         let is_signed_by = |trusted: &CertificateDer<'_>| {
@@ -55,7 +55,7 @@ impl DatabaseVerifier {
                     && self.has_signed(&trusted, &parsed)
             })
         };
-        // Others have a purpose, which was wrong.
+        // A certificate with extensions has a key usage, so rustls was right to refuse it.
         let has_no_extensions = parsed.extensions().is_empty();
         is_valid_at(&parsed, now)
             && self
@@ -64,12 +64,12 @@ impl DatabaseVerifier {
                 .any(|trusted| trusted == end_entity || has_no_extensions && is_signed_by(trusted))
     }
 
-    /// Whether the key of one certificate has signed another one.
+    /// Whether the key of `issuer` has signed `certificate`.
     fn has_signed(&self, issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
         let (key, tbs) =
             (&issuer.public_key().subject_public_key.data, certificate.tbs_certificate.as_ref());
         let algorithm_oid = certificate.signature_algorithm.algorithm.as_bytes();
-        // The kind of a signature, in DER, begins with its object identifier.
+        // In DER, a signature algorithm identifier starts with its OID.
         let matches_algorithm =
             |id: &[u8]| id.strip_prefix(&[6]).is_some_and(|id| id[1..].starts_with(algorithm_oid));
         let mut candidates = self
@@ -82,7 +82,7 @@ impl DatabaseVerifier {
         })
     }
 
-    /// Whether a certificate without a list of names has the host as its own name.
+    /// Whether a certificate without subject alternative names has the host as its common name.
     fn common_name_matches(&self, end_entity: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(end_entity) else { return false };
         let host = host.to_str();
@@ -97,7 +97,7 @@ impl DatabaseVerifier {
         !self.pinned.is_empty() && has_no_san && names.any(matches_host)
     }
 
-    /// The signature of a handshake, by the key of a certificate that TLS libraries can't read.
+    /// Verifies a handshake signature with the raw public key of a certificate that rustls can't parse.
     fn verify_with_raw_key(
         &self,
         message: &[u8],
@@ -175,16 +175,16 @@ impl ServerCertVerifier for DatabaseVerifier {
     }
 }
 
-/// What to do about an error, if it is about a certificate.
+/// Returns a hint to append to a certificate error, or an empty string.
 pub fn certificate_hint(error: &str) -> &'static str {
     if !error.contains("invalid peer certificate") {
         ""
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
-        ": use this name in the URL, or end it with `?sslmode=verify-ca`"
+        ": use this name in the URL, or append `?sslmode=verify-ca`"
     } else if error.contains("expired") || error.contains("not valid yet") {
         ""
     } else {
-        ": name the file of its authority, or of the certificate itself, in `outbox.ca`"
+        ": set `outbox.ca` to a file with its CA, or with the certificate itself"
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
 
-    /// A certificate as `openssl req -x509 -subj /CN=localhost` makes it, for the year 2030.
+    /// A certificate like the one from `openssl req -x509 -subj /CN=localhost`, valid in the year 2030.
     fn self_signed() -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "localhost");
@@ -213,7 +213,7 @@ mod tests {
         let in_year = |year: u64| Duration::from_secs((year - 1970) * 31_557_600 + 2_592_000);
         let accepts = |pinned: &CertificateDer<'static>, verify_host, host: &str, year| {
             let mut roots = RootCertStore::empty();
-            roots.add(pinned.clone()).expect("an authority");
+            roots.add(pinned.clone()).expect("a valid CA");
             let algorithms = provider.signature_verification_algorithms;
             let verifier =
                 DatabaseVerifier { roots, pinned: vec![pinned.clone()], verify_host, algorithms };
@@ -224,10 +224,10 @@ mod tests {
         assert!(accepts(&end_entity, true, "LOCALHOST", 2030));
         assert!(!accepts(&end_entity, true, "db.example", 2030), "another host");
         assert!(accepts(&end_entity, false, "db.example", 2030));
-        assert!(!accepts(&end_entity, false, "localhost", 2032), "it has ended");
+        assert!(!accepts(&end_entity, false, "localhost", 2032), "it has expired");
         assert!(
             !accepts(&self::self_signed(), false, "localhost", 2030),
-            "another one of the same name"
+            "another certificate with the same name"
         );
     }
 

@@ -1,38 +1,38 @@
-//! What the log says about rows that aren't published: each cause at once, and then once a minute.
+//! Rate-limited logging of rows that aren't published: each cause is logged immediately, and then once a minute.
 use crate::log::LogRateLimiter;
 
-/// See the module.
+/// Logs the state of the outbox reader and its failures.
 #[derive(Debug, Default)]
 pub struct OutboxLogger {
     retry_limiter: LogRateLimiter,
     refusal_limiter: LogRateLimiter,
-    /// Refused rows since the last line about some.
+    /// Number of rows refused since the last log line about a refusal.
     refused_count: usize,
-    /// Whether the log says that this node reads.
+    /// Whether the last logged state is that this node is reading.
     is_reading: bool,
 }
 
 impl OutboxLogger {
-    /// This node reads the table.
+    /// Logs that this node is reading the table, unless that is already logged.
     pub fn log_reading(&mut self, table: &str) {
         if !std::mem::replace(&mut self.is_reading, true) {
             tracing::info!(table, "outbox.reading");
         }
     }
 
-    /// Another node is to read the table.
+    /// Logs that this node has stopped reading, because another node is the reader.
     pub fn log_stopped(&mut self, table: &str) {
         if std::mem::take(&mut self.is_reading) {
             tracing::info!(table, "outbox.left");
         }
     }
 
-    /// The table can't be read. The next line after this one says when it is read again.
+    /// Logs that the table can't be read. If a line is written, the next successful read is logged, too.
     pub fn log_failure(&mut self, error: &str) {
         self.is_reading &= !self.log_retry(error);
     }
 
-    /// Rows wait. Returns whether the log says so.
+    /// Logs that rows must be retried. Returns whether a line was written.
     pub fn log_retry(&mut self, error: &str) -> bool {
         let logged = self.retry_limiter.record(error).is_some();
         if logged {
@@ -41,7 +41,7 @@ impl OutboxLogger {
         logged
     }
 
-    /// A row can't be published.
+    /// Logs that a row can't be published.
     pub fn log_refused(&mut self, id: i64, reason: &str) {
         self.refused_count += 1;
         if self.refusal_limiter.record(reason).is_some() {

@@ -1,18 +1,18 @@
-//! Publishes the rows of a table in PostgreSQL. An application writes them in the same transaction as its own data, so
-//! a message is sent if that data is there, and only then.
+//! The transactional outbox: publishes the rows of a PostgreSQL table. An application inserts them in the same
+//! transaction as its own data, so a message is sent if and only if that data is committed.
 //!
-//! - [`batch`]: the order in which rows run, and which ones are done, refused or left.
-//! - [`span`]: the part of the table that is read next.
-//! - [`session`]: the connection to the database; [`statements`]: what it asks there.
-//! - [`lease`]: how long a node may run rows without a word from the database.
-//! - [`settings`]: where the table is; [`certificate`]: whether its database is the right one.
-//! - [`logger`]: what the log says.
+//! - [`batch`]: the order in which rows are executed, and which ones are done, refused or retried.
+//! - [`span`]: the range of the table that is read next.
+//! - [`session`]: the database connection; [`statements`]: its SQL statements.
+//! - [`lease`]: how long a node may execute rows without a response from the database.
+//! - [`settings`]: the location of the table; [`certificate`]: verifies the database's TLS certificate.
+//! - [`logger`]: rate-limited logging.
 //!
-//! One node of the cluster reads a table: the home of a key that is made of the table's name. So another node goes on
-//! when it dies. A lock in the database keeps a second reader out while the nodes don't agree.
+//! One node of the cluster reads a table: the preferred owner of a key derived from the table's name. So another node
+//! takes over when it dies. An advisory lock in the database excludes a second reader while the nodes disagree.
 //!
-//! A row is deleted once its command is done. If the reader dies before that, the next one runs the command again, with
-//! the same idempotency key.
+//! A row is deleted once its command is done. If the reader dies before that, the next reader executes the command
+//! again, with the same idempotency key.
 pub mod batch;
 pub mod certificate;
 pub mod lease;
@@ -39,21 +39,21 @@ use session::{DatabaseSession, SessionError};
 pub use settings::{OutboxSettings, SettingsError};
 use statements::ROWS_MAX;
 
-/// Pause between two looks at whether this node is to read, before another try after an error, and between two looks at
-/// the table if nobody tells of new rows.
+/// The interval at which the node checks whether it is the reader, retries after an error, and polls the table if no
+/// notification arrives.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The node, as the reader of a table needs it.
+/// The interface of the node that the outbox reader uses.
 #[async_trait]
 pub trait OutboxNode: Send + Sync + 'static {
-    /// Whether this node is to read the table now.
+    /// Whether this node should read the table now.
     async fn is_reader(&self) -> bool;
 
     /// Calls a method of the server API with the parameters in the row `id`.
     async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure>;
 }
 
-/// Reads the table whenever this node is to do it, until the task is aborted.
+/// Reads the table whenever this node is the reader, until the task is aborted.
 pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
     let (mut logger, mut uncommitted) = (OutboxLogger::default(), BatchOutcome::default());
     loop {
@@ -70,7 +70,8 @@ pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
     }
 }
 
-/// Reads until another node is to do it. `uncommitted` has the rows that ran, and of which the database doesn't know it yet.
+/// Processes rows until this node is no longer the reader. `uncommitted` holds the outcome of rows that were executed
+/// but not yet deleted or marked in the database.
 async fn consume(
     settings: &OutboxSettings,
     node: &dyn OutboxNode,
@@ -85,7 +86,7 @@ async fn consume(
         logger.log_reading(settings.table());
         if *uncommitted != BatchOutcome::default() {
             session.commit(uncommitted).await?;
-            // Some of these rows were among those that ran.
+            // Some of the rows just read were already executed.
             (*uncommitted, range) = (BatchOutcome::default(), RowRange::FULL);
             continue;
         }
@@ -96,7 +97,7 @@ async fn consume(
             logger.log_refused(id.number, reason);
         }
         if let Some(error) = store_error {
-            logger.log_retry(&format!("the column `error` can't be written: {error}"));
+            logger.log_retry(&format!("cannot write the `error` column: {error}"));
             sleep(POLL_INTERVAL).await;
         }
         if let Some(reason) = outcome.retry_reason {
@@ -110,7 +111,7 @@ async fn consume(
     Ok(())
 }
 
-/// Runs rows, and keeps the lock meanwhile.
+/// Executes rows, and keeps the lock alive meanwhile.
 async fn run_rows(
     session: &DatabaseSession,
     rows: &[OutboxRow],
@@ -120,7 +121,7 @@ async fn run_rows(
     select! {
         biased;
         outcome = &mut batch => outcome,
-        // Those that have begun end by themselves.
+        // The lock is lost, but the commands in flight run to completion.
         () = session.keep_alive() => batch.await,
     }
 }

@@ -1,16 +1,16 @@
-//! The part of the table that is read next. A long table is read part by part, because a read from its beginning passes
-//! the places of all rows that were deleted there.
+//! The range of the table that is read next. A large table is read with keyset pagination, because a scan from its
+//! start passes over the dead tuples of all deleted rows.
 use tokio_postgres::types::{ToSql, Type};
 
 use super::batch::OutboxRow;
 use super::statements::ROWS_MAX;
 
-/// See the module: the rows behind `after`, up to `last`.
+/// The rows whose ids are greater than `after` and at most `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowRange {
-    /// The number of a row.
+    /// The exclusive lower bound.
     pub after: i64,
-    /// The number of a row.
+    /// The inclusive upper bound.
     pub last: i64,
 }
 
@@ -18,19 +18,19 @@ impl RowRange {
     /// The whole table.
     pub const FULL: Self = Self { after: i64::MIN, last: i64::MAX };
 
-    /// Whether it begins at the beginning.
+    /// Whether the range covers the whole table.
     pub fn is_full(&self) -> bool {
         *self == Self::FULL
     }
 
-    /// The parameters of a statement that reads it.
+    /// The bounds, as statement parameters.
     pub fn params(&self) -> [(&(dyn ToSql + Sync), Type); 2] {
         [(&self.after, Type::INT8), (&self.last, Type::INT8)]
     }
 
-    /// Goes on behind these rows, and at the end from the beginning. `newest` is the last row that there was when the
-    /// whole table was read. Later ones must wait: a transaction may have written one after another transaction was
-    /// committed whose row has a lower number, and is before this span.
+    /// Advances past these rows, and restarts with the whole table at the end. `newest` is the highest id that existed
+    /// when the whole table was read. Later rows must wait: such a row may have been written after the commit of
+    /// another row that has a lower id and lies before this range.
     pub fn advance(&mut self, rows: &[OutboxRow], newest: Option<i64>) {
         let last = if self.is_full() { newest } else { Some(self.last) };
         *self = match (rows.last(), last) {

@@ -1,7 +1,7 @@
-//! A connection to the database of the table. Rows are read, run and deleted in one transaction, with a lock that keeps
-//! other readers out. The database ends a transaction whose node is silent, so the lock is free soon after a node's
-//! machine has died. Nothing that is needed outlives a transaction, so a pooler may give each one another connection to
-//! the database.
+//! A connection to the outbox database. Rows are read, executed and deleted in one transaction, under an advisory lock
+//! that excludes other readers. The database aborts the transaction of an idle node, so the lock is released soon after
+//! a node's machine has died. No required state outlives a transaction, so a connection pooler may run each one on a
+//! different connection.
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,51 +21,52 @@ use super::settings::{OutboxSettings, error_chain};
 use super::statements::Statements;
 use crate::tasks;
 
-/// The longest answer time of the database.
+/// The timeout of one database request.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// While rows run, the database hears from this node this often.
+/// While rows are executing, this node pings the database at this interval.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The first half of the lock's key, the same for all tables: "orbw" in bytes. The other half is made of the table.
+/// The first half of the lock key, the same for all tables: the bytes of "orbw". The second half is a hash of the table
+/// name.
 const LOCK_NAMESPACE: i32 = i32::from_be_bytes(*b"orbw");
-/// Letters of a reason that nearly every column takes.
+/// A length of a reason, in characters, that nearly every column accepts.
 const SHORT_REASON_CHARS_MAX: usize = 40;
 
 /// Why the table can't be read.
 #[derive(Debug, Error)]
 pub enum SessionError {
-    /// Another node reads the table.
+    /// Another node holds the lock.
     #[error("another node reads the table")]
     Locked,
-    /// The database refuses, or can't be reached.
-    #[error("the database of `outbox.database`: {}", error_chain(.0))]
+    /// The database returned an error, or is unreachable.
+    #[error("the database at `outbox.database`: {}", error_chain(.0))]
     Database(#[from] tokio_postgres::Error),
-    /// No answer.
-    #[error("the database of `outbox.database` doesn't answer within 30 s")]
+    /// A request timed out.
+    #[error("the database at `outbox.database` didn't respond within 30 s")]
     Timeout,
-    /// The connection broke off while nothing was asked.
-    #[error("the database of `outbox.database` has closed the connection")]
+    /// The connection closed while it was idle.
+    #[error("the database at `outbox.database` closed the connection")]
     Closed,
-    /// Rows couldn't be deleted, and would be published again.
-    #[error("the database of `outbox.database` takes no writes now")]
+    /// The database is read-only. Rows couldn't be deleted, and would be published again.
+    #[error("the database at `outbox.database` is read-only")]
     ReadOnly,
-    /// The table isn't there.
-    #[error("the database of `outbox.database` shows this user no table {0}")]
+    /// The table doesn't exist, or isn't visible to the user.
+    #[error("the database at `outbox.database` has no table {0} that is visible to this user")]
     NoTable(String),
 }
 
-/// See the module. The database frees the lock when this is dropped.
+/// A connection to the outbox database. The database releases the lock when this is dropped.
 #[derive(Debug)]
 pub struct DatabaseSession {
     client: Client,
     new_rows: Arc<Notify>,
-    /// The table's name, as all nodes have it in their settings.
+    /// The table name as configured, which is the same on all nodes.
     table: String,
     statements: Statements,
     lease: ReaderLease,
 }
 
 impl DatabaseSession {
-    /// Connects, and asks for news of new rows.
+    /// Connects, and subscribes to notifications of new rows.
     pub async fn open(settings: &OutboxSettings) -> Result<Self, SessionError> {
         let (client, mut connection) =
             with_timeout(settings.database().connect(settings.tls())).await?;
@@ -87,8 +88,8 @@ impl DatabaseSession {
         Ok(Self { client, new_rows, table, statements, lease: ReaderLease::expired() })
     }
 
-    /// Takes the lock and reads the next rows of `span`, which shrinks to what is behind them.
-    /// [`commit`](Self::commit) frees the lock.
+    /// Takes the lock, reads the next batch of `range`, and advances `range` past it. [`commit`](Self::commit) releases
+    /// the lock.
     pub async fn begin(&self, range: &mut RowRange) -> Result<Vec<OutboxRow>, SessionError> {
         let (rows, newest) = match self.begin_with(&self.statements.select, range).await {
             Err(SessionError::Database(error)) if is_encoding_error(&error) => {
@@ -105,7 +106,7 @@ impl DatabaseSession {
         Ok(rows)
     }
 
-    /// Reads rows one by one, because the database can't send the text of some.
+    /// Reads rows one by one, because the database can't convert the text of some of them.
     async fn read_one_by_one(
         &self,
         ids: &[tokio_postgres::Row],
@@ -120,7 +121,7 @@ impl DatabaseSession {
                 Ok(result) => rows.extend(result.first().map(parse_row).transpose()?),
                 Err(SessionError::Database(error)) if is_encoding_error(&error) => {
                     with_timeout(self.client.batch_execute("ROLLBACK TO row")).await?;
-                    let payload = Err("the database can't turn the text of this row into UTF-8");
+                    let payload = Err("the database can't convert the text of this row to UTF-8");
                     rows.push(OutboxRow { id, method: String::new(), payload });
                 }
                 Err(error) => return Err(error),
@@ -130,7 +131,8 @@ impl DatabaseSession {
         Ok(rows)
     }
 
-    /// Takes the lock and reads rows by a statement. Returns the newest row of a whole table, too.
+    /// Takes the lock and reads rows with the given statement. If the range is the whole table, also returns the
+    /// highest id.
     async fn begin_with(
         &self,
         select: &str,
@@ -138,7 +140,7 @@ impl DatabaseSession {
     ) -> Result<(Vec<tokio_postgres::Row>, Option<i64>), SessionError> {
         let sent_at = Instant::now();
         let Self { client, statements, .. } = self;
-        // All of it is sent at once.
+        // The three statements are pipelined.
         let ((), locked, rows) = with_timeout(try_join3(
             client.batch_execute(&statements.begin),
             client.query_typed_one(
@@ -159,19 +161,19 @@ impl DatabaseSession {
             return Err(SessionError::ReadOnly);
         }
         self.lease.renew(sent_at);
-        // Long rows may come slowly.
+        // Large rows may take long to arrive.
         if sent_at.elapsed() > KEEP_ALIVE_INTERVAL {
             self.ping().await?;
         }
         Ok((rows, locked.try_get(2)?))
     }
 
-    /// How long this node may run the rows.
+    /// The lease under which this node may execute the rows.
     pub fn lease(&self) -> &ReaderLease {
         &self.lease
     }
 
-    /// Keeps the lock while rows run. Returns if that fails.
+    /// Keeps the lock alive while rows are executing. Returns if a ping fails.
     pub async fn keep_alive(&self) {
         sleep(KEEP_ALIVE_INTERVAL).await;
         while self.ping().await.is_ok() {
@@ -186,8 +188,8 @@ impl DatabaseSession {
         Ok(())
     }
 
-    /// Deletes rows that are done, notes why others are refused, and frees the lock. Returns why refusals can't be
-    /// noted, if they can't.
+    /// Deletes the rows that are done, stores the reasons of the refused ones, and releases the lock. If the reasons
+    /// can't be stored, returns that error in `Ok`.
     pub async fn commit(
         &self,
         outcome: &BatchOutcome,
@@ -207,7 +209,8 @@ impl DatabaseSession {
         Ok(store_error)
     }
 
-    /// A reason that the database can't store doesn't keep others from being stored.
+    /// Stores the reasons of refused rows. A reason that the database rejects doesn't prevent the others from being
+    /// stored.
     async fn mark_refused(
         &self,
         refused: &[(RowId, String)],
@@ -224,7 +227,7 @@ impl DatabaseSession {
         Ok(store_error)
     }
 
-    /// Notes reasons, or returns why the database refuses them.
+    /// Stores the reasons. If the database rejects them, returns its error in `Ok`.
     async fn try_store_reasons(
         &self,
         refused: &[(RowId, String)],
@@ -249,7 +252,7 @@ impl DatabaseSession {
         }
     }
 
-    /// Waits until somebody tells of new rows.
+    /// Waits for a notification of new rows.
     pub async fn notified(&self) -> Result<(), SessionError> {
         self.new_rows.notified().await;
         if self.client.is_closed() { Err(SessionError::Closed) } else { Ok(()) }
@@ -269,7 +272,7 @@ fn parse_row(row: &tokio_postgres::Row) -> Result<OutboxRow, tokio_postgres::Err
     Ok(OutboxRow { id: parse_row_id(row)?, method: row.try_get(2)?, payload })
 }
 
-/// Whether the database can't turn a text into UTF-8.
+/// Whether the database failed to convert a text to UTF-8.
 fn is_encoding_error(error: &tokio_postgres::Error) -> bool {
     let codes = [SqlState::UNTRANSLATABLE_CHARACTER, SqlState::CHARACTER_NOT_IN_REPERTOIRE];
     error.code().is_some_and(|code| codes.contains(code))

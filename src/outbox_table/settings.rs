@@ -1,4 +1,4 @@
-//! Where the table is, and how to reach its database.
+//! The settings of the outbox: the table's name, and how to connect to its database.
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,32 +15,32 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::certificate::{DatabaseVerifier, certificate_hint};
 use crate::reading;
 
-/// Time for a connection to the database.
+/// The timeout for connecting to the database.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection to a database whose machine has died ends after this time.
+/// A connection to a database whose machine has died is closed after this time.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest file with authorities in bytes. Those that a system trusts take a quarter of it.
+/// Maximum size of a CA file in bytes. A system's CA bundle takes a quarter of it.
 const CA_FILE_BYTES_MAX: u64 = 1 << 20;
-/// How long a name in PostgreSQL is.
+/// Maximum length of a PostgreSQL identifier.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Why settings can't be used.
+/// An invalid outbox setting.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SettingsError {
-    /// The URL of the database.
+    /// The database URL is invalid.
     #[error("`outbox.database`: {0}")]
     Database(String),
-    /// The name of the table.
+    /// The table name is invalid.
     #[error(
-        "`outbox.table` is {0:?}; it must be a name of 1 to 63 letters, digits and underscores, also behind the name of its schema and a dot"
+        "`outbox.table` is {0:?}; expected TABLE or SCHEMA.TABLE, each name with 1 to 63 letters, digits and underscores"
     )]
     Table(String),
-    /// The file with the authority.
+    /// The CA file can't be used.
     #[error("`outbox.ca`: {0}")]
     Ca(String),
 }
 
-/// See the module.
+/// The validated settings of the outbox.
 #[derive(Clone)]
 pub struct OutboxSettings {
     database: Config,
@@ -49,8 +49,8 @@ pub struct OutboxSettings {
 }
 
 impl OutboxSettings {
-    /// Settings for the table `table` of the database at the URL `database`. `ca` names a file with the authority of
-    /// the database's certificate, or with that certificate; `None` = the system trusts it.
+    /// Creates the settings for `table` in the database at the URL `database`. `ca` is a file with the CA of the
+    /// database's certificate, or with that certificate itself. With `None`, the system's root CAs are used.
     pub fn new(database: &str, table: &str, ca: Option<&Path>) -> Result<Self, SettingsError> {
         let mut parts = table.split('.');
         if !(parts.clone().count() <= 2 && parts.all(is_identifier)) {
@@ -65,14 +65,14 @@ impl OutboxSettings {
         let mut config: Config =
             database.parse().map_err(|error| SettingsError::Database(error_chain(&error)))?;
         if config.get_hosts().is_empty() {
-            return Err(SettingsError::Database("it names no host".to_owned()));
+            return Err(SettingsError::Database("the URL has no host".to_owned()));
         }
         let is_local = |host: &Host| match host {
             Host::Unix(_) => true,
             Host::Tcp(name) => matches!(name.as_str(), "localhost" | "127.0.0.1" | "::1"),
         };
         config.ssl_mode(match mode.as_deref() {
-            // On this machine, nobody listens in, and Debian's own certificate names no address.
+            // Local traffic can't be intercepted, and Debian's default certificate names no address.
             None if config.get_hosts().iter().all(is_local) => SslMode::Disable,
             None | Some("prefer" | "allow") => SslMode::Prefer,
             Some("disable") => SslMode::Disable,
@@ -85,7 +85,7 @@ impl OutboxSettings {
             .application_name("orbweb")
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_user_timeout(TCP_USER_TIMEOUT)
-            // Rows are deleted, so a server that only reads is of no use.
+            // Rows are deleted, so a read-only server is useless.
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
         let root_cert_file = root_cert_file.filter(|file| file != "system").map(PathBuf::from);
         let (roots, pinned) = match (config.get_ssl_mode(), ca.or(root_cert_file.as_deref())) {
@@ -116,21 +116,21 @@ impl OutboxSettings {
     }
 }
 
-/// Shows no password.
+/// Omits the password.
 impl fmt::Debug for OutboxSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OutboxSettings").field("table", &self.table).finish_non_exhaustive()
     }
 }
 
-/// Whether this is a name that PostgreSQL takes without quotes.
+/// Whether PostgreSQL accepts this name as an unquoted identifier.
 fn is_identifier(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     let has_valid_start = name.bytes().next().is_some_and(|b| !b.is_ascii_digit());
     has_valid_start && name.len() <= NAME_BYTES_MAX && name.bytes().all(allowed)
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of sources, and a hint if there is one.
 pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -145,7 +145,7 @@ pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Takes a parameter out of a URL, or out of a list such as `host=db user=orbweb`.
+/// Removes a parameter from a URL, or from a connection string such as `host=db user=orbweb`, and returns its value.
 fn take_parameter(database: &mut String, name: &str) -> Option<String> {
     let prefix = format!("{name}=");
     let is_parameter_start =
@@ -157,13 +157,13 @@ fn take_parameter(database: &mut String, name: &str) -> Option<String> {
         .map_or(database.len(), |length| value_start + length);
     let value = percent_decode_str(&database[value_start..end]).decode_utf8_lossy();
     let value = value.trim_matches('\'').to_owned();
-    // With the sign behind it, or before it if it is the last one.
+    // Also remove the separator after the parameter, or the one before it if it is the last parameter.
     let removed = if end < database.len() { start..end + 1 } else { start.saturating_sub(1)..end };
     database.replace_range(removed, "");
     Some(value)
 }
 
-/// The certificates in a file, also as authorities.
+/// Loads the certificates in a file, both as a root store and as a list.
 fn load_ca_file(
     path: &Path,
 ) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), SettingsError> {

@@ -1,42 +1,42 @@
-//! What a session asks of the database. Statements have no names there, since a pooler may send each one to another
-//! connection.
+//! The SQL statements of a session. They are sent as unnamed statements, because a connection pooler may route each one
+//! to a different connection.
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::lease::LEASE_DURATION;
 
-/// Rows that are read at once.
+/// Maximum number of rows per batch.
 pub const ROWS_MAX: usize = 100;
-/// Longest payload in bytes that a row may have: as long as the body of an API call.
+/// Maximum size of a row's payload in bytes: the same as the body of an API call.
 pub const PAYLOAD_BYTES_MAX: i32 = 1024 * 1024;
-/// The first version of PostgreSQL that can end connections with unsent data early.
+/// The first PostgreSQL version with `tcp_user_timeout`.
 const TCP_USER_TIMEOUT_VERSION_MIN: i32 = 12_00_00;
 
-/// See the module.
+/// The SQL statements for one outbox table.
 #[derive(Debug)]
 pub struct Statements {
     /// Begins a transaction.
     pub begin: String,
-    /// Asks for the lock.
+    /// Tries to take the advisory lock.
     pub lock: String,
-    /// Reads rows.
+    /// Selects a batch of rows.
     pub select: String,
-    /// Reads rows without their texts.
+    /// Selects a batch of rows without their text columns.
     pub select_ids: String,
     /// Deletes rows that are done.
     pub delete: String,
-    /// Writes why rows are refused.
+    /// Stores the reasons why rows were refused.
     pub mark_refused: String,
-    /// Asks for news of new rows.
+    /// Subscribes to notifications of new rows.
     pub listen: String,
-    /// Whether the database can store all characters.
+    /// Whether the database's encoding is UTF-8, so that it can store all characters.
     pub is_utf8: bool,
 }
 
 impl Statements {
-    /// Statements for the table that has this name; `None` = there is none.
+    /// Builds the statements for the table with this name. Returns `None` if the table doesn't exist.
     pub async fn for_table(client: &Client, name: &str) -> Result<Option<Self>, Error> {
-        // PostgreSQL takes names without quotes in small letters. Libraries write names in quotes.
+        // PostgreSQL folds unquoted names to lower case, but libraries quote names.
         let quoted_name = quoted(name);
         let lookup = "SELECT coalesce(to_regclass($1), to_regclass($2))::text, \
              current_setting('server_version_num')::int, current_setting('server_encoding') = 'UTF8'";
@@ -49,7 +49,7 @@ impl Statements {
             TCP_USER_TIMEOUT_VERSION_MIN.. => format!("SET LOCAL tcp_user_timeout = {timeout_ms};"),
             _ => String::new(),
         };
-        // A schema isn't part of the name: PostgreSQL takes no dot there.
+        // The channel name omits the schema, because PostgreSQL allows no dot there.
         let notify_channel = name.rsplit('.').next().unwrap_or(name);
         let select = |columns: &str| {
             format!(
@@ -58,8 +58,8 @@ impl Statements {
             )
         };
         Ok(Some(Self {
-            // The index of the ids is right for all of it. Without these settings, PostgreSQL reads the whole table
-            // each time if its statistics are from a time when the table was empty.
+            // The index on `id` suits all of these statements. Without these settings, PostgreSQL scans the whole table
+            // each time if its statistics date from when the table was empty.
             begin: format!(
                 "BEGIN ISOLATION LEVEL READ COMMITTED; \
                  SET LOCAL idle_in_transaction_session_timeout = {timeout_ms}; {set_tcp_user_timeout} \
@@ -86,7 +86,8 @@ impl Statements {
         }))
     }
 
-    /// A text that the database can store: it takes no zero, and has only some characters unless it is in UTF-8.
+    /// Escapes the characters that the database can't store. It rejects NUL, and supports only some characters unless
+    /// its encoding is UTF-8.
     pub fn to_storable(&self, text: &str) -> String {
         let is_storable = |c: char| !c.is_control() && (self.is_utf8 || c.is_ascii());
         let mut to_storable = String::with_capacity(text.len());
@@ -100,7 +101,7 @@ impl Statements {
     }
 }
 
-/// The name of a table, exactly as it is.
+/// Quotes a table name, which preserves its case.
 fn quoted(name: &str) -> String {
     name.split('.').map(|part| format!("\"{part}\"")).collect::<Vec<_>>().join(".")
 }

@@ -1,4 +1,4 @@
-//! The order of rows, the end of a lease, and settings.
+//! Tests of row order, lease expiry and settings.
 use std::sync::Mutex;
 
 use tokio::time::Instant;
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::lease::{LEASE_DURATION, ReaderLease};
 use super::*;
 
-/// A site that notes what it runs. Payloads say what becomes of them.
+/// A node that records the rows that it executes. The payload determines each row's result.
 #[derive(Default)]
 struct FakeNode(Mutex<Vec<i64>>);
 
@@ -38,7 +38,7 @@ fn rows(payloads: &[&str]) -> Vec<OutboxRow> {
     (1..).zip(payloads).map(row).collect()
 }
 
-/// The rows that ran, as the outcome has them and as the site has them.
+/// Executes the rows. Returns the outcome, and the ids that the node recorded.
 async fn run_all(rows: &[OutboxRow]) -> (BatchOutcome, Vec<i64>) {
     let (node, lease) = (FakeNode::default(), ReaderLease::expired());
     lease.renew(Instant::now());
@@ -113,7 +113,7 @@ fn a_large_table_is_paged_up_to_the_row_that_was_newest_at_the_start() {
     range.advance(&full_batch(100), None);
     assert_eq!(range, RowRange { after: 200, last: 250 });
     range.advance(&full_batch(150), None);
-    assert!(range.is_full(), "the newest one was read");
+    assert!(range.is_full(), "the newest row was read");
     for (rows, newest) in
         [(&full_batch(0)[1..], Some(250)), (&full_batch(0), Some(100)), (&full_batch(0), None)]
     {
@@ -126,7 +126,7 @@ fn a_large_table_is_paged_up_to_the_row_that_was_newest_at_the_start() {
 fn settings_report_what_is_invalid_and_hide_the_password() {
     let url = "postgres://orbweb:hunter22@db.example/shop";
     let new = |url: &str, table: &str| OutboxSettings::new(url, table, None);
-    let valid = new(url, "shop.messages").expect("both are right");
+    let valid = new(url, "shop.messages").expect("a valid URL and table");
     assert_eq!(valid.table(), "shop.messages");
     assert!(!format!("{valid:?}").contains("hunter22"));
     for table in ["", "a.b.c", "1st", "x; DROP TABLE y", "a.", "naïve"] {

@@ -1,6 +1,5 @@
-//! Which node answered at an address. A seed may have an address that no node advertises: that of a service,
-//! of a forwarded port, or of a second network. Gossip to such an address goes to the node that answered there
-//! last.
+//! Caches which node responded at an address. A seed may be an address that no node advertises: a load balancer, a
+//! forwarded port, or a second network. Gossip to such an address goes to the node that responded there last.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,16 +13,15 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::link::Refusal;
 use crate::tasks::lock;
 
-/// Addresses remembered: more than a node has seeds and members. The one with the oldest answer is forgotten
-/// first.
+/// Maximum number of cached addresses: more than a node has seeds and members. The oldest entry is evicted first.
 const ENTRIES_MAX: usize = 4_096;
 
-/// The nodes that answered, by address.
+/// The node that last responded at each address.
 #[derive(Default)]
 pub(super) struct AddressCache(Mutex<BTreeMap<SocketAddr, (Instant, Incarnation)>>);
 
 impl AddressCache {
-    /// The node that answered last at this address.
+    /// Returns the node that last responded at this address.
     pub(super) fn get(&self, address: SocketAddr) -> Option<Incarnation> {
         lock(&self.0).get(&address).map(|&(_, node)| node)
     }
@@ -42,14 +40,14 @@ impl AddressCache {
 }
 
 impl Mesh {
-    /// The link to the node that advertises this address, or else to the one that answered there last.
+    /// Returns the link to the node that advertises this address, or else to the node that last responded there.
     pub(super) fn link_at(&self, address: SocketAddr) -> Option<Arc<Link>> {
         let routes = self.registry.routes();
         let cached = || routes.link(self.address_cache.get(address)?);
         routes.addresses.get(&address).or_else(cached).cloned()
     }
 
-    /// Returns the node that a dial met, and remembers it unless that is this node itself.
+    /// Returns the node that a dial reached, and caches it unless it is this node itself.
     pub(super) fn record_dial(
         &self,
         address: SocketAddr,
@@ -62,7 +60,8 @@ impl Mesh {
         reached
     }
 
-    /// The node that was linked by a dial, or is linked already, or is this node itself.
+    /// Returns the node that a dial reached: one that is newly linked, one that was already linked, or this node
+    /// itself.
     fn reached_node(&self, outcome: &Result<Arc<Link>, HandshakeFailure>) -> Option<Incarnation> {
         let failure = match outcome {
             Ok(link) => return Some(link.id.incarnation),

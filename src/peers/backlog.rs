@@ -1,5 +1,5 @@
-//! A bounded queue of frames for one lane of a link. A push never waits. The writer takes many frames at once
-//! and joins them.
+//! A bounded frame queue for one lane of a link. A push never blocks. The writer takes frames in batches and coalesces
+//! them.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
@@ -10,17 +10,17 @@ use crate::tasks::lock;
 
 use super::frames::{LANE_FRAME_BYTES_MAX, WireFrame};
 
-/// Bytes that leave the queue for one write: enough to fill packets. They no longer count for the queue's own
-/// bound, but add next to nothing to it.
+/// Bytes taken from the queue for one write: enough to fill packets. They stop counting towards the queue's limit, but
+/// are small compared with it.
 const WRITE_BYTES: usize = 256 << 10;
-/// Larger frames are handed on as they are. Copying smaller ones is cheaper.
+/// Larger frames are written without a copy. For smaller ones, copying is cheaper.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
 /// The queue is full; the frame was dropped and counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BacklogFull;
 
-/// Bounds of a queue.
+/// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BacklogLimits {
     pub(super) frames: usize,
@@ -28,18 +28,17 @@ pub(super) struct BacklogLimits {
 }
 
 impl BacklogLimits {
-    /// Hello, pings and gossip: two seconds of gossip at its busiest. Older gossip is worthless.
+    /// Hellos, pings and gossip: two seconds of gossip at its peak rate. Older gossip is worthless.
     pub(super) const LINK: Self = Self { frames: 64, bytes: 4 << 20 };
-    /// Claims and acknowledgements: as many as 10,000 operations cause in a second, or one frame of the
-    /// greatest length.
+    /// Claims and acknowledgements: as many as 10,000 operations cause in a second, or one frame of the maximum size.
     pub(super) const CONTROL: Self = Self { frames: 16 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
-    /// Operations and deliveries: a quarter of a second of all that a core can write.
+    /// Operations and deliveries: a quarter of a second of a state machine's maximum output.
     pub(super) const DATA: Self = Self { frames: 64 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
-    /// Copies of streams: their senders keep their own budget, far below.
+    /// Stream snapshots. Their senders enforce their own, much lower, budget.
     pub(super) const BULK: Self = Self { frames: 4 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
 }
 
-/// The queue.
+/// The send queue of one lane.
 pub(super) struct LinkBacklog {
     limits: BacklogLimits,
     queue: Mutex<FrameQueue>,
@@ -57,7 +56,7 @@ impl LinkBacklog {
         Self { limits, queue: Mutex::default(), not_empty: Notify::new() }
     }
 
-    /// Never waits.
+    /// Appends a frame, or fails if the queue is full. Never blocks.
     pub(super) fn try_push(&self, frame: WireFrame) -> Result<(), BacklogFull> {
         let mut queue = lock(&self.queue);
         let bytes = queue.bytes + frame.len();
@@ -74,8 +73,8 @@ impl LinkBacklog {
         Ok(())
     }
 
-    /// Waits for frames, takes as many as one write should carry, and returns them with their number. For one
-    /// writer; nothing is lost if the future is dropped.
+    /// Waits for frames and takes one write's worth. Returns the chunks and the number of frames. Supports one
+    /// consumer. Cancel safe.
     pub(super) async fn drain(&self) -> (Vec<Bytes>, usize) {
         loop {
             let batch = self.take();
@@ -103,7 +102,7 @@ impl LinkBacklog {
     }
 }
 
-/// Joins small frames. Large frames, and a frame that is alone, stay as they are.
+/// Coalesces small frames. Large frames, and a single frame, are not copied.
 fn coalesce(mut frames: Vec<WireFrame>) -> Vec<Bytes> {
     if let [single] = &mut frames[..]
         && single.head.is_empty()

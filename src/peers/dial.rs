@@ -1,5 +1,5 @@
-//! Dials other nodes: targets, with which links are kept, and addresses that gossip wants to reach once.
-//! Backs off with jitter; never dials the address that this node itself advertises.
+//! Schedules dials: to targets, whose links are maintained, and to addresses for which gossip has a message. It backs
+//! off with jitter, and never dials this node's own advertised address.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -22,27 +22,27 @@ use crate::protocol::link::LinkFrame;
 use crate::protocol::reachability::DialTarget;
 use crate::tasks::lock;
 
-/// First pause between two attempts.
+/// Initial backoff between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Longest pause.
+/// Maximum backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// After a link that lived this long, the next pause is the shortest again.
+/// The backoff is reset after a connection that stayed up this long.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
-/// Dials to members at one time. If a large cluster starts at once, each node has a handshake with each other one. With
-/// more of them in progress, all would be late, and their repeats would keep the nodes too busy for any to succeed.
+/// Maximum concurrent dials to members. If a large cluster starts at once, every node has a handshake with every other.
+/// With more in progress, all would time out, and the retries would keep the nodes too busy for any to succeed.
 const MEMBER_DIALS_MAX: usize = 4;
-/// Dials to other addresses that begin at one time.
+/// Maximum concurrent dials to other addresses that hold a permit.
 const ADDRESS_DIALS_MAX: usize = 16;
-/// Such a dial without an answer lets another one begin after this time. Many of the addresses belong to dead nodes.
+/// Such a dial releases its permit after this long without a response. Many of these addresses belong to dead nodes.
 const ADDRESS_PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Addresses remembered for gossip; the one that may be dialled again soonest is forgotten first.
+/// Maximum number of addresses tracked for gossip. The one whose backoff expires first is evicted first.
 const GOSSIP_TARGETS_MAX: usize = 256;
-/// Dials for gossip at one time.
+/// Maximum concurrent dials for gossip.
 const GOSSIP_DIALS_MAX: usize = 64;
-/// Pause after which gossip may dial an address again that led to this node itself.
+/// Delay before gossip may redial an address that routed to this node itself.
 const SELF_DIAL_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Pauses that double up to a limit. Each pause is a random part of its length, at least half.
+/// Capped exponential backoff with jitter: each delay is between half and all of its nominal length.
 #[derive(Default, Clone, Copy)]
 pub(super) struct DialBackoff {
     failures: u32,
@@ -58,25 +58,25 @@ impl DialBackoff {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Notes that something has ended that was up for this long.
+    /// Records that a connection closed after the given uptime.
     pub(super) fn record_close(&mut self, uptime: Duration) {
         if uptime >= BACKOFF_RESET_AFTER { self.failures = 0 } else { self.record_failure() }
     }
 }
 
-/// Dials of the same kind wait for each other.
+/// Dials of the same kind share a concurrency limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DialKind {
-    /// Gossip says that the node lives.
+    /// A node that gossip reports as alive.
     Member { has_failed: bool },
     /// A seed, or a member that was lost.
     Address,
 }
 
-/// The addresses that are being dialled.
+/// The state and concurrency limits of all dials.
 pub(super) struct Dials {
     state: Mutex<DialState>,
-    /// First dials and repeated ones. So members that stay silent don't hold up the others.
+    /// Separate permits for first dials and for retries, so that unresponsive members don't delay the others.
     member_permits: [Semaphore; 2],
     address_permits: Semaphore,
 }
@@ -98,10 +98,10 @@ struct DialState {
     gossip_targets: BTreeMap<SocketAddr, GossipTarget>,
 }
 
-/// A target with which a link is kept.
+/// A target whose link is maintained.
 struct TargetState {
     stop: CancellationToken,
-    /// Set while it is dialled in vain.
+    /// Set while its dials fail.
     failure: Option<DialFailure>,
 }
 
@@ -119,12 +119,12 @@ impl Dials {
         lock(&self.state).targets.keys().cloned().collect()
     }
 
-    /// The targets that are dialled in vain.
+    /// The targets whose dials fail.
     pub(super) fn failures(&self) -> Vec<DialFailure> {
         lock(&self.state).targets.values().filter_map(|entry| entry.failure.clone()).collect()
     }
 
-    /// Dials when it is this one's turn, if that is still `wanted` then.
+    /// Waits for a permit, and then dials if `still_needed` returns true.
     pub(super) async fn with_permit(
         &self,
         kind: DialKind,
@@ -155,7 +155,7 @@ impl Dials {
 }
 
 impl Mesh {
-    /// Keeps links with these and stops dialling all others.
+    /// Maintains links to these targets and stops dialling all others.
     pub(super) fn set_targets(self: &Arc<Self>, targets: Vec<DialTarget>) {
         let mut state = lock(&self.dials.state);
         let new_targets: BTreeSet<DialTarget> = targets
@@ -170,7 +170,7 @@ impl Mesh {
             }
             retained
         });
-        // In an order of this node's own. Otherwise all nodes of a cluster that starts would dial the same one first.
+        // Shuffled, or all nodes of a starting cluster would dial the same node first.
         let mut new_targets: Vec<DialTarget> = new_targets.into_iter().collect();
         new_targets.shuffle(&mut rand::rng());
         for target in new_targets {
@@ -183,8 +183,8 @@ impl Mesh {
         }
     }
 
-    /// Dials a node without a link, for which gossip has a message. Doesn't dial if the last attempt was too
-    /// recent, or if there are too many dials. True if the message waits for the outcome.
+    /// Dials an address without a link, for which gossip has a message. Doesn't dial during the backoff, or if too many
+    /// dials are in progress. Returns true if the message is held until the dial finishes.
     pub(super) fn dial_for_gossip(self: &Arc<Self>, address: SocketAddr, message: Bytes) -> bool {
         let mut state = lock(&self.dials.state);
         if address == self.config.advertise {
@@ -216,7 +216,7 @@ impl Mesh {
     }
 }
 
-/// Forgets idle addresses until one more fits.
+/// Evicts idle addresses until there is capacity for `address`.
 fn evict_idle(targets: &mut BTreeMap<SocketAddr, GossipTarget>, address: SocketAddr) {
     while targets.len() >= GOSSIP_TARGETS_MAX && !targets.contains_key(&address) {
         let idle = targets.iter().filter(|(_, targets)| targets.pending_message.is_none());

@@ -1,5 +1,5 @@
-//! Addresses that this node dials in vain. Finds out the likely cause, and tells the log: at once, and then more
-//! and more rarely. The node reads the same for its readiness.
+//! Diagnoses failing dials. It determines the likely cause and logs it: at once, and then at growing intervals. The
+//! node's readiness check reports the same diagnosis.
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,30 +13,30 @@ use super::refusal::{HandshakeError, HandshakeFailure};
 use super::{Mesh, PeersConfig};
 use crate::protocol::reachability::DialTarget;
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::unreached";
-/// Pause between the first two lines about an address. Each further pause is twice as long.
+/// Interval between the first two log lines about an address. It doubles after each line.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest pause between two lines.
+/// Maximum interval between two log lines.
 const LOG_INTERVAL_MAX: Duration = Duration::from_secs(600);
-/// How long the log says nothing about a node that was there before: it may just restart.
+/// How long failures aren't logged for a node that was reachable before: it may just be restarting.
 const RESTART_GRACE: Duration = Duration::from_secs(30);
-/// How long a port may take to answer when this node looks for the cause.
+/// Timeout of the port probes that determine the cause.
 const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An address at which no node lets this one in.
+/// An address with which no link can be established.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DialFailure {
     /// The address.
     pub address: SocketAddr,
-    /// Dials since a node answered there, or since the start.
+    /// Dials since a node last responded there, or since the start.
     pub attempts: u32,
     /// The likely cause of the last failure.
     pub cause: DialFailureCause,
 }
 
 impl fmt::Display for DialFailure {
-    /// A sentence: what is wrong, and what to do.
+    /// Formats a sentence that says what is wrong and what to do.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { address, cause, .. } = self;
         match cause {
@@ -48,36 +48,36 @@ impl fmt::Display for DialFailure {
     }
 }
 
-/// Why an address isn't reached, as the rest of a sentence that begins with the address. A later one tells the
-/// operator more than an earlier one.
+/// Why dials to an address fail. It is displayed as the rest of a sentence that begins with the address. Variants are
+/// ordered from least to most informative.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DialFailureCause {
-    /// Nothing comes back.
+    /// There is no response.
     NoResponse,
-    /// Nothing comes back by UDP, but the host refuses TCP: it lives.
+    /// There is no UDP response, but the host refuses TCP connections, so it is up.
     HostUpNoResponse,
-    /// The host says that no process has this UDP port.
+    /// The host reports that no process listens on this UDP port.
     PortClosed,
-    /// No network leads there.
+    /// There is no route to the host.
     NoRoute(ErrorKind),
-    /// TCP gets through to the same port, and UDP doesn't.
+    /// TCP reaches the same port, but UDP doesn't.
     OnlyTcp,
-    /// This node itself answers there.
+    /// The address routes to this node itself.
     SelfDial,
-    /// A node answers, and no link comes of it.
+    /// A node responds, but the handshake fails.
     HandshakeFailed(String),
     /// This node and the one at the address refuse each other.
     Refused(String),
-    /// The node there refuses this one's certificate.
+    /// The peer rejects this node's certificate.
     OwnCertificate {
-        /// Its fault.
+        /// What is wrong with the certificate.
         cert_error: String,
         /// The advice for the operator.
         advice: &'static str,
     },
-    /// This node refuses the certificate of the one there.
+    /// This node rejects the peer's certificate.
     PeerCertificate {
-        /// Its fault.
+        /// What is wrong with the certificate.
         cert_error: String,
         /// The advice for the operator.
         advice: &'static str,
@@ -92,9 +92,9 @@ impl fmt::Display for DialFailureCause {
             Self::PortClosed => f.write_str("has no process at this UDP port"),
             Self::OnlyTcp => f.write_str("answers by TCP, but not by UDP"),
             Self::NoRoute(error) => write!(f, "can't be reached: {error}"),
-            Self::SelfDial => f.write_str("leads to this node itself"),
+            Self::SelfDial => f.write_str("routes to this node itself"),
             Self::Refused(reason) => write!(f, "and this node refuse each other: {reason}"),
-            Self::HandshakeFailed(error) => write!(f, "answers, but no link comes of it: {error}"),
+            Self::HandshakeFailed(error) => write!(f, "answers, but the handshake fails: {error}"),
             Self::OwnCertificate { cert_error, .. } => {
                 write!(f, "refuses this node's certificate, which {cert_error}")
             }
@@ -106,14 +106,13 @@ impl fmt::Display for DialFailureCause {
 }
 
 impl DialFailureCause {
-    /// The fault of a certificate: that of the node at the address if this node refuses it (`by_us`), else
-    /// this node's own.
+    /// Builds the cause for a rejected certificate: the peer's if this node rejects it (`by_us`), else this node's own.
     fn certificate(by_us: bool, cert_error: &CertError) -> Self {
         let advice = match (cert_error, by_us) {
-            (CertError::UnknownCa, true) => "renew it there, or add its authority to `tls.ca` here",
-            (CertError::UnknownCa, false) => "renew it, or add its authority to `tls.ca` there",
-            (CertError::NotYetValid(_), true) => "if they are right, renew it there",
-            (CertError::NotYetValid(_), false) => "if they are right, renew it",
+            (CertError::UnknownCa, true) => "renew it there, or add its CA to `tls.ca` here",
+            (CertError::UnknownCa, false) => "renew it, or add its CA to `tls.ca` there",
+            (CertError::NotYetValid(_), true) => "if the clocks are right, renew it there",
+            (CertError::NotYetValid(_), false) => "if the clocks are right, renew it",
             (_, true) => "renew it there",
             (_, false) => "renew it",
         };
@@ -159,25 +158,25 @@ impl DialFailure {
     }
 }
 
-/// The dials of one target since a node answered there.
+/// Tracks the failed dials of one target since a node last responded there.
 pub(super) struct DialAttempts {
     count: u32,
-    /// When the log is to be told next, and the pause after that.
+    /// When the next failure may be logged, and the interval after that.
     next_log: (Instant, Duration),
     logged: bool,
-    /// Whether the host has said that no process has the port, and nothing has contradicted that since.
+    /// Whether the host has reported the port as closed, and nothing has contradicted that since.
     port_closed: bool,
 }
 
 impl DialAttempts {
-    /// No attempt yet. `was_reachable`: a node was there before.
+    /// Starts with no attempts. `was_reachable` says that a node responded at the address before.
     pub(super) fn new(was_reachable: bool) -> Self {
         let grace = if was_reachable { RESTART_GRACE } else { Duration::ZERO };
         let next = (Instant::now() + grace, LOG_INTERVAL);
         Self { count: 0, next_log: next, logged: false, port_closed: false }
     }
 
-    /// Counts an attempt in vain, and tells the log if it is time.
+    /// Counts a failed attempt, and logs it if a log line is due.
     pub(super) async fn record_failure(
         &mut self,
         mesh: &Mesh,
@@ -201,8 +200,8 @@ impl DialAttempts {
         dial_failure
     }
 
-    /// Linux tells each sender only now and then that a port is closed: the first packets are answered, and later
-    /// ones hardly ever. So silence after such an answer says nothing new.
+    /// Linux rate-limits ICMP "port unreachable" for each sender: it answers the first packets, and later ones hardly
+    /// ever. So silence after such an answer still counts as a closed port.
     fn refine_cause(&mut self, observed: DialFailureCause) -> DialFailureCause {
         let cause = match observed {
             DialFailureCause::NoResponse | DialFailureCause::HostUpNoResponse
@@ -226,7 +225,7 @@ impl DialAttempts {
         tracing::warn!(target: LOG, %address, peer, attempts, %cause, remedy = advice, "dial.failed");
     }
 
-    /// Begins anew, because a node answered. Tells the log if that was told of the failures.
+    /// Resets the state, because a node responded. Logs the recovery if failures were logged.
     pub(super) fn record_success(&mut self, target: &DialTarget) {
         if self.logged {
             let (address, attempts) = (target.address, self.count + 1);
@@ -236,7 +235,7 @@ impl DialAttempts {
     }
 }
 
-/// The cause, if the other end said anything.
+/// Derives the cause from a handshake failure. `None` if the peer didn't respond.
 fn cause_of(failure: &HandshakeFailure, config: &PeersConfig) -> Option<DialFailureCause> {
     Some(match &failure.error {
         HandshakeError::TimedOut => return None,
@@ -245,7 +244,7 @@ fn cause_of(failure: &HandshakeFailure, config: &PeersConfig) -> Option<DialFail
             DialFailureCause::Refused(refusal.clone().mirrored().to_string())
         }
         HandshakeError::RefusedByPeer(refusal) => DialFailureCause::Refused(refusal.to_string()),
-        // Without an operator's certificates, a foreign authority is another secret.
+        // Without operator certificates, an unknown CA means a different secret.
         HandshakeError::BadCertificate { by_us, cert_error }
             if *cert_error != CertError::UnknownCa || config.credentials.operator.is_some() =>
         {
@@ -261,8 +260,8 @@ fn cause_of(failure: &HandshakeFailure, config: &PeersConfig) -> Option<DialFail
 }
 
 impl Mesh {
-    /// Looks why nothing comes back from an address. Only a node with lifelines does: it has the machine's
-    /// own network, and may use TCP.
+    /// Probes an address to find out why it doesn't respond. Only a node with liveness connections does so: it runs on
+    /// the host's real network, and may use TCP.
     async fn probe_port(&self, address: SocketAddr) -> DialFailureCause {
         if !self.liveness.is_enabled() {
             return DialFailureCause::NoResponse;
@@ -276,7 +275,8 @@ impl Mesh {
             (Ok(Err(error)), _) if refused(&error) => DialFailureCause::PortClosed,
             (_, Ok(Ok(_))) => DialFailureCause::OnlyTcp,
             (Ok(Err(error)), _) => DialFailureCause::NoRoute(error.kind()),
-            // A machine answers itself each time. So the port is in use there, and its process is silent.
+            // Loopback always reports a closed UDP port. So there, silence means that the port is in use by an
+            // unresponsive process.
             (_, Ok(Err(error))) if refused(&error) && !address.ip().is_loopback() => {
                 DialFailureCause::HostUpNoResponse
             }
@@ -285,7 +285,7 @@ impl Mesh {
     }
 }
 
-/// Sends a byte that no node answers, and waits for what the network says to that: an error, if anything.
+/// Sends a byte that no node responds to, and waits for an ICMP error, if one comes.
 async fn probe_udp(address: SocketAddr) -> io::Result<()> {
     let any = match address {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),

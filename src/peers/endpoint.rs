@@ -1,8 +1,7 @@
-//! Accepts and dials connections, nearly always on the one endpoint, and reports those that didn't become
-//! links.
+//! Accepts and dials QUIC connections, nearly always on the node's main endpoint, and reports failed handshakes.
 //!
-//! Every source must first answer a Retry, which costs one round trip in the life of a link. This proves that
-//! the source receives at its address: nobody evades the limits for each source with false addresses.
+//! Every source must first answer a QUIC Retry, which costs one round trip for each link. This validates the source
+//! address, so spoofed addresses can't evade the per-source limits.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +17,12 @@ use super::link::Link;
 use super::refusal::{HandshakeError, HandshakeFailure, report};
 use crate::protocol::link::{CloseCode, Refusal};
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::endpoint";
-/// Longest time for the handshake, both hellos and a probe of an older node of the same name.
+/// Timeout for the QUIC handshake, both hellos, and a ping to an older node with the same name.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Accepts until the node closes.
+/// Accepts connections until the node closes.
 pub(super) async fn accept(mesh: Arc<Mesh>) {
     loop {
         let incoming = tokio::select! {
@@ -81,8 +80,8 @@ pub(super) async fn dial(
     dial_from(mesh, &mesh.endpoint, address).await
 }
 
-/// Dials an address once, from a new port. A service that leads to several nodes keeps leading the same port
-/// to the same node. Only a node with lifelines does so: it has the machine's own network.
+/// Dials an address once, from a new source port, because a load balancer keeps routing one port to the same node. Only
+/// a node with liveness connections opens a new port: it runs on the host's real network.
 pub(super) async fn dial_from_new_port(
     mesh: &Arc<Mesh>,
     address: SocketAddr,
@@ -116,7 +115,7 @@ async fn dial_from(
     result
 }
 
-/// Makes a link of a connection: handshake and hellos must be done in time.
+/// Completes the QUIC handshake and the link handshake within the timeout.
 async fn complete_handshake(
     mesh: &Arc<Mesh>,
     connecting: Connecting,

@@ -1,7 +1,7 @@
-//! Sends datagrams so that they get through narrow paths, such as tunnels. QUIC takes for granted that every
-//! path carries 1,200 bytes. It sends more only to probe a path, and regularly once a probe got through. So the
-//! kernel and routers may split what QUIC takes for granted, until it is clear that the path carries more.
-//! They never split a larger datagram: a probe that arrives in parts would say nothing.
+//! Controls IP fragmentation, so that datagrams get through paths with a small MTU, such as tunnels. QUIC assumes that
+//! every path carries 1,200 bytes. It sends more only in MTU probes, and regularly once a probe has succeeded. So the
+//! kernel and routers may fragment datagrams up to that size, until the path is known to carry more. They never
+//! fragment a larger datagram: a fragmented probe would prove nothing.
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -12,37 +12,37 @@ use quinn::udp::{Transmit, UdpSocketState};
 
 use crate::tasks::lock;
 
-/// Bytes of a datagram that QUIC takes for granted (RFC 9000, section 14).
+/// The datagram size that QUIC assumes every path carries (RFC 9000, section 14).
 const QUIC_MIN_BYTES: usize = 1_200;
-/// Bytes of a datagram that needn't be split anywhere: IPv4 packets of 576 bytes have room for them.
+/// The datagram size that never needs fragmentation: it fits into an IPv4 packet of 576 bytes.
 const UNFRAGMENTED_BYTES: usize = 548;
-/// Bytes by which a full datagram may be shorter than possible.
+/// How many bytes a full datagram may fall short of the MTU.
 const SLACK_BYTES: usize = 32;
-/// Destinations remembered as wide. If there are more, all are forgotten, and soon found wide again.
+/// Maximum number of destinations known to have a large MTU. At the limit the set is cleared; it soon refills.
 const LARGE_MTU_PATHS_MAX: usize = 4_096;
 
-/// The paths of a socket, as far as they are known.
+/// What is known about the MTU of each path from a socket.
 #[derive(Default, Debug)]
 pub(super) struct PathMtus {
-    /// Destinations whose path is known to carry more than QUIC takes for granted.
+    /// Destinations whose path is known to carry more than QUIC's minimum.
     large_mtu: ArcSwap<BTreeSet<SocketAddr>>,
-    /// Held while datagrams may be split, and while a probe leaves.
+    /// Held while fragmentation is enabled on the socket, and while a probe is sent.
     fragmentation_lock: Mutex<()>,
 }
 
-/// How a datagram is to be sent.
+/// Whether a datagram may be fragmented.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fragmentation {
-    /// In any way.
+    /// It makes no difference.
     Irrelevant,
-    /// It must not be split.
+    /// It must not be fragmented.
     Forbidden,
-    /// It may be split.
+    /// It may be fragmented.
     Allowed,
 }
 
 impl PathMtus {
-    /// Sends what QUIC hands over. Fails only if there is no room.
+    /// Sends QUIC's datagrams. Fails only if the send buffer is full.
     pub(super) fn send(
         &self,
         state: &UdpSocketState,
@@ -97,7 +97,7 @@ impl PathMtus {
         });
     }
 
-    /// Sends one datagram after the other: the kernel doesn't split those that it gets together.
+    /// Sends the datagrams one by one: the kernel doesn't fragment those of a GSO batch.
     fn send_fragmentable(
         &self,
         state: &UdpSocketState,
@@ -107,7 +107,7 @@ impl PathMtus {
         let _guard = lock(&self.fragmentation_lock);
         allow_fragmentation(socket, true)?;
         let length = transmit.segment_size.unwrap_or(transmit.contents.len());
-        // If there is room for some only, QUIC sends all of them again, which does no harm.
+        // If the send buffer takes only some, QUIC resends all of them, which is harmless.
         let sent = transmit.contents.chunks(length).try_for_each(|contents| {
             let datagram = Transmit { contents, segment_size: None, ..*transmit };
             state.send(socket.into(), &datagram)
@@ -117,7 +117,7 @@ impl PathMtus {
     }
 }
 
-/// Says whether the kernel and routers may split what the socket sends from now on.
+/// Sets whether the kernel and routers may fragment what the socket sends from now on.
 #[cfg(target_os = "linux")]
 fn allow_fragmentation(socket: &UdpSocket, allow: bool) -> io::Result<()> {
     use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
@@ -125,20 +125,20 @@ fn allow_fragmentation(socket: &UdpSocket, allow: bool) -> io::Result<()> {
     Ok(set_ip_mtu_discover(socket, mode)?)
 }
 
-/// Other systems have no such switch for a socket in use.
+/// Other systems can't change this option on a socket that is in use.
 #[cfg(not(target_os = "linux"))]
 fn allow_fragmentation(_: &UdpSocket, _: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether QUIC believes that the path carries more than it takes for granted. Datagrams that it sends together
-/// are nearly as long as it believes to be possible, and a probe is sent alone.
+/// Whether QUIC's MTU estimate is above its minimum. The datagrams of a batch are nearly as large as that estimate, and
+/// a probe is never batched.
 fn estimates_large_mtu(transmit: &Transmit<'_>) -> Option<bool> {
     let length = transmit.segment_size.filter(|&length| length > QUIC_MIN_BYTES - SLACK_BYTES)?;
     Some(length > QUIC_MIN_BYTES)
 }
 
-/// Whether datagrams to this address can be split: IPv6 guarantees 1,280 bytes, and loopback has more.
+/// Whether datagrams to this address may need fragmentation. IPv6 guarantees 1,280 bytes, and loopback carries more.
 fn may_need_fragmentation(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_ipv4() && !ip.is_loopback()
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(
             fragmentation(&paths, to, SHORT_HEADER, 1_198, 2),
             Fragmentation::Allowed,
-            "the path has become narrow"
+            "the MTU has shrunk"
         );
         assert_eq!(fragmentation(&paths, to, SHORT_HEADER, 1_200, 1), Fragmentation::Allowed);
     }

@@ -1,5 +1,5 @@
-//! Frames on the wire: a length of four bytes (little endian), then a control frame on the link's own stream,
-//! or a kind byte and a peer frame on a lane. A frame is encoded once for all its recipients.
+//! Wire framing. A frame is a four-byte little-endian length, followed by a control frame (on the link stream), or by a
+//! kind byte and a peer frame (on a lane). A frame is encoded once for all its recipients.
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream};
 use thiserror::Error;
@@ -9,13 +9,12 @@ use crate::protocol::link::{LinkFrame, LinkFrameError};
 pub use crate::protocol::peer::FRAME_BYTES_MAX;
 use crate::protocol::peer::PeerFrame;
 
-/// Longest content of a frame on a lane: kind, relay header, peer frame.
+/// Maximum payload size of a frame on a lane: kind, relay header and peer frame.
 pub(super) const LANE_FRAME_BYTES_MAX: usize = RELAY_HEADER_BYTES + FRAME_BYTES_MAX;
-/// Pieces of a stream that are read at once: some 45 KB. That is small for a batch, and enough to be worth a
-/// wake-up.
+/// Maximum number of stream chunks for one read: about 45 KB. That keeps a batch small, and is still worth a wake-up.
 const CHUNKS_MAX: usize = 32;
 
-/// Most frames fit into this, so their buffer needn't grow.
+/// Initial capacity of the encode buffer. Most frames fit, so it rarely grows.
 const INITIAL_CAPACITY: usize = 256;
 
 const LENGTH_BYTES: usize = 4;
@@ -23,10 +22,10 @@ const DIRECT: u8 = 0;
 const RELAY: u8 = 1;
 const RELAY_HEADER_BYTES: usize = 1 + 16 + 16;
 
-/// Why a frame could not be written or read.
+/// Why a frame could not be encoded or read.
 #[derive(Debug, Error)]
 pub enum FrameError {
-    /// Over the limit.
+    /// The frame exceeds the size limit.
     #[error("a frame of {bytes} bytes is over the limit of {limit}")]
     TooLong {
         /// Its length.
@@ -37,19 +36,19 @@ pub enum FrameError {
     /// An empty frame, or a kind that this version doesn't have.
     #[error("a frame of an unknown kind")]
     UnknownKind,
-    /// Not a peer frame.
-    #[error("a peer frame could not be read: {0}")]
+    /// The payload is not a valid peer frame.
+    #[error("can't decode a peer frame: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
-    /// A peer frame that can't be written.
-    #[error("a peer frame could not be written: {0}")]
+    /// A peer frame can't be encoded.
+    #[error("can't encode a peer frame: {0}")]
     Encode(#[from] rmp_serde::encode::Error),
-    /// A control frame.
+    /// A control frame is invalid.
     #[error(transparent)]
     Link(#[from] LinkFrameError),
-    /// The peer ended a stream that lives as long as the link.
-    #[error("a stream of the link was ended")]
+    /// The peer closed a stream that must stay open as long as the link.
+    #[error("the peer closed a stream of the link")]
     StreamClosed,
-    /// The stream broke, mostly together with the connection.
+    /// Reading failed, usually because the connection was lost.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
@@ -73,7 +72,7 @@ impl WireFrame {
         Ok(Self { head, body })
     }
 
-    /// An encoded peer frame that goes through one other node.
+    /// An encoded peer frame with a relay header.
     pub(super) fn relay(to: Incarnation, origin: Incarnation, frame: Bytes) -> Self {
         let mut head = BytesMut::with_capacity(LENGTH_BYTES + RELAY_HEADER_BYTES);
         head.put_u32_le((RELAY_HEADER_BYTES + frame.len()) as u32);
@@ -113,21 +112,21 @@ impl EncodedFrame {
 /// A frame that was read from a lane.
 #[derive(PartialEq, Debug)]
 pub enum LaneFrame {
-    /// From the node at the other end.
+    /// A frame from the peer itself.
     Direct(PeerFrame),
-    /// From `origin`, for `to`; the frame stays encoded.
+    /// A relayed frame, which stays encoded.
     Relay {
-        /// The node that it is for.
+        /// The destination node.
         to: Incarnation,
-        /// The node that sent it.
+        /// The original sender.
         origin: Incarnation,
-        /// The frame.
+        /// The encoded peer frame.
         frame: Bytes,
     },
 }
 
 impl LaneFrame {
-    /// Reads the content of a frame.
+    /// Parses the payload of a frame.
     pub fn parse(mut payload: Bytes) -> Result<Self, FrameError> {
         match payload.try_get_u8() {
             Ok(DIRECT) => Ok(Self::Direct(decode(&payload)?)),
@@ -140,22 +139,22 @@ impl LaneFrame {
     }
 }
 
-/// Reads a peer frame.
+/// Decodes a peer frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<PeerFrame, FrameError> {
     Ok(PeerFrame::decode(bytes)?)
 }
 
-/// Cuts a stream into frames.
+/// Splits a QUIC stream into frames.
 pub(super) struct FrameReader {
     stream: RecvStream,
     chunks: Vec<Bytes>,
-    /// The beginning of a frame that isn't complete.
+    /// The start of an incomplete frame.
     buffer: BytesMut,
     limit: usize,
 }
 
 impl FrameReader {
-    /// No frame's content may be longer than `limit`.
+    /// Creates a reader that rejects payloads larger than `limit`.
     pub(super) fn new(stream: RecvStream, limit: usize) -> Self {
         Self { stream, chunks: vec![Bytes::new(); CHUNKS_MAX], buffer: BytesMut::new(), limit }
     }
@@ -167,7 +166,7 @@ impl FrameReader {
             let read = self.stream.read_chunks(&mut self.chunks).await?;
             for n in 0..read.ok_or(FrameError::StreamClosed)? {
                 let mut chunk = std::mem::take(&mut self.chunks[n]);
-                // Most frames came in one piece, which needs no copy.
+                // Most frames arrive in one chunk and need no copy.
                 while self.buffer.is_empty()
                     && let Some(bytes) = complete_frame_len(&chunk, self.limit)?
                 {
@@ -181,7 +180,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// One frame; what follows stays for the next call.
+    /// Reads one frame. Any further bytes stay buffered for the next call.
     pub(super) async fn read_frame(&mut self) -> Result<Bytes, FrameError> {
         loop {
             if let Some(frame) = split_frame(&mut self.buffer, self.limit)? {
@@ -200,8 +199,8 @@ impl FrameReader {
     }
 }
 
-/// How many bytes the content of the first frame has, if it is complete. The length is checked before
-/// anything is kept for the frame.
+/// Returns the payload length of the first frame, if it is complete. The limit is checked before anything is allocated
+/// for the frame.
 fn complete_frame_len(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
     let Some((head, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let bytes = u32::from_le_bytes(*head) as usize;
@@ -211,7 +210,7 @@ fn complete_frame_len(bytes: &[u8], limit: usize) -> Result<Option<usize>, Frame
     Ok((rest.len() >= bytes).then_some(bytes))
 }
 
-/// Takes a complete frame. The buffer never holds more than came.
+/// Splits the first frame off the buffer, if it is complete. Reserves no space for bytes that haven't arrived.
 pub fn split_frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, FrameError> {
     let Some(bytes) = complete_frame_len(buffer, limit)? else { return Ok(None) };
     buffer.advance(LENGTH_BYTES);

@@ -1,6 +1,6 @@
-//! Carries gossip over the links' own streams. Messages go to the addresses that nodes advertise, or at which
-//! they answered, and come only from authenticated links. Never waits: a message without room is dropped, and
-//! the next round of gossip says more.
+//! The gossip transport, which uses the link stream of each link. Messages go to the addresses that nodes advertise or
+//! have responded at, and come only from authenticated links. It never blocks: a message is dropped if its queue is
+//! full, and the next gossip round makes up for it.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use tokio::sync::mpsc;
 use super::Mesh;
 use crate::protocol::link::{GOSSIP_BYTES_MAX, LinkFrame};
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::gossip";
-/// Messages that may wait between gossip and this shell, each way: one round of 100 nodes.
+/// Capacity of each queue between gossip and this layer: one round of 100 nodes.
 const QUEUE_CAPACITY: usize = 512;
 
-/// The ends of both queues that gossip holds.
+/// The channel halves that the gossip protocol holds.
 #[derive(Debug)]
 pub struct GossipQueues {
-    /// Messages to addresses of nodes; an address without a link is dialled.
+    /// Messages with their destination address. An address without a link is dialled.
     pub outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
     /// Messages with the advertised address of their sender.
     pub incoming: mpsc::Receiver<(SocketAddr, Bytes)>,
 }
 
-/// The ends of both queues that stay here.
+/// The channel halves that this layer holds.
 pub(super) struct TransportQueues {
     pub(super) outgoing: mpsc::Receiver<(SocketAddr, Bytes)>,
     pub(super) incoming: mpsc::Sender<(SocketAddr, Bytes)>,
@@ -37,7 +37,7 @@ pub(super) fn channels() -> (GossipQueues, TransportQueues) {
     (gossip, TransportQueues { outgoing: outgoing_rx, incoming: incoming_tx })
 }
 
-/// Sends gossip's messages until gossip closes its queue.
+/// Sends outgoing gossip messages until the channel is closed.
 pub(super) async fn send_loop(mesh: Arc<Mesh>, mut outgoing: mpsc::Receiver<(SocketAddr, Bytes)>) {
     while let Some((address, message)) = outgoing.recv().await {
         if !mesh.try_send_gossip(address, message) {

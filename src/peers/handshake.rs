@@ -1,8 +1,8 @@
-//! Makes a link of a QUIC connection: exchanges and checks the hellos, and decides which of several links to
-//! a name stays. Used for dialled and for accepted connections.
+//! The link handshake, for both outgoing and incoming QUIC connections. It exchanges and validates the hellos, and
+//! decides which of several links to one node name is kept.
 //!
-//! The node with the lesser id of the two is the *arbiter*. It alone decides which of two connections stays,
-//! after the other node has accepted. So both ends keep the same one, and neither flaps.
+//! The node with the smaller id is the *arbiter*. It alone decides which of two connections is kept, after the other
+//! node has accepted. So both nodes keep the same one, and the link doesn't flap.
 use std::sync::Arc;
 
 use quinn::rustls::pki_types::CertificateDer;
@@ -21,10 +21,10 @@ use crate::protocol::link::{
 };
 use orbweb_tasks as tasks;
 
-/// Exported from the TLS session for the proofs (RFC 8446, section 7.5).
+/// The TLS exporter label for the keying material that the proofs cover (RFC 8446, section 7.5).
 const EXPORT_LABEL: &[u8] = b"EXPORTER-orbweb-hello";
 
-/// Makes a link of a connection and starts it.
+/// Runs the handshake on a connection, and starts the resulting link.
 pub(super) async fn establish_link(
     mesh: &Arc<Mesh>,
     connection: &Connection,
@@ -33,7 +33,7 @@ pub(super) async fn establish_link(
     let mut peer = None;
     let result = Handshake { mesh, connection, role }.run(&mut peer).await;
     result.map_err(|error| {
-        // If the peer gave a reason for closing, errors that came from that don't matter.
+        // The peer's close reason takes precedence over the errors that the close caused.
         let error = match (error, connection.close_reason()) {
             (HandshakeError::Other(_), Some(reason)) => reason.into(),
             (error, _) => error,
@@ -59,10 +59,11 @@ impl Handshake<'_> {
         let accept = LinkFrame::Accept(Accept { version });
         let dialled = self.role == Role::Dialler;
         let link = Link::new(hello, version, dialled, self.connection.clone());
-        // Nothing waits between `register` and the spawn: a link that was entered always runs.
+        // There is no await between `register` and the spawn, so a registered link always runs.
         let previous = if self.mesh.config.node < hello.node {
             self.read_accept(&mut link_stream, version).await?;
-            link.push_control(&accept).map_err(|_| other_error("no room for an accept"))?;
+            link.push_control(&accept)
+                .map_err(|_| other_error("the backlog is too full for the accept frame"))?;
             self.register(&link, hello, true).await?
         } else {
             self.resolve_name_conflict(hello).await?;
@@ -75,7 +76,7 @@ impl Handshake<'_> {
         Ok(link)
     }
 
-    /// Sends this node's hello and waits for the other node's.
+    /// Sends this node's hello and waits for the peer's.
     async fn exchange_hellos(
         &self,
         peer: &mut Option<Box<Hello>>,
@@ -85,13 +86,19 @@ impl Handshake<'_> {
         write_frame(&mut send, &LinkFrame::Hello(Box::new(hello))).await?;
         let mut stream = self.connection.accept_uni().await?;
         if lanes::first_byte(&mut stream).await.map_err(other_error)? != LINK_STREAM {
-            return Err(HandshakeError::Other("its first stream is not the link's own".to_owned()));
+            return Err(HandshakeError::Other(
+                "the peer's first stream is not the link stream".to_owned(),
+            ));
         }
         let mut receive = FrameReader::new(stream, LINK_FRAME_BYTES_MAX);
         let frame = receive.read_frame().await.map_err(other_error)?;
         match LinkFrame::decode(&frame).map_err(other_error)? {
             LinkFrame::Hello(hello) => *peer = Some(hello),
-            _ => return Err(HandshakeError::Other("its first frame is not a hello".to_owned())),
+            _ => {
+                return Err(HandshakeError::Other(
+                    "the peer's first frame is not a hello".to_owned(),
+                ));
+            }
         }
         Ok(LinkStream { send, receive })
     }
@@ -100,13 +107,11 @@ impl Handshake<'_> {
         let mut keying_material = [0; 32];
         self.connection
             .export_keying_material(&mut keying_material, EXPORT_LABEL, role.label())
-            .map_err(|_| {
-                HandshakeError::Other("no keys can be exported from the session".to_owned())
-            })?;
+            .map_err(|_| HandshakeError::Other("can't export TLS keying material".to_owned()))?;
         Ok(keying_material)
     }
 
-    /// Checks everything in a hello that doesn't depend on other links. Returns the version to speak.
+    /// Validates everything in a hello that doesn't depend on other links. Returns the negotiated version.
     fn validate_hello(&self, hello: &Hello) -> Result<u16, HandshakeError> {
         let config = &self.mesh.config;
         let refuse = |refusal| Err(HandshakeError::RefusedByUs(refusal));
@@ -152,12 +157,13 @@ impl Handshake<'_> {
         let identity = self.connection.peer_identity();
         let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
         let leaf = chain.as_ref().and_then(|chain| chain.first());
-        let leaf = leaf.ok_or_else(|| HandshakeError::Other("it has no certificate".to_owned()))?;
+        let leaf =
+            leaf.ok_or_else(|| HandshakeError::Other("the peer sent no certificate".to_owned()))?;
         CertIdentity::from_certificate(leaf)
             .map_err(|error| HandshakeError::RefusedByUs(Refusal::Other(error.to_string())))
     }
 
-    /// Waits for the other node's accept, which must name the version that this node chose.
+    /// Waits for the peer's accept frame, which must name the version that this node chose.
     async fn read_accept(
         &self,
         link_stream: &mut LinkStream,
@@ -169,12 +175,12 @@ impl Handshake<'_> {
             LinkFrame::Accept(Accept { version: yours }) => {
                 Err(HandshakeError::RefusedByUs(Refusal::Accepted { yours, ours }))
             }
-            _ => Err(HandshakeError::Other("its second frame is not an accept".to_owned())),
+            _ => Err(HandshakeError::Other("the peer's second frame is not an accept".to_owned())),
         }
     }
 
-    /// Refuses a newcomer if another incarnation of its name still answers. If that doesn't answer, its link
-    /// is closed.
+    /// Refuses the peer if another incarnation with the same name still responds to a ping. If that incarnation doesn't
+    /// respond, its link is closed.
     async fn resolve_name_conflict(&self, hello: &Hello) -> Result<(), HandshakeError> {
         let old = self.mesh.registry.by_name(&hello.node.name);
         let Some(old) = old.filter(|old| old.id != hello.node) else { return Ok(()) };
@@ -185,9 +191,8 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    /// Enters the link. If there is an earlier link to the same name and its node answers, that link stays
-    /// instead. Exception: between two links to the same node, an arbiter at the other end has already
-    /// decided.
+    /// Registers the link, unless there is an earlier link to the same name whose node responds to a ping. Exception:
+    /// if both links go to the same node and the peer is the arbiter, it has already decided, and the new link wins.
     async fn register(
         &self,
         link: &Arc<Link>,
@@ -226,7 +231,7 @@ async fn write_frame(stream: &mut SendStream, frame: &LinkFrame) -> Result<(), H
     stream.write_all_chunks(&mut chunks).await.map_err(|e| other_error(LinkCloseReason::from(e)))
 }
 
-/// Says hello and accepts with this version, like a node that chooses another one.
+/// Sends a hello and accepts with the given version, to simulate a node that negotiates incorrectly.
 #[cfg(test)]
 pub(super) async fn accept_with(
     mesh: &Arc<Mesh>,

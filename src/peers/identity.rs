@@ -1,5 +1,5 @@
-//! The cluster's secret and the keys that are derived from it. With them a node proves that it belongs to the
-//! cluster. Called by `super::tls` and by readers of the configuration; never logs or shows a secret.
+//! The cluster secret and the keys derived from it, with which a node proves that it belongs to the cluster. Used by
+//! `super::tls` and by the configuration loader. Never logs or displays a secret.
 use std::fmt;
 
 use base64::Engine as _;
@@ -13,14 +13,14 @@ pub use super::tls::{
 };
 use crate::protocol::ids::NodeId;
 
-/// Bytes that `orbweb secret` draws.
+/// The size of a secret that `orbweb secret` generates.
 pub const SECRET_BYTES: usize = 32;
-/// Least bytes of a secret: 128 bits. Anyone who can open a connection sees a certificate, and could guess a
-/// weak secret offline with it.
+/// Minimum size of a secret: 128 bits. Anyone who can open a connection sees a certificate, and could use it to
+/// brute-force a weak secret offline.
 pub const SECRET_BYTES_MIN: usize = 16;
-/// Longest secret in bytes; more adds nothing.
+/// Maximum size of a secret; a longer one adds no security.
 const SECRET_BYTES_MAX: usize = 1024;
-/// Least distinct byte values of a secret: 16 random bytes have fewer once in 10^9 secrets.
+/// Minimum number of distinct byte values in a secret. 16 random bytes have fewer once in 10^9 secrets.
 const SECRET_DISTINCT_MIN: usize = 8;
 
 /// Base64 with or without padding.
@@ -29,25 +29,25 @@ const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Why a secret is refused. The text never contains the secret.
+/// Why a secret is invalid. The message never contains the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SecretError {
     /// Not base64.
-    #[error("the secret is not base64; make one with `orbweb secret`")]
+    #[error("the secret is not base64; generate one with `orbweb secret`")]
     NotBase64,
     /// Too few bits.
     #[error(
-        "the secret has {0} bytes, at least {SECRET_BYTES_MIN} are needed; make one with `orbweb secret`"
+        "the secret has {0} bytes, at least {SECRET_BYTES_MIN} are needed; generate one with `orbweb secret`"
     )]
     TooShort(usize),
     /// Too many bytes.
     #[error(
-        "the secret has {0} bytes, at most {SECRET_BYTES_MAX} are allowed; make one with `orbweb secret`"
+        "the secret has {0} bytes, at most {SECRET_BYTES_MAX} are allowed; generate one with `orbweb secret`"
     )]
     TooLong(usize),
     /// A pattern rather than random bytes.
     #[error(
-        "the secret repeats {0} byte values over and over, so it can be guessed; make one with `orbweb secret`"
+        "the secret has only {0} distinct byte values, so it can be guessed; generate one with `orbweb secret`"
     )]
     Repetitive(usize),
 }
@@ -57,7 +57,7 @@ pub enum SecretError {
 pub struct Secret(Box<[u8]>);
 
 impl Secret {
-    /// Draws a new one.
+    /// Generates a random secret.
     pub fn generate() -> Self {
         loop {
             let bytes: [u8; SECRET_BYTES] = rand::random();
@@ -67,7 +67,7 @@ impl Secret {
         }
     }
 
-    /// Reads a secret as `orbweb secret` prints it; white space around it is ignored.
+    /// Parses a secret as `orbweb secret` prints it. Surrounding whitespace is ignored.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
         let bytes = LENIENT_BASE64.decode(text.trim()).map_err(|_| SecretError::NotBase64)?;
         Self::validate(bytes)
@@ -85,12 +85,12 @@ impl Secret {
         }
     }
 
-    /// The secret as text, for the operator who asked for it.
+    /// Returns the secret as base64, to show it to the operator.
     pub fn expose(&self) -> String {
         STANDARD.encode(&self.0)
     }
 
-    /// A key for one purpose; each part of `info` counts with its length.
+    /// Derives a key for one purpose with HKDF. Each part of `info` is length-prefixed.
     pub(super) fn derive(&self, purpose: &str, info: &[&[u8]]) -> [u8; 32] {
         let mut context = Vec::new();
         for part in [&[purpose.as_bytes()], info].concat() {
@@ -103,7 +103,7 @@ impl Secret {
             .expand(&[&context], hkdf::HKDF_SHA256)
             .and_then(|okm| okm.fill(&mut key))
             .map(|()| key)
-            .unwrap_or_else(|_| unreachable!("32 bytes are a legal HKDF output"))
+            .unwrap_or_else(|_| unreachable!("32 bytes are a valid HKDF output length"))
     }
 }
 
@@ -113,10 +113,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// PEM files of an operator who has a certificate authority.
+/// The PEM files of an operator who runs a certificate authority (CA).
 #[derive(Clone, PartialEq, Eq)]
 pub struct OperatorPem {
-    /// `tls.ca`: certificates of the authorities whose nodes are let in.
+    /// `tls.ca`: the certificates of the trusted CAs.
     pub ca: Vec<u8>,
     /// `tls.cert`: this node's certificate, then intermediates. If it has the URI `orbweb:NAME`, only the node
     /// of that name may use it.
@@ -131,21 +131,21 @@ impl fmt::Debug for OperatorPem {
     }
 }
 
-/// Everything that a node proves itself with.
+/// Everything that a node authenticates with.
 #[derive(Clone, Debug)]
 pub struct NodeCredentials {
     /// The cluster's secret.
     pub secret: Secret,
-    /// Another secret that is accepted as well, while the nodes change to the new one in turn.
+    /// A second secret that is also accepted during a secret rotation.
     pub previous_secret: Option<Secret>,
-    /// Certificates of the operator's, in place of those derived from the secret.
+    /// The operator's certificates, which replace those derived from the secret.
     pub operator: Option<OperatorPem>,
-    /// The certificates in use. Links fill it when they start.
+    /// The certificates in use. The peer layer fills the keyring when it starts.
     pub keyring: Keyring,
 }
 
 impl NodeCredentials {
-    /// With a secret alone.
+    /// Creates credentials that consist of one secret.
     pub fn new(secret: Secret) -> Self {
         Self { secret, previous_secret: None, operator: None, keyring: Keyring::default() }
     }
@@ -156,7 +156,7 @@ impl NodeCredentials {
     }
 }
 
-/// One end of a connection. A proof of one end proves nothing for the other.
+/// A node's role in a connection. A proof made for one role is invalid for the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
     Dialler,
@@ -179,18 +179,19 @@ impl Role {
     }
 }
 
-/// Keys that prove knowledge of the cluster's secret for one purpose, one a secret.
+/// HMAC keys that prove knowledge of the cluster secret for one purpose: one key for each accepted secret.
 pub struct ProofKeys(Vec<hmac::Key>);
 
 impl ProofKeys {
-    /// One key a secret that is accepted; each purpose and each cluster has keys of its own.
+    /// Derives one key from each accepted secret. Each purpose and each cluster gets different keys.
     pub fn new(credentials: &NodeCredentials, purpose: &str, cluster: &str) -> Self {
         let key = |secret: &Secret| secret.derive(purpose, &[cluster.as_bytes()]);
         let keys = credentials.secrets().map(key);
         Self(keys.map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)).collect())
     }
 
-    /// This node's proofs for a session, one a secret. Both ends know the session, and nobody can repeat it.
+    /// Computes this node's proofs, one for each secret. `session` must be known to both nodes and impossible to
+    /// replay.
     pub(super) fn prove(&self, session: &[u8], node: &NodeId) -> Vec<bytes::Bytes> {
         let message = Self::message(session, node);
         let tag = |key| bytes::Bytes::copy_from_slice(hmac::sign(key, &message).as_ref());

@@ -1,6 +1,6 @@
-//! The streams of a link: four long-lived ones each way (its own, control, data, bulk). So neither a backlog
-//! nor a long copy nor a slow core delays gossip or a ping. Runs a link from the moment that both hellos were
-//! accepted to its last event. A link that is stuck blocks no other.
+//! Runs a link from the end of its handshake to its last event. A link has four long-lived QUIC streams in each
+//! direction: the link stream (hellos, pings and gossip), and the control, data and bulk lanes. So a backlog, a long
+//! snapshot transfer or a slow state machine never delays gossip or a ping. A stuck link blocks no other.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,25 +15,25 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::link::{CloseCode, LinkFrame};
 use crate::protocol::peer::{Lane, PeerFrame};
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lanes";
-/// The lanes and the first byte of their streams; [`LINK_STREAM`] is the link's own.
+/// Each lane with the first byte of its stream and its backlog limits. The link stream starts with [`LINK_STREAM`].
 pub(super) const LANES: [(Lane, u8, BacklogLimits); 3] = [
     (Lane::Control, 1, BacklogLimits::CONTROL),
     (Lane::Data, 2, BacklogLimits::DATA),
     (Lane::Bulk, 3, BacklogLimits::BULK),
 ];
-/// First byte of the link's own stream.
+/// The first byte of the link stream.
 pub(super) const LINK_STREAM: u8 = 0;
 
-/// The link's own streams, over which the hellos went.
+/// Both directions of the link stream, which carried the hellos.
 pub(super) struct LinkStream {
     pub(super) send: SendStream,
     pub(super) receive: FrameReader,
 }
 
-/// Runs a link to its end. `previous` is the earlier link to the same name: its `Down` comes before the `Up` of
-/// this one.
+/// Runs a link until it closes. `previous` is the earlier link to the same name: its `Down` event precedes this link's
+/// `Up`.
 pub(super) async fn run(
     mesh: Arc<Mesh>,
     link: Arc<Link>,
@@ -74,7 +74,7 @@ pub(super) async fn run(
         let down = PeerEvent::Down { id: link.id.clone(), reason };
         mesh.emit(down).await;
     }
-    wait_until_finished(previous.as_deref()).await; // not awaited yet if this link ended before its `Up`
+    wait_until_finished(previous.as_deref()).await; // not awaited yet if this link closed before its `Up`
     mesh.registry.forget(&link);
     link.finished.cancel();
 }
@@ -90,7 +90,8 @@ async fn wait_until_finished(previous: Option<&Link>) {
     }
 }
 
-/// The first reason to end; the connection's own reason if it has one.
+/// Waits for the first task to fail and returns its reason. The connection's own close reason takes precedence over a
+/// generic error.
 async fn first_close_reason(
     tasks: &mut JoinSet<Result<(), LinkCloseReason>>,
     link: &Link,
@@ -123,7 +124,7 @@ async fn write(
     }
 }
 
-/// Opens a stream whose first byte says what it carries. Control goes before data, and data before bulk.
+/// Opens a stream whose first byte identifies its kind. Control has priority over data, and data over bulk.
 pub(super) async fn open(connection: &Connection, kind: u8) -> Result<SendStream, LinkCloseReason> {
     let mut stream = connection.open_uni().await?;
     let priority = 10 * (LANES.len() as i32 - i32::from(kind));
@@ -142,7 +143,7 @@ async fn write_lanes(link: Arc<Link>) -> Result<(), LinkCloseReason> {
     Err(first_close_reason(&mut writers, &link).await)
 }
 
-/// Reads each lane in its own task. A lane whose frames wait for a core holds up no other.
+/// Reads each lane in its own task, so that a lane that waits for a state machine blocks no other.
 async fn accept_lanes(mesh: Arc<Mesh>, link: Arc<Link>) -> Result<(), LinkCloseReason> {
     let mut readers = JoinSet::new();
     let mut seen = [false; LANES.len()];
@@ -152,7 +153,7 @@ async fn accept_lanes(mesh: Arc<Mesh>, link: Arc<Link>) -> Result<(), LinkCloseR
                 let mut stream = stream?;
                 let kind = first_byte(&mut stream).await?;
                 let Some(index) = LANES.iter().position(|(_, k, _)| *k == kind) else {
-                    continue; // a kind of a later version: dropping the stream stops it
+                    continue; // a kind from a later version: dropping the stream stops it
                 };
                 if std::mem::replace(&mut seen[index], true) {
                     return Err(LinkCloseReason::ProtocolViolation(format!("a second stream of kind {kind}")));
@@ -209,7 +210,7 @@ async fn read_lane(
     }
 }
 
-/// Reads pings, pongs and gossip. Never waits for a core, so that a busy node still answers.
+/// Reads pings, pongs and gossip. Never waits for a state machine, so that a busy node still responds.
 async fn read_link_stream(
     mesh: Arc<Mesh>,
     link: Arc<Link>,
@@ -222,7 +223,7 @@ async fn read_link_stream(
         for payload in payloads.drain(..) {
             match LinkFrame::decode(&payload) {
                 Ok(LinkFrame::Ping { number }) => {
-                    // If there is no room for a pong, the link is stuck anyway.
+                    // If the backlog is too full for a pong, the link is stuck anyway.
                     let _ = link.push_control(&LinkFrame::Pong { number });
                 }
                 Ok(LinkFrame::Pong { number }) => {

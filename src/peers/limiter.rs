@@ -1,5 +1,5 @@
-//! Limits on connections that are being made, and the list of sources whose refusal was logged. A
-//! source is an IPv4 address or an IPv6 network of 64 bits.
+//! Limits on concurrent incoming handshakes, and deduplication of logged refusals. A source is an IPv4 address or an
+//! IPv6 /64 network.
 use std::collections::{HashMap, VecDeque};
 use std::mem::Discriminant;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -12,21 +12,21 @@ use super::identity::CertError;
 use crate::protocol::link::Refusal;
 use crate::tasks::lock;
 
-/// Handshakes in progress a source; several nodes may share a host.
+/// Maximum concurrent handshakes for one source; several nodes may share a host.
 pub(super) const HANDSHAKES_PER_SOURCE: usize = 16;
-/// Handshakes in progress in total: a cluster of 100 nodes that starts at once, at 1.5 ms CPU each.
+/// Maximum concurrent handshakes in total: enough for 100 nodes that start at once, at 1.5 ms of CPU each.
 const HANDSHAKES_MAX: usize = 128;
-/// A handshake that failed counts against its source for this long after its end, so that a source
-/// costs at most 16 handshakes a second.
+/// A failed handshake counts against its source for this long afterwards, so that a source costs at most 16 handshakes
+/// a second.
 const PENALTY: Duration = Duration::from_secs(1);
-/// Sources counted at one time; more are turned away.
+/// Maximum number of tracked sources; further ones are rejected.
 const SOURCES_MAX: usize = 4096;
-/// Refusals remembered as logged; the oldest is forgotten first.
+/// Maximum number of remembered refusals; the oldest is evicted first.
 const LOGGED_MAX: usize = 256;
-/// A refusal that goes on is logged again after this long.
+/// A recurring refusal is logged again after this long.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The limits.
+/// Limits concurrent handshakes, for each source and in total.
 #[derive(Default)]
 pub(super) struct HandshakeLimiter(Mutex<HandshakeCounts>);
 
@@ -37,7 +37,7 @@ struct HandshakeCounts {
 }
 
 impl HandshakeLimiter {
-    /// A place for one handshake, if limits allow.
+    /// Returns a permit for one handshake, if the limits allow it.
     pub(super) fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
         let source = source(address);
         let mut counts = lock(&self.0);
@@ -55,7 +55,7 @@ impl HandshakeLimiter {
     }
 }
 
-/// A place for one handshake; given back when dropped.
+/// A permit for one handshake; released on drop.
 pub(super) struct Permit {
     limiter: Arc<HandshakeLimiter>,
     source: IpAddr,
@@ -63,7 +63,7 @@ pub(super) struct Permit {
 }
 
 impl Permit {
-    /// Frees the place after a failed handshake: for other sources at once, for its own source after a pause.
+    /// Releases the permit after a failed handshake: from the total at once, from its source's count after a delay.
     pub(super) async fn penalise(mut self) {
         self.finish();
         tokio::time::sleep(PENALTY).await;
@@ -99,15 +99,15 @@ fn source(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The kind of a refusal, and of the fault if it is about a certificate.
+/// The kind of a refusal, and of the certificate error if there is one.
 pub(super) type RefusalKind = (Discriminant<Refusal>, Option<Discriminant<CertError>>);
 
-/// The refusals that were logged, so that a source that keeps trying writes one line a day.
+/// The refusals that were logged, so that a source that keeps retrying causes one log line a day.
 #[derive(Default)]
 pub(super) struct RefusalLog(Mutex<VecDeque<(SocketAddr, RefusalKind, Instant)>>);
 
 impl RefusalLog {
-    /// Whether this kind of refusal is new from or by this address.
+    /// Whether this kind of refusal hasn't been logged recently for this address. Records it if so.
     pub(super) fn is_new(&self, address: SocketAddr, kind: RefusalKind) -> bool {
         let now = Instant::now();
         let mut logged = lock(&self.0);

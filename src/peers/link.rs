@@ -1,5 +1,5 @@
-//! A working link as the rest of this shell sees it: backlogs that take a frame or drop it, a probe, and the
-//! reason why it ended. Only a probe waits for the peer.
+//! An established link, as the rest of this layer sees it: backlogs that queue or drop a frame, a ping, and the close
+//! reason. Only a ping waits for the peer.
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,31 +20,31 @@ use crate::protocol::ids::NodeId;
 use crate::protocol::link::{CloseCode, Hello, LinkFrame};
 use crate::protocol::peer::Lane;
 
-/// A node that doesn't answer a ping for this long makes room for a newcomer of its name.
+/// If a node doesn't respond to a ping within this time, a new node with the same name may replace it.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a link ended.
+/// Why a link was closed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LinkCloseReason {
-    /// The other node said that it leaves.
-    #[error("it is leaving")]
+    /// The peer announced that it is leaving.
+    #[error("the peer is leaving")]
     Left,
     /// This node is closing.
     #[error("this node is closing")]
     Closed,
-    /// Another link to the same name took its place.
-    #[error("another link took its place")]
+    /// Another link to the same name replaced it.
+    #[error("replaced by another link")]
     Replaced,
-    /// The process at the other end is known to be gone.
-    #[error("its process is gone")]
+    /// The peer's process is known to have died.
+    #[error("the peer's process has died")]
     Dead,
-    /// The process at the other end is a new one.
-    #[error("it restarted")]
+    /// The peer restarted, and sent a stateless reset.
+    #[error("the peer restarted")]
     Reset,
-    /// Nothing came within the idle timeout.
-    #[error("nothing came from it for too long")]
+    /// Nothing was received within the idle timeout.
+    #[error("idle timeout")]
     IdleTimeout,
-    /// It sent something that breaks the protocol.
+    /// The peer violated the protocol.
     #[error("{0}")]
     ProtocolViolation(String),
     /// Anything else.
@@ -62,7 +62,7 @@ impl From<ConnectionError> for LinkCloseReason {
                 } else if has_code(CloseCode::Replaced) {
                     Self::Replaced
                 } else {
-                    Self::Lost(format!("it closed the link: {close}"))
+                    Self::Lost(format!("the peer closed the link: {close}"))
                 }
             }
             ConnectionError::Reset => Self::Reset,
@@ -97,9 +97,9 @@ pub(super) struct Link {
     /// The address that the node advertises.
     pub(super) address: SocketAddr,
     pub(super) url: Option<String>,
-    /// How long the peer's process had run when the link began.
+    /// The uptime of the peer's process when the link was established.
     peer_age_ms: u64,
-    /// The version of peer frames that both ends speak.
+    /// The negotiated peer protocol version.
     pub(super) version: u16,
     pub(super) dialled: bool,
     pub(super) connection: Connection,
@@ -109,14 +109,14 @@ pub(super) struct Link {
     pub(super) pongs: watch::Sender<u64>,
     pub(super) counters: LinkCounters,
     established_at: Instant,
-    /// Why this node ended it, if it did.
+    /// The close reason, if this node closed the link.
     local_close_reason: OnceLock<LinkCloseReason>,
-    /// Set when the last event of the link is in the queue.
+    /// Cancelled once the link's last event is queued.
     pub(super) finished: CancellationToken,
 }
 
 impl Link {
-    /// A link to the node that said `hello`.
+    /// Creates a link to the node that sent `hello`.
     pub(super) fn new(
         hello: &Hello,
         version: u16,
@@ -152,12 +152,12 @@ impl Link {
         self.count_drop(backlog.try_push(frame))
     }
 
-    /// The same for a frame that is passed on for another node.
+    /// Queues a relayed frame on a lane, and counts it.
     pub(super) fn push_relay(&self, lane: Lane, frame: WireFrame) -> Result<(), BacklogFull> {
         self.push(lane, frame).inspect(|()| self.counters.relayed.add(1))
     }
 
-    /// Queues a frame on the link's own stream.
+    /// Queues a frame on the link stream.
     pub(super) fn push_control(&self, frame: &LinkFrame) -> Result<(), BacklogFull> {
         self.count_drop(
             WireFrame::control(frame)
@@ -170,12 +170,12 @@ impl Link {
         pushed.inspect_err(|_| self.counters.dropped.add(1))
     }
 
-    /// Whether the node at the other end answers a ping in time. False at once if the link breaks.
+    /// Pings the peer, and returns whether it responds in time. Returns false at once if the link closes.
     pub(super) async fn ping(&self) -> bool {
         self.ping_with_timeout(PING_TIMEOUT).await
     }
 
-    /// The same with another time limit.
+    /// Like [`Self::ping`], with a custom timeout.
     pub(super) async fn ping_with_timeout(&self, max_wait: Duration) -> bool {
         let number = self.pings.fetch_add(1, Ordering::Relaxed) + 1;
         let mut pongs = self.pongs.subscribe();
@@ -194,23 +194,23 @@ impl Link {
         self.connection.close(VarInt::from_u32(code as u32), code.to_string().as_bytes());
     }
 
-    /// Makes room for another link to the same name.
+    /// Closes the link in favour of another link to the same name.
     pub(super) fn close_as_replaced(&self) {
         self.close_with_reason(LinkCloseReason::Replaced, CloseCode::Replaced);
     }
 
-    /// Ends the link to a process that is gone.
+    /// Closes the link because the peer's process has died.
     pub(super) fn close_as_dead(&self) {
         self.close_with_reason(LinkCloseReason::Dead, CloseCode::Dead);
     }
 
-    /// Why this node ended the link, if it did.
+    /// The close reason, if this node closed the link.
     pub(super) fn local_close_reason(&self) -> Option<&LinkCloseReason> {
         self.local_close_reason.get()
     }
 
     fn close_with_reason(&self, reason: LinkCloseReason, code: CloseCode) {
-        let _first = self.local_close_reason.set(reason); // the first reason stands
+        let _first = self.local_close_reason.set(reason); // the first reason wins
         self.close(code);
     }
 
@@ -218,7 +218,7 @@ impl Link {
         self.established_at.elapsed()
     }
 
-    /// How long the peer's process has run until now.
+    /// The current uptime of the peer's process.
     pub(super) fn peer_age_ms(&self) -> u64 {
         self.peer_age_ms.saturating_add(self.age().as_millis() as u64)
     }

@@ -1,7 +1,7 @@
-//! Lifelines: one TCP connection with each linked node, dialled by the lesser incarnation. Both nodes prove
-//! themselves on it, and send nothing else. When a process dies, its kernel ends its lifelines at once. That
-//! is only a hint: `inspect` then looks which process is behind the peer's port, and reports it. No link
-//! depends on this: without TCP, deaths are noticed by gossip alone.
+//! Liveness connections for fast failure detection: one TCP connection to each linked node, dialled by the smaller
+//! incarnation. Both nodes authenticate on it, and then send nothing. When a process dies, its kernel closes these
+//! connections at once. That is only a hint: the `probe` module then checks which process listens on the peer's port,
+//! and the result is reported. No link depends on this: without TCP, gossip alone detects failures.
 mod accept;
 pub mod auth;
 mod direct_link;
@@ -33,30 +33,30 @@ use auth::Purpose;
 use direct_link::DirectLinkFactory;
 pub use direct_link::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lifeline";
-/// Findings that may wait to be read; further ones are dropped.
+/// Capacity of the queue of probe results; further ones are dropped.
 const PROBE_RESULTS_MAX: usize = 256;
-/// Lifelines at one time: as many as there can be members.
+/// Maximum number of liveness connections: one for each possible member.
 const CONNECTIONS_MAX: usize = 2_048;
-/// Longest time until a caller has proved itself.
+/// Timeout for a dialler to authenticate.
 pub(super) const AUTH_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this long the kernel asks whether the other end is still there, so that a lifeline to a
-/// host without power doesn't stay for ever and no middlebox forgets it.
+/// Idle time before TCP keep-alive probes start. They close a connection to a host that lost power, and keep
+/// middleboxes from dropping its state.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// Pause between such questions.
+/// Interval between keep-alive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// After this many questions without an answer, the lifeline ends.
+/// The connection is closed after this many unanswered probes.
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// The state that the tasks of this part share.
+/// The state that the tasks of this module share.
 struct Liveness {
     mesh: Arc<Mesh>,
     keys: ProofKeys,
-    /// Not the gate of the links: strangers on TCP take no place from them.
+    /// Separate from the limiter for links, so that unauthenticated TCP connections can't use up their permits.
     limiter: Arc<HandshakeLimiter>,
     probe_results: mpsc::Sender<ProbeResult>,
-    /// Makes shortcuts, if somebody wants them.
+    /// Set if direct links are requested.
     direct_links: Option<DirectLinkFactory>,
 }
 
@@ -78,12 +78,12 @@ pub(super) fn start(
         direct_links: direct_links.transpose().map_err(io::Error::other)?,
         mesh: mesh.clone(),
     });
-    mesh.spawn_critical("door of lifelines", accept::accept(liveness.clone(), listener));
-    mesh.spawn_critical("lifelines", maintain_all(liveness));
+    mesh.spawn_critical("liveness listener", accept::accept(liveness.clone(), listener));
+    mesh.spawn_critical("liveness connections", maintain_all(liveness));
     Ok(receiver)
 }
 
-/// Keeps a lifeline with each linked node that this node has to dial.
+/// Maintains a liveness connection to each linked node that this node has to dial.
 async fn maintain_all(liveness: Arc<Liveness>) {
     let mut linked = liveness.mesh.registry.linked();
     let (mut maintained, mut tasks) = (BTreeSet::new(), JoinSet::new());
@@ -104,7 +104,7 @@ async fn maintain_all(liveness: Arc<Liveness>) {
     }
 }
 
-/// Keeps a lifeline with a node for as long as it is linked.
+/// Maintains a liveness connection to a node for as long as it is linked.
 async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
     let mut backoff = DialBackoff::default();
     while let Some(address) = liveness.address(&peer) {
@@ -113,7 +113,7 @@ async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
                 if connection.node == peer && connection.purpose == Purpose::Liveness =>
             {
                 let connected_at = Instant::now();
-                // `monitor` returns when the lifeline ends. The other one is cancel-safe.
+                // `monitor` returns when the liveness connection closes. The other branch is cancel safe.
                 tokio::select! {
                     () = monitor(&liveness, connection.stream, &peer, address) => {}
                     () = direct_link::maintain(&liveness, &peer, address) => {}
@@ -131,7 +131,7 @@ async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
     peer.incarnation
 }
 
-/// Holds a lifeline until it ends, and then finds out why.
+/// Holds a liveness connection until it closes, and then probes the peer to find out why.
 async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, address: SocketAddr) {
     let Some(entry) = liveness.mesh.liveness.register(peer.incarnation) else { return };
     if let Err(error) = enable_keepalive(&stream) {
@@ -142,7 +142,7 @@ async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, addr
     liveness.report(ProbeResult { node: peer.clone(), port, link_responds: true });
     let read = tokio::select! {
         () = entry.replaced.cancelled() => return,
-        // Nothing is sent on a lifeline, so a read returns only when it ends.
+        // Nothing is sent on a liveness connection, so a read returns only when it closes.
         read = stream.read_u8() => read,
     };
     drop((entry, stream));
@@ -178,26 +178,26 @@ impl Liveness {
     }
 }
 
-/// The lifelines that are held, at most one a node: a new one takes the place of the one before.
+/// The open liveness connections, at most one for each node: a new one replaces the previous one.
 #[derive(Default)]
 pub(super) struct LivenessRegistry {
     connections: Mutex<BTreeMap<Incarnation, CancellationToken>>,
-    /// Whether there will be any: the caller brought a listener.
+    /// Whether the caller supplied a listener.
     enabled: AtomicBool,
 }
 
 impl LivenessRegistry {
-    /// Whether this node keeps lifelines. Then it has the machine's own network, TCP included.
+    /// Whether liveness connections are enabled. If so, this node runs on the host's real network, TCP included.
     pub(super) fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// How many there are.
+    /// The number of open connections.
     pub(super) fn count(&self) -> u64 {
         lock(&self.connections).len() as u64
     }
 
-    /// Drops all lifelines without a word, as a middlebox might.
+    /// Drops all connections without notice, as a middlebox might.
     #[cfg(test)]
     pub(super) fn drop_all(&self) {
         std::mem::take(&mut *lock(&self.connections))
@@ -222,7 +222,7 @@ impl LivenessRegistry {
     }
 }
 
-/// A held lifeline; its entry is removed when this is dropped.
+/// The registration of an open connection; removed on drop.
 struct Registration<'a> {
     registry: &'a LivenessRegistry,
     peer: Incarnation,
@@ -232,7 +232,7 @@ struct Registration<'a> {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut connections = lock(&self.registry.connections);
-        // If a newer lifeline has replaced this one, the entry belongs to the newer one.
+        // If a newer connection has replaced this one, the entry belongs to the newer one.
         if !self.replaced.is_cancelled() {
             connections.remove(&self.peer);
         }

@@ -1,6 +1,6 @@
-//! Links to other nodes over QUIC: one authenticated link between each two nodes. All links of a node share
-//! one UDP socket of the caller's, which both dials and accepts. Moves frames, gossip and events; decides
-//! nothing about slots or views. The composition root drives it.
+//! Peer links over QUIC: one authenticated link for each pair of nodes. All links of a node share one UDP socket, which
+//! the caller supplies and which both dials and accepts. This layer carries frames, gossip and link events; it makes no
+//! decisions about slots or views. The composition root drives it.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 mod address_cache;
@@ -72,98 +72,98 @@ use crate::protocol::link::{CloseCode, Hello, Refusal};
 use crate::protocol::peer::{Lane, PeerFrame};
 use crate::protocol::reachability::{DialTarget, ProbeResult};
 
-/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+/// The log target of this file. `log.level` filters events by target.
 const LOG: &str = "orbweb::peers";
-/// How long closing waits for the peers to have heard of it.
+/// How long [`Peers::close`] waits for the close to reach the peers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This node's identity, and the settings on which its cluster agrees.
+/// This node's identity, and the cluster settings that the handshake compares.
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
     /// Name and incarnation.
     pub node: NodeId,
     /// The cluster's name.
     pub cluster: String,
-    /// Slots of the cluster.
+    /// The number of slots in the cluster.
     pub slots: u16,
-    /// The copies of each entry that this node is set to.
+    /// This node's configured replication factor.
     pub copies: u8,
-    /// Versions of peer frames that it speaks. Each link uses the newest that both ends speak.
+    /// The supported peer protocol versions. Each link uses the newest that both nodes support.
     pub versions: RangeInclusive<u16>,
     /// The address at which other nodes reach this one; never port 0.
     pub advertise: SocketAddr,
     /// The URL at which clients reach this node.
     pub url: Option<String>,
-    /// The secrets and certificates with which it proves itself.
+    /// The secrets and certificates with which this node authenticates.
     pub credentials: NodeCredentials,
-    /// A link without a sign of life for this long is lost. If the other end has a shorter time, that one counts.
+    /// A link that receives nothing for this long is closed. If the peer's timeout is shorter, that one applies.
     pub idle_timeout: Duration,
 }
 
-/// Why no links can be made.
+/// Why the peer layer failed to start.
 #[derive(Debug, Error)]
 pub enum PeersError {
-    /// Certificates.
+    /// The certificates are invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// QUIC needs a cipher suite that TLS doesn't have.
     #[error("quic: {0}")]
     Quic(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
-    /// The UDP socket.
+    /// The UDP socket can't be used.
     #[error("the socket for peers can't be used: {0}")]
     Socket(std::io::Error),
-    /// An address that nobody can dial.
-    #[error("{0} is no address that peers could dial: give one with an IP and a port")]
+    /// The advertised address has no specific IP address or no port.
+    #[error("{0} can't be dialled by peers: advertise a specific IP address and a non-zero port")]
     Advertise(SocketAddr),
 }
 
 /// An event on a link. The first event of a link is `Up`, and its last is `Down`.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// A link works.
+    /// A link was established.
     Up {
-        /// The node at the other end.
+        /// The peer.
         id: NodeId,
-        /// The newest version of peer frames that both nodes speak.
+        /// The negotiated peer protocol version.
         version: u16,
-        /// The address at which it is reached.
+        /// The peer's advertised address.
         address: SocketAddr,
         /// The URL at which clients reach it.
         url: Option<String>,
     },
-    /// A link ended.
+    /// A link was closed.
     Down {
-        /// The node at the other end.
+        /// The peer.
         id: NodeId,
-        /// Why.
+        /// Why the link was closed.
         reason: LinkCloseReason,
     },
     /// Frames, in the order in which they were sent on their lane.
     Frames {
-        /// The node that sent them. Without a link to it, they came through another node.
+        /// The sender. If there is no link to it, another node relayed the frames.
         from: Incarnation,
-        /// At least one.
+        /// The frames; never empty.
         frames: Vec<PeerFrame>,
     },
     /// This node was refused.
     Refused {
         /// The address that this node dialled, or from which it was dialled.
         by: SocketAddr,
-        /// Why.
+        /// Why this node was refused.
         reason: Refusal,
-        /// Whether trying again can't help: the node should exit with the reason.
+        /// Whether a retry can't succeed. The node should then exit with the reason.
         fatal: bool,
     },
 }
 
-/// The links of a node. Dropping it closes them.
+/// A handle to a node's links. Dropping the last clone closes them.
 #[derive(Clone)]
 pub struct Peers {
     mesh: Arc<Mesh>,
     _close: Arc<CloseOnDrop>,
 }
 
-/// The state that all tasks of this shell share.
+/// The state that all tasks of this layer share.
 struct Mesh {
     config: PeersConfig,
     proof_keys: identity::ProofKeys,
@@ -172,7 +172,7 @@ struct Mesh {
     tls: tls::Tls,
     registry: registry::Registry,
     liveness: liveness::LivenessRegistry,
-    /// Each shortcut has a clone of it.
+    /// Each direct link holds a clone, so the reference count gives their number.
     direct_link_refs: Arc<()>,
     dials: dial::Dials,
     address_cache: address_cache::AddressCache,
@@ -185,15 +185,15 @@ struct Mesh {
     /// Whether this node has ever had a link.
     was_linked: AtomicBool,
     stop: CancellationToken,
-    /// Dials, handshakes and other tasks that just stop.
+    /// Dials, handshakes and other tasks that can simply be cancelled.
     tasks: TaskTracker,
-    /// Tasks of links, which send a last event before they stop.
+    /// Link tasks, which send a final event before they exit.
     link_tasks: TaskTracker,
 }
 
 impl Peers {
-    /// Starts on a socket and runtime of the caller's that QUIC can use, such as those of [`udp`]. Events
-    /// arrive on `events`. If it is full, links wait with their frames.
+    /// Starts the peer layer on the caller's QUIC socket and runtime, such as those from [`udp`]. Events are sent to
+    /// `events`. While that channel is full, links stop reading frames.
     pub fn start(
         config: PeersConfig,
         socket: Arc<dyn AsyncUdpSocket>,
@@ -231,16 +231,13 @@ impl Peers {
             tasks: TaskTracker::new(),
             link_tasks: TaskTracker::new(),
         });
-        mesh.spawn_critical("door of links", endpoint::accept(mesh.clone()));
-        mesh.spawn_critical(
-            "messages of gossip",
-            gossip::send_loop(mesh.clone(), channels.outgoing),
-        );
+        mesh.spawn_critical("link listener", endpoint::accept(mesh.clone()));
+        mesh.spawn_critical("gossip sender", gossip::send_loop(mesh.clone(), channels.outgoing));
         let close = Arc::new(CloseOnDrop(mesh.clone()));
         Ok((Self { mesh, _close: close }, gossip))
     }
 
-    /// Sends a frame to nodes; never waits. The frame is encoded once. Returns the outcome for each
+    /// Sends a frame to several nodes without blocking. The frame is encoded once. Returns the outcome for each
     /// recipient, in order.
     pub fn send(
         &self,
@@ -253,15 +250,15 @@ impl Peers {
         Ok(to.iter().map(|&node| self.mesh.send_one(&routes, node, lane, &encoded)).collect())
     }
 
-    /// Keeps links with these nodes: dials those that aren't linked, again and again. Other nodes aren't
-    /// dialled any more, but their links stay until they break.
+    /// Sets the nodes to stay linked with. Those without a link are dialled, with retries. Other nodes aren't dialled
+    /// any more, but their links stay open until they fail.
     pub fn set_targets(&self, targets: Vec<DialTarget>) {
         self.mesh.set_targets(targets);
     }
 
-    /// Keeps a lifeline with each linked node. The caller's listener must be at the advertised address. The
-    /// receiver gets a finding when a lifeline ends; if it is full, findings are dropped. Makes the shortcuts that
-    /// are wanted, too. To be called once, if at all.
+    /// Maintains a liveness connection to each linked node, and the requested direct links. `listener` must be bound to
+    /// the advertised address. The receiver gets a probe result when a liveness connection closes; results are dropped
+    /// while it is full. Call this at most once.
     pub fn start_liveness(
         &self,
         listener: TcpListener,
@@ -270,34 +267,34 @@ impl Peers {
         liveness::start(&self.mesh, listener, direct_links)
     }
 
-    /// Closes the link to a node whose process is gone.
+    /// Closes the link to a node whose process has died.
     pub fn close_dead_link(&self, node: &NodeId) {
         if let Some(link) = self.mesh.registry.routes().link(node.incarnation) {
             link.close_as_dead();
         }
     }
 
-    /// Sets through which nodes those without a link are reached.
+    /// Sets the relays through which nodes without a link are reached.
     pub fn set_relays(&self, relays: Relays) {
         self.mesh.registry.set_relays(relays);
     }
 
-    /// The nodes with a working link, in order of their names; changes wake the receiver.
+    /// Watches the nodes with an established link, sorted by name.
     pub fn linked(&self) -> watch::Receiver<Arc<[NodeId]>> {
         self.mesh.registry.linked()
     }
 
-    /// The links as they are, in order of the nodes' names.
+    /// The status of each link, sorted by node name.
     pub fn links(&self) -> Vec<LinkStatus> {
         self.mesh.registry.links().iter().map(|link| link.status()).collect()
     }
 
-    /// The targets that are dialled in vain, each with the likely cause.
+    /// The targets whose dials fail, each with the likely cause.
     pub fn dial_failures(&self) -> Vec<DialFailure> {
         self.mesh.dials.failures()
     }
 
-    /// Returns a function that says which node has answered last at an address. That may be this node itself.
+    /// Returns a function that looks up the node that last responded at an address. That may be this node itself.
     pub fn address_lookup(
         &self,
     ) -> impl Fn(SocketAddr) -> Option<Incarnation> + Send + Sync + use<> {
@@ -312,7 +309,7 @@ impl Peers {
         }
     }
 
-    /// Counters of all links together.
+    /// Counters summed over all links.
     pub fn stats(&self) -> PeersStats {
         PeersStats {
             liveness_connections: self.mesh.liveness.count(),
@@ -321,8 +318,8 @@ impl Peers {
         }
     }
 
-    /// Closes all links and tells the peers so. Waits a moment for them to hear it. Frames that are still in
-    /// backlogs are lost.
+    /// Closes all links, and waits briefly for the close to reach the peers. Frames that are still in backlogs are
+    /// lost.
     pub async fn close(&self) {
         self.mesh.shutdown();
         self.mesh.link_tasks.close();
@@ -338,7 +335,7 @@ impl Peers {
     }
 }
 
-/// Closes the links when the last handle is gone.
+/// Closes the links when the last handle is dropped.
 struct CloseOnDrop(Arc<Mesh>);
 
 impl Drop for CloseOnDrop {
@@ -364,7 +361,7 @@ impl Mesh {
         self.was_linked.store(true, Ordering::Relaxed);
     }
 
-    /// This node's hello, with proofs for the keys that this end exported from the session.
+    /// Builds this node's hello, with proofs over the keying material that it exported from the TLS session.
     fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
         Hello {
@@ -382,7 +379,7 @@ impl Mesh {
         }
     }
 
-    /// Waits for room in the queue of events. False if nobody will read it.
+    /// Sends an event, waiting for capacity. Returns false if the receiver is gone or the node is closing.
     async fn emit(&self, event: PeerEvent) -> bool {
         tokio::select! {
             biased;
@@ -391,12 +388,12 @@ impl Mesh {
         }
     }
 
-    /// Starts what this node can't do without, until it closes.
+    /// Spawns a task that the node can't work without. It runs until the node closes.
     fn spawn_critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         tasks::spawn_critical(name, self.cancellable(self.stop.clone(), task));
     }
 
-    /// Starts a task that goes on until it is done or told to `stop`, and without which a peer isn't reached.
+    /// Spawns a task that is needed to reach a peer. It runs until it finishes or `stop` is cancelled.
     fn spawn_background(
         &self,
         name: &'static str,
@@ -406,18 +403,18 @@ impl Mesh {
         tasks::spawn_background(name, self.cancellable(stop, task));
     }
 
-    /// Starts what serves one connection, which may fail alone.
+    /// Spawns a task that serves one connection. Its failure affects nothing else.
     fn spawn_connection_task(&self, task: impl Future<Output = ()> + Send + 'static) {
         tasks::spawn_isolated(self.cancellable(self.stop.clone(), task));
     }
 
-    /// A task that ends at `stop`, and that closing waits for.
+    /// Wraps a task so that `stop` cancels it and [`Peers::close`] waits for it.
     fn cancellable<T: Future<Output = ()>>(
         &self,
         stop: CancellationToken,
         task: T,
     ) -> impl Future<Output = ()> + use<T> {
-        // In a box, because each future around it would have room for it twice, and there is one for each peer.
+        // Boxed, because each enclosing future would otherwise reserve its size twice, and there is one for each peer.
         let task = Box::pin(task);
         self.tasks.track_future(async move {
             stop.run_until_cancelled(task).await;

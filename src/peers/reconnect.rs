@@ -1,4 +1,4 @@
-//! Keeps a link with one target: finds or dials it, waits until it ends, and begins again.
+//! The reconnect loop for one target: finds or dials a link, waits until it closes, and starts over.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use super::refusal::HandshakeFailure;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::reachability::DialTarget;
 
-/// A service may lead to this node itself at first, or to a node that others are out of touch with. So an
-/// address that no node advertises is dialled again although a node answered: first after this time.
+/// Initial interval for redialling an address that no node advertises, although a node responded there. A load balancer
+/// may at first route to this node itself, or to a node that is cut off from the others.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest pause between such dials. Each is twice as long as the one before.
+/// Maximum redial interval. The interval doubles after each dial.
 const REDIAL_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Of two nodes, the one with the lesser id dials, and the other only this long after their link has ended. So they
-/// don't make two links at once, of which one is closed again.
+/// Of two nodes, the one with the smaller id dials. The other dials only this long after their link has closed. This
+/// avoids two simultaneous links, of which one would be closed again.
 const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps a link with a target until this is dropped.
+/// Maintains a link to a target until the future is dropped.
 pub(super) async fn maintain_link(mesh: Arc<Mesh>, target: DialTarget) {
     let attempts = DialAttempts::new(mesh.address_cache.get(target.address).is_some());
-    // While a large cluster starts, the first dial may wait long for its turn.
+    // While a large cluster starts, the first dial may wait a long time for a permit.
     let (backoff, fallback_dial_at) =
         (DialBackoff::default(), Instant::now() + mesh.config.idle_timeout);
     let mut reconnector = Reconnector {
@@ -51,11 +51,11 @@ struct Reconnector {
     target: DialTarget,
     attempts: DialAttempts,
     backoff: DialBackoff,
-    /// From when on the node with the greater id dials, too.
+    /// The time from which the node with the larger id dials, too.
     fallback_dial_at: Instant,
-    /// Whether the last dial has failed, and there was no link since.
+    /// Whether the last dial failed, with no link since.
     has_failed: bool,
-    /// How often it was asked who else answers at the address.
+    /// How often the address was redialled to discover other nodes behind it.
     redials: u32,
 }
 
@@ -68,14 +68,14 @@ impl Reconnector {
         by_id.or_else(|| self.mesh.link_at(self.target.address))
     }
 
-    /// Whether it is this node's turn to dial.
+    /// Whether this node may dial now.
     fn may_dial(&self) -> bool {
         let has_smaller_id = |other: &NodeId| self.mesh.config.node < *other;
         self.target.id.as_ref().is_none_or(has_smaller_id)
             || Instant::now() >= self.fallback_dial_at
     }
 
-    /// Waits for the end of a link, or until it is time to ask who else answers at the address.
+    /// Waits until the link closes, or until it is time to redial the address to discover other nodes.
     async fn watch_link(&mut self, link: &Link) {
         self.attempts.record_success(&self.target);
         self.mesh.dials.set_failure(&self.target, None);
@@ -92,16 +92,16 @@ impl Reconnector {
         sleep(self.backoff.delay()).await;
     }
 
-    /// Dials though there is a link. It stays, whatever comes of this.
+    /// Dials although there is a link. That link stays open, whatever the outcome.
     async fn redial(&self) {
         let outcome = dial_from_new_port(&self.mesh, self.target.address).await;
         self.mesh.record_dial(self.target.address, &outcome);
     }
 
-    /// Dials, and pauses if no link comes of it.
+    /// Dials, and backs off on failure.
     async fn dial(&mut self) {
         let (mesh, address) = (self.mesh.clone(), self.target.address);
-        // The other end may have dialled meanwhile.
+        // The peer may have dialled in the meantime.
         let still_needed = || self.find_link().is_none();
         let kind = match self.target.id {
             Some(_) => DialKind::Member { has_failed: self.has_failed },

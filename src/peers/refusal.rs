@@ -1,5 +1,5 @@
-//! Connections that didn't become links: why, which node is told, and whether this node can never enter.
-//! Called after every greeting that failed; closes nothing itself.
+//! Handshake errors: why a connection didn't become a link, which node is notified, and whether the error is fatal for
+//! this node. Called after every failed handshake; it closes nothing itself.
 use std::mem::discriminant;
 use std::net::SocketAddr;
 
@@ -13,10 +13,10 @@ use super::{Mesh, PeerEvent, PeersConfig};
 use crate::protocol::ids::NodeId;
 use crate::protocol::link::{CloseCode, Hello, Refusal};
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::refusal";
-/// Processes whose ages differ by less count as started at the same moment. A hello travels in less time, and
-/// nobody starts a second node by mistake so fast.
+/// Processes whose uptimes differ by less count as started simultaneously. A hello travels in less time, and nobody
+/// starts a second node by mistake that quickly.
 const SIMULTANEOUS_START_MS: u64 = 250;
 /// The first of QUIC's 256 codes for TLS alerts (RFC 9001, section 4.8).
 const TLS_ALERT_BASE: u64 = 0x100;
@@ -24,27 +24,27 @@ const TLS_ALERT_BASE: u64 = 0x100;
 /// Why a connection didn't become a link.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub(super) enum HandshakeError {
-    /// This node refuses, and says so.
+    /// This node refuses the peer, and sends it the reason.
     #[error("refused: {0}")]
     RefusedByUs(Refusal),
-    /// The other node refuses.
+    /// The peer refuses this node.
     #[error("refused by the peer: {0}")]
     RefusedByPeer(Refusal),
-    /// One of the two refuses the other's certificate.
+    /// One node rejects the other's certificate.
     #[error("the certificate {cert_error}")]
     BadCertificate {
-        /// Whether this node refuses.
+        /// Whether this node is the one that rejects.
         by_us: bool,
-        /// Its reason.
+        /// What is wrong with the certificate.
         cert_error: CertError,
     },
-    /// No complete hello in time.
-    #[error("no complete hello in time")]
+    /// The handshake timed out.
+    #[error("the handshake timed out")]
     TimedOut,
     /// This node is closing.
     #[error("this node is closing")]
     Closing,
-    /// The connection failed, or carried something that no node sends.
+    /// The connection failed, or the peer violated the protocol.
     #[error("{0}")]
     Other(String),
 }
@@ -72,7 +72,7 @@ impl From<ConnectionError> for HandshakeError {
 }
 
 impl HandshakeError {
-    /// Reads QUIC's code for a TLS alert, and the text that came with it.
+    /// Converts QUIC's error code for a TLS alert, and its reason phrase.
     fn from_tls_alert(code: u64, text: &str, by_us: bool) -> Option<Self> {
         let alert = code.checked_sub(TLS_ALERT_BASE).and_then(|alert| u8::try_from(alert).ok())?;
         let alert = AlertDescription::from(alert);
@@ -80,9 +80,7 @@ impl HandshakeError {
             return Some(Self::BadCertificate { by_us, cert_error });
         }
         let refusal = Refusal::Other(match alert {
-            AlertDescription::NoApplicationProtocol => {
-                "no version of the link protocol in common".to_owned()
-            }
+            AlertDescription::NoApplicationProtocol => "no common link protocol version".to_owned(),
             alert => format!("the TLS handshake failed with the alert {alert:?}"),
         });
         Some(if by_us { Self::RefusedByUs(refusal) } else { Self::RefusedByPeer(refusal) })
@@ -96,7 +94,7 @@ impl HandshakeError {
         (discriminant(refusal), cert_error)
     }
 
-    /// The refusal, whether it is this node's, and its text for the log. `None` if nobody refused.
+    /// Returns the refusal, whether this node refused, and the text for the log. `None` if neither node refused.
     pub(super) fn refusal(&self, config: &PeersConfig) -> Option<(Refusal, bool, String)> {
         let (refusal, by_us) = match self {
             Self::RefusedByUs(refusal) => (refusal.clone(), true),
@@ -118,13 +116,13 @@ impl HandshakeError {
     }
 }
 
-/// The peer, if its hello came, and the reason.
+/// A failed handshake: the peer's hello, if it arrived, and the error.
 pub(super) struct HandshakeFailure {
     pub(super) peer: Option<Box<Hello>>,
     pub(super) error: HandshakeError,
 }
 
-/// Counts a failure and logs it once a source. Tells this node if it is the one that was refused.
+/// Counts a failure and logs it once for each source. Emits an event if this node is the one that was refused.
 pub(super) async fn report(
     mesh: &Mesh,
     role: Role,
@@ -140,14 +138,14 @@ pub(super) async fn report(
         tracing::debug!(target: LOG, %address, peer, reason = %refusal, "link.not_needed");
         return;
     }
-    // A dialler of another cluster refuses this node's certificate before it shows its own. It counts as
-    // refused all the same.
+    // A dialler from another cluster rejects this node's certificate before it presents its own. It still counts as
+    // refused by this node.
     if by_us || role == Role::Acceptor {
         mesh.counters.refused.add(1);
     } else {
         mesh.counters.refused_by_peers.add(1);
     }
-    // A source that dials chooses its port, so its port says nothing; the port of a target does.
+    // An incoming connection has an arbitrary source port, so the port is ignored. A target's port is significant.
     let source = match role {
         Role::Dialler => address,
         Role::Acceptor => SocketAddr::new(address.ip(), 0),
@@ -168,8 +166,8 @@ fn is_duplicate_name(reason: &Refusal) -> bool {
 }
 
 impl Mesh {
-    /// Whether a refusal means that this node can never enter. Either another node has the better right to
-    /// its name, or it dialled a cluster of another configuration before it ever had a link.
+    /// Whether a refusal means that this node can never join. Either another node has priority for its name, or this
+    /// node dialled a cluster with a different configuration before it ever had a link.
     pub(super) fn is_fatal(&self, role: Role, refusal: &Refusal) -> bool {
         match refusal {
             Refusal::DuplicateName { holder, age_ms, links, .. } => {
@@ -183,9 +181,8 @@ impl Mesh {
         }
     }
 
-    /// Whether this node must give up its name to `holder`. If only one of the two has working links, that
-    /// one stays. Otherwise the older one stays. If both started at the same moment, the one with the greater
-    /// incarnation stays.
+    /// Whether this node must yield its name to `holder`. If only one of the two has links, that one wins. Otherwise
+    /// the older one wins. If both started simultaneously, the larger incarnation wins.
     fn yields_name(&self, holder: &NodeId, age_ms: u64, links: u32) -> bool {
         let (has_links, holder_has_links) = (self.registry.count() > 0, links > 0);
         if has_links != holder_has_links {
@@ -198,8 +195,8 @@ impl Mesh {
         self.config.node.incarnation < holder.incarnation
     }
 
-    /// Turns a refusal by this node into the one that the other node would give. A difference is the same
-    /// from both sides, and the newcomer must know of it, whichever node finds it first.
+    /// Converts this node's refusal into the one that the peer would send. A mismatch is symmetric, and the joining
+    /// node must learn of it, whichever node detects it first.
     fn mirror(&self, failure: &HandshakeFailure, refusal: &Refusal) -> Refusal {
         match (refusal, &failure.peer) {
             (Refusal::DuplicateName { yours, theirs, holder, .. }, Some(hello))

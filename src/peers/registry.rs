@@ -1,5 +1,5 @@
-//! The links of this node: at most one a node name, with a snapshot for the data path. It only keeps them:
-//! [`super::greeting`] decides which link may enter.
+//! The registry of this node's links: at most one for each node name, with a routing snapshot for the data path. It
+//! only stores them; [`super::greeting`] decides which link is registered.
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -11,10 +11,10 @@ use super::link::Link;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 use crate::tasks::lock;
 
-/// For each node without a link here: the linked nodes that reach it, the preferred first.
+/// For each node without a link: the linked nodes that can relay to it, in order of preference.
 pub type Relays = BTreeMap<Incarnation, Vec<Incarnation>>;
 
-/// The snapshot for the data path.
+/// The routing snapshot for the data path.
 #[derive(Default)]
 pub(super) struct LinkRoutes {
     pub(super) links: HashMap<Incarnation, Arc<Link>>,
@@ -28,7 +28,7 @@ impl LinkRoutes {
         self.links.get(&node)
     }
 
-    /// The link to the first linked node that reaches `node`.
+    /// The link to the first linked node that can relay to `node`.
     pub(super) fn relay(&self, node: Incarnation) -> Option<&Arc<Link>> {
         self.relays.get(&node)?.iter().find_map(|via| self.links.get(via))
     }
@@ -44,7 +44,7 @@ pub(super) struct Registry {
 #[derive(Default)]
 struct RegistryState {
     links: BTreeMap<NodeName, Arc<Link>>,
-    /// Links that are gone and whose `Down` isn't in the queue of events yet.
+    /// Removed links whose `Down` event isn't queued yet.
     closing: BTreeMap<NodeName, Arc<Link>>,
     relays: Relays,
     closed: bool,
@@ -79,7 +79,7 @@ impl Registry {
         lock(&self.state).links.get(name).cloned()
     }
 
-    /// Enters a link in the place of `old`, if that place hasn't changed meanwhile.
+    /// Registers a link as the replacement of `old`, unless the entry has changed in the meantime (compare-and-swap).
     pub(super) fn install(&self, link: &Arc<Link>, old: Option<&Arc<Link>>) -> InstallOutcome {
         let mut state = lock(&self.state);
         let current = state.links.get(&link.id.name);
@@ -99,7 +99,7 @@ impl Registry {
         InstallOutcome::Installed(previous)
     }
 
-    /// Removes a link, unless another has taken its place. The next link to its name waits for its end.
+    /// Removes a link, unless another has replaced it. The next link to the same name waits until it has finished.
     pub(super) fn remove(&self, link: &Arc<Link>) {
         let mut state = lock(&self.state);
         if state.links.get(&link.id.name).is_some_and(|current| Arc::ptr_eq(current, link)) {
@@ -109,7 +109,7 @@ impl Registry {
         }
     }
 
-    /// Forgets a link whose last event is in the queue.
+    /// Forgets a removed link once its last event is queued.
     pub(super) fn forget(&self, link: &Arc<Link>) {
         let mut state = lock(&self.state);
         if state.closing.get(&link.id.name).is_some_and(|closing| Arc::ptr_eq(closing, link)) {
@@ -144,11 +144,11 @@ impl Registry {
     }
 }
 
-/// The result of entering a link.
+/// The result of registering a link.
 pub(super) enum InstallOutcome {
-    /// It is entered. If there was a link before it, that link must end before this one sends an event.
+    /// The link is registered. The previous link, if any, must finish before this one sends an event.
     Installed(Option<Arc<Link>>),
-    /// The place has changed meanwhile.
+    /// The entry has changed in the meantime.
     Conflict,
     /// The node is closing.
     Closing,

@@ -1,5 +1,4 @@
-//! Passes frames on between two nodes that have no link. There is one hop: a relayed frame is never relayed
-//! again.
+//! Relays frames between two nodes that have no link. There is one hop: a relayed frame is never relayed again.
 use bytes::Bytes;
 
 use super::Mesh;
@@ -8,11 +7,11 @@ use super::link::Link;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::Lane;
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::relay";
 
 impl Mesh {
-    /// Passes a frame on without reading it, if it comes directly from its origin.
+    /// Forwards a frame without decoding it, if it comes directly from its origin.
     pub(super) fn relay(
         &self,
         from: &Link,

@@ -1,4 +1,4 @@
-//! Sends a frame to one node: on the link to it, or else through a node that both reach.
+//! Sends a frame to one node: over its link, or else through a relay.
 use super::Mesh;
 use super::frames::EncodedFrame;
 use super::registry::LinkRoutes;
@@ -8,9 +8,9 @@ use crate::protocol::peer::Lane;
 /// The outcome of sending a frame to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendOutcome {
-    /// In the backlog of the node's own link.
+    /// Queued on the link to the node.
     Queued,
-    /// In the backlog of the link to a node that passes it on.
+    /// Queued on the link to a relay.
     Relayed,
     /// Dropped and counted: the backlog is full.
     Full,

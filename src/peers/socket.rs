@@ -1,5 +1,5 @@
-//! The mesh's UDP socket on tokio. Datagrams that come wake it. Room to send wakes it only if there was none
-//! before: every datagram that leaves makes room, and most of these wake-ups would be useless.
+//! The mesh's UDP socket on tokio. It always waits for readability, but for writability only after the send buffer was
+//! full. Every sent datagram frees buffer space, so most of those wake-ups would be useless.
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -16,33 +16,33 @@ use crate::tasks::lock;
 
 use super::fragmentation::PathMtus;
 
-/// See the module.
+/// quinn's socket abstraction, implemented on a UDP socket.
 #[derive(Debug)]
 pub(super) struct MeshSocket {
     incoming: AsyncFd<Arc<UdpSocket>>,
     state: UdpSocketState,
     paths: PathMtus,
     outgoing: Arc<WriteReadiness>,
-    /// Called with the number of datagrams whenever some have come.
+    /// Called with the number of datagrams after each receive.
     on_receive: fn(u32),
 }
 
-/// All that is needed to wait for room.
+/// The state for waiting until the socket is writable.
 #[derive(Debug)]
 struct WriteReadiness {
-    /// The same socket by another descriptor.
+    /// A duplicate descriptor of the same socket.
     socket: Arc<UdpSocket>,
-    /// Set while there is no room.
+    /// Set while the send buffer is full.
     registration: Mutex<Option<AsyncFd<Arc<UdpSocket>>>>,
     waiters: Arc<WriteWaiters>,
 }
 
-/// All tasks that wait for room: a descriptor alone would wake only one of them.
+/// All tasks that wait for writability. The descriptor alone would wake only one of them.
 #[derive(Default)]
 struct WriteWaiters(Mutex<Vec<Waker>>);
 
 impl MeshSocket {
-    /// Takes a socket over. Needs a tokio runtime.
+    /// Takes ownership of a socket. Needs a tokio runtime.
     pub(super) fn new(socket: UdpSocket, on_receive: fn(u32)) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
         let duplicate = Arc::new(socket.try_clone()?);
@@ -83,8 +83,8 @@ impl AsyncUdpSocket for MeshSocket {
             let received = self.state.recv((&**self.incoming.get_ref()).into(), bufs, meta);
             (self.on_receive)(received.as_ref().map_or(0, |&count| count as u32));
             match received {
-                // Fewer datagrams than buffers: nothing more waits. The next try learns that without a system
-                // call.
+                // Fewer datagrams than buffers means that the socket is drained. Clearing readiness saves the next poll
+                // a system call.
                 Ok(count) if count < bufs.len() => ready.clear_ready(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     ready.clear_ready();
@@ -114,7 +114,7 @@ impl AsyncUdpSocket for MeshSocket {
 }
 
 impl WriteReadiness {
-    /// Begins to watch for room, because there was none.
+    /// Registers for writability, because the send buffer is full.
     fn register(&self) -> io::Result<()> {
         let mut registration = lock(&self.registration);
         if registration.is_none() {
@@ -136,7 +136,7 @@ impl WriteReadiness {
     }
 }
 
-/// Tells one task of room.
+/// Polls writability for one task.
 #[derive(Debug)]
 struct WritePoller(Arc<WriteReadiness>);
 
@@ -164,14 +164,14 @@ impl Wake for WriteWaiters {
 
 impl fmt::Debug for WriteWaiters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("RoomWaiters").field(&lock(&self.0).len()).finish()
+        f.debug_tuple("WriteWaiters").field(&lock(&self.0).len()).finish()
     }
 }
 
-/// A socket that wakes tasks for one kind of event.
+/// Registers a socket with the reactor for one kind of readiness.
 #[expect(
     deprecated,
-    reason = "unsound for what closes its descriptor early, which no socket of std's does"
+    reason = "unsound only for types that close their descriptor early, which std's sockets don't"
 )]
 fn register_with_reactor(
     socket: Arc<UdpSocket>,

@@ -1,11 +1,11 @@
-//! Counters of the links, for metrics and status. Nothing here decides anything.
+//! Link counters for metrics and status. They never affect behaviour.
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::protocol::ids::NodeId;
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Default, Debug)]
 pub(super) struct Counter(AtomicU64);
 
@@ -30,58 +30,58 @@ pub(super) struct LinkCounters {
     pub(super) relayed: Counter,
 }
 
-/// A link as status and metrics show it.
+/// The status and statistics of one link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
-    /// The node at the other end.
+    /// The peer.
     pub id: NodeId,
-    /// The address at which it is reached.
+    /// The peer's advertised address.
     pub address: SocketAddr,
-    /// The version of peer frames that both ends speak.
+    /// The negotiated peer protocol version.
     pub version: u16,
     /// Whether this node dialled.
     pub dialled: bool,
-    /// Round-trip time as QUIC sees it.
+    /// The round-trip time that QUIC measured.
     pub rtt: Duration,
-    /// Bytes of the longest UDP packets that the path has carried so far.
+    /// The path MTU: the size of the largest UDP packets that the path has carried so far.
     pub mtu: u16,
     /// How long the link has been up.
     pub uptime: Duration,
     /// Frames written, gossip included.
     pub sent_frames: u64,
-    /// Bytes of them.
+    /// Bytes written.
     pub sent_bytes: u64,
     /// Frames read, gossip included.
     pub received_frames: u64,
-    /// Bytes of them.
+    /// Bytes read.
     pub received_bytes: u64,
-    /// Frames that found the backlog full.
+    /// Frames dropped because the backlog was full.
     pub dropped: u64,
-    /// Frames passed on over this link for other nodes.
+    /// Frames relayed over this link for other nodes.
     pub relayed: u64,
 }
 
-/// Defines the counters of all links together from the list of them.
+/// Defines the aggregate counters and their snapshot type from one list.
 macro_rules! totals {
     ($($(#[$about:meta])* $name:ident,)+) => {
-        /// Counters of all links together.
+        /// Counters summed over all links.
         #[derive(Default, Debug)]
         pub(super) struct Counters {
             $(pub(super) $name: Counter,)+
         }
 
-        /// Counters of all links together since the start.
+        /// Counters summed over all links since the node started.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct PeersStats {
             $($(#[$about])* pub $name: u64,)+
-            /// Lifelines now.
+            /// The number of open liveness connections.
             pub liveness_connections: u64,
-            /// Shortcuts now.
+            /// The number of open direct links.
             pub direct_links: u64,
         }
 
         impl Counters {
-            /// Reads the counters. The shell fills in what is there now.
+            /// Reads the counters. The caller fills in the gauges.
             pub(super) fn read(&self) -> PeersStats {
                 PeersStats { $($name: self.$name.get(),)+ ..PeersStats::default() }
             }
@@ -91,28 +91,28 @@ macro_rules! totals {
 
 totals! {
     /// Connections that this node refused, and incoming ones whose dialler refused this node: wrong secret,
-    /// other configuration, name taken.
+    /// configuration mismatch, or duplicate name.
     refused,
     /// Connections that this node dialled and that peers refused.
     refused_by_peers,
-    /// Connections turned away because too many were being made.
+    /// Connections rejected because too many handshakes were in progress.
     throttled,
-    /// First packets answered with a Retry.
+    /// Initial packets answered with a QUIC Retry.
     retries,
-    /// Connections begun.
+    /// Outgoing connection attempts.
     dials,
-    /// Frames that found a backlog full.
+    /// Frames dropped because a backlog was full.
     dropped,
     /// Frames for nodes without a link or a relay.
     unreachable,
-    /// Gossip messages dropped: too long, queue full, or nobody reached.
+    /// Gossip messages dropped: too large, queue full, or the dial failed.
     gossip_dropped,
-    /// Frames to be passed on that weren't: no link, backlog full, or relayed before.
+    /// Frames that could not be relayed: no link, backlog full, or already relayed once.
     relay_dropped,
-    /// Lifelines that ended, each a hint that its node may be dead.
+    /// Liveness connections that closed, each a hint that its node may be dead.
     liveness_closed,
-    /// TCP connections whose other end didn't prove that it is a node of this cluster.
+    /// TCP connections that failed to authenticate as a node of this cluster.
     liveness_refused,
-    /// TCP connections turned away because too many were being made.
+    /// TCP connections rejected because too many handshakes were in progress.
     liveness_throttled,
 }

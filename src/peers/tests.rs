@@ -1,5 +1,5 @@
-//! Nodes on loopback in one process, linked by the shipped code. The harness: a node with its events, and a
-//! socket that can be pulled out without notice, as in a crash. All times are those of [`crate::stepped_clock`].
+//! Tests of nodes on loopback in one process, linked by the production code. The harness provides a node with its
+//! events, and a socket that can be disconnected without notice, as in a crash. All times use [`crate::stepped_clock`].
 mod addresses;
 mod authentication;
 mod ca;
@@ -34,7 +34,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long tests watch for things that must not happen.
 const OBSERVATION_PERIOD: Duration = Duration::from_millis(600);
 
-/// A new incarnation. Each run draws the same ones, because their order decides which node dials.
+/// A new incarnation. Each run generates the same sequence, because their order decides which node dials.
 pub(crate) fn incarnation() -> Incarnation {
     thread_local!(static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(1)));
     Incarnation(RNG.with_borrow_mut(|rng| rng.random()))
@@ -55,7 +55,7 @@ impl NodeBuilder {
     fn at(name: &str, secret: &Secret, address: SocketAddr) -> Self {
         let socket = UdpSocket::bind(address).expect("a free port");
         let config = PeersConfig {
-            node: NodeId { name: name.parse().expect("a legal name"), incarnation: incarnation() },
+            node: NodeId { name: name.parse().expect("a valid name"), incarnation: incarnation() },
             cluster: "test".into(),
             slots: 16384,
             copies: 2,
@@ -129,7 +129,7 @@ impl Node {
     async fn wait_for_event<T>(&mut self, mut wanted: impl FnMut(PeerEvent) -> Option<T>) -> T {
         let found = async {
             loop {
-                let event = self.events.recv().await.expect("events as long as the node lives");
+                let event = self.events.recv().await.expect("events as long as the node runs");
                 if let Some(found) = wanted(event) {
                     return found;
                 }
@@ -162,7 +162,7 @@ impl Node {
         .await
     }
 
-    /// Checks that nothing happens to links for a while.
+    /// Asserts that no link event occurs for a while.
     async fn assert_no_events(&mut self) {
         match timeout(OBSERVATION_PERIOD, self.events.recv()).await {
             Err(_) => {}
@@ -170,7 +170,7 @@ impl Node {
         }
     }
 
-    /// The numbers of the next frames, by sender, until `count` came.
+    /// Receives `count` frames, and returns their numbers by sender.
     async fn receive_numbers(&mut self, count: usize) -> BTreeMap<Incarnation, Vec<u64>> {
         let mut numbers: BTreeMap<Incarnation, Vec<u64>> = BTreeMap::new();
         let mut received = 0;
@@ -185,7 +185,7 @@ impl Node {
         numbers
     }
 
-    /// The next frames, at least `count`.
+    /// Receives at least `count` frames.
     async fn receive_frames(&mut self, count: usize) -> Vec<PeerFrame> {
         let mut all = Vec::new();
         self.wait_for_event(|event| {
@@ -219,7 +219,7 @@ fn number(frame: &PeerFrame) -> Option<u64> {
     }
 }
 
-/// A frame of about this length.
+/// A frame of about this size.
 fn large_frame(bytes: usize) -> PeerFrame {
     let digest = SlotDigest { slot: Slot(9999), digest: u64::MAX };
     PeerFrame::Digest { slots: vec![digest; bytes / 13] }

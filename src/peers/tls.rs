@@ -1,5 +1,5 @@
-//! TLS of the links. The certificates are derived from the secret, or the operator brings them. Rustls does all
-//! cryptography; the files below this one say what it shows and whom it trusts.
+//! TLS for links. The certificates are derived from the cluster secret, or supplied by the operator. Rustls does all
+//! cryptography; the submodules decide which certificate a node presents and which CAs it trusts.
 mod cert_error;
 mod cert_identity;
 mod derived;
@@ -29,14 +29,14 @@ pub use renewal::Renewal;
 pub use validity::{CertWarning, Validity, WarningThrottle, expiring_soon};
 use verifier::PeerVerifier;
 
-/// Diallers ask for this name, or for one below it that says from which secret the certificate should come.
-/// Nodes of older versions refuse a certificate that isn't valid for it.
+/// The server name (SNI) that diallers request. A subdomain of it identifies the secret from which the certificate
+/// should be derived. Nodes of older versions reject a certificate that isn't valid for this name.
 pub const SERVER_NAME: &str = "node.orbweb.internal";
 
-/// Why certificates could not be made or read.
+/// Why certificates could not be generated or loaded.
 #[derive(Debug, Error)]
 pub enum TlsError {
-    /// A PEM file of the operator's.
+    /// One of the operator's PEM files is invalid.
     #[error("`{setting}`: {cause}")]
     Pem {
         /// The setting that names the file.
@@ -49,36 +49,36 @@ pub enum TlsError {
     NameMismatch {
         /// The name in the certificate.
         certificate: String,
-        /// The node's.
+        /// The name of this node.
         node: String,
     },
-    /// A certificate with a URI of ours that can't be understood.
+    /// A certificate has a malformed `orbweb:` URI.
     #[error("the URI of a certificate is orbweb:{0}, expected orbweb:NAME with the name of a node")]
     InvalidUri(String),
-    /// The operator's certificate is well formed, and peers would refuse it.
+    /// The operator's certificate is well formed, but peers would reject it.
     #[error("`tls.cert`: the certificate {0}")]
     InvalidCertificate(CertError),
-    /// Not a certificate.
-    #[error("a certificate can't be read: {0}")]
+    /// A certificate can't be parsed.
+    #[error("can't parse a certificate: {0}")]
     Parse(String),
-    /// Making a certificate failed.
-    #[error("a certificate can't be made: {0}")]
+    /// Generating a certificate failed.
+    #[error("can't generate a certificate: {0}")]
     Generate(#[from] rcgen::Error),
-    /// TLS doesn't take what was made.
+    /// Rustls rejected the certificate or the configuration.
     #[error("tls: {0}")]
     Rustls(#[from] rustls::Error),
 }
 
-/// All that a node needs to speak TLS.
+/// A node's TLS configuration.
 pub(super) struct Tls {
     pub(super) server: rustls::ServerConfig,
     pub(super) client: rustls::ClientConfig,
-    /// The server name for which this node asks when it dials.
+    /// The server name that this node requests when it dials.
     pub(super) server_name: String,
 }
 
 impl Tls {
-    /// Certificates and verification for one node.
+    /// Sets up certificates and verification for one node.
     pub(super) fn new(credentials: &NodeCredentials, node: &NodeId) -> Result<Self, TlsError> {
         let (keys, hints) = match &credentials.operator {
             Some(pem) => (files::load(pem, node)?, Vec::new()),
@@ -101,7 +101,7 @@ impl Tls {
         server.send_tls13_tickets = 0;
         let mut client = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&tls13)?
-            .dangerous() // nothing is left out but the name: see `verifier`
+            .dangerous() // only the name check is skipped: see `verifier`
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(keyring);
         client.alpn_protocols = vec![ALPN.to_vec()];

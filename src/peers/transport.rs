@@ -1,5 +1,5 @@
-//! QUIC settings of the mesh and the one UDP endpoint that dials and accepts. Called at start;
-//! knows nothing of links.
+//! The mesh's QUIC configuration, and the UDP endpoint that dials and accepts. Called at start-up; it knows nothing
+//! about links.
 use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quinn::{
     ServerConfig, TimeSource, TransportConfig, VarInt,
 };
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::transport";
 use ring::hmac;
 
@@ -20,30 +20,29 @@ use super::socket::MeshSocket;
 use super::tls::{Tls, first_eight_bytes};
 use super::{PeersConfig, PeersError};
 
-/// How many signs of life fit into the idle timeout, when there is nothing else to send.
+/// Keep-alives sent within one idle timeout, when there is nothing else to send.
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
-/// Longest delay of an acknowledgement. A lost packet with nothing behind it is sent again this much later.
-/// With the default of 25 ms, this delay is the whole tail at 1 % loss. A shorter delay than this one costs
-/// packets and wake-ups on a link that carries a few hundred messages a second.
+/// Maximum ACK delay. A lost packet that nothing follows is retransmitted this much later. With the default of 25 ms,
+/// this delay makes up the whole tail latency at 1 % loss. An even shorter delay costs packets and wake-ups on a link
+/// that carries a few hundred messages a second.
 const ACK_DELAY: Duration = Duration::from_millis(5);
-/// Bytes that may be received and not yet read on one stream.
+/// The receive window of one stream.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The same on all four streams of a link: one that isn't read never blocks another.
+/// The window for all four streams of a link together, so that an unread stream never blocks another.
 const LINK_WINDOW: u32 = 4 * STREAM_WINDOW;
-/// Streams that a peer may have open: four, and room for kinds of later versions.
+/// Maximum open streams of a peer: four, plus headroom for kinds that later versions add.
 const STREAMS_MAX: u32 = 16;
-/// Kernel buffers of the socket; the kernel may grant less.
+/// The requested size of the socket's kernel buffers; the kernel may grant less.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// First packets of connections that may wait for their answer. Each answer is a Retry or a quick refusal.
+/// Maximum pending incoming connections. Each gets a Retry or a quick refusal.
 const INCOMING_MAX: usize = 1024;
-/// Bytes of early packets that are kept for one connection.
+/// Bytes of early packets buffered for one pending connection.
 const INCOMING_BYTES: u64 = 64 << 10;
-/// The same for all connections together.
+/// Bytes of early packets buffered for all pending connections together.
 const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
 
-/// Makes a socket for QUIC of the caller's UDP socket, and the runtime that drives it. Asks for large kernel
-/// buffers, and logs if they aren't granted. Calls `on_receive` with the number of datagrams whenever some have
-/// come.
+/// Wraps the caller's UDP socket for QUIC, and returns it with the runtime that drives it. Requests large kernel
+/// buffers, and logs if they aren't granted. Calls `on_receive` with the number of datagrams after each receive.
 pub fn udp(
     socket: UdpSocket,
     on_receive: fn(u32),
@@ -59,8 +58,8 @@ pub fn udp(
     Ok((Arc::new(MeshSocket::new(socket, on_receive)?), Arc::new(quinn::TokioRuntime)))
 }
 
-/// The clock for the tokens of Retries: the time since the endpoint started. So nobody spoils tokens by
-/// setting the machine's clock. Only the endpoint that gave a token reads it.
+/// The clock for Retry tokens: the time since the endpoint started. So a change of the system clock doesn't invalidate
+/// tokens. Only the endpoint that issued a token reads it.
 struct MonotonicClock {
     runtime: Arc<dyn Runtime>,
     started_at: Instant,
@@ -72,7 +71,7 @@ impl TimeSource for MonotonicClock {
     }
 }
 
-/// The endpoint of a node, a dialler, and the TLS settings of both.
+/// Creates the node's endpoint, a dialler, and the TLS configuration of both.
 pub(super) fn endpoint(
     config: &PeersConfig,
     socket: Arc<dyn AsyncUdpSocket>,
@@ -103,14 +102,14 @@ pub(super) fn endpoint(
     Ok((endpoint, dialler, tls))
 }
 
-/// The settings to dial from another port than that of the node's endpoint.
+/// The configuration for dialling from a port other than that of the node's endpoint.
 pub(super) struct Dialler {
     endpoint_config: EndpointConfig,
     client: ClientConfig,
 }
 
 impl Dialler {
-    /// An endpoint at any free port of the machine. It goes on until its connections have ended.
+    /// Creates an endpoint on an ephemeral port. It runs until its connections are closed.
     pub(super) fn endpoint(&self, ip: IpAddr) -> io::Result<Endpoint> {
         let socket = Arc::new(MeshSocket::new(UdpSocket::bind((ip, 0))?, |_| ())?);
         let (settings, runtime) = (self.endpoint_config.clone(), Arc::new(quinn::TokioRuntime));
@@ -120,9 +119,9 @@ impl Dialler {
     }
 }
 
-/// Derives the keys of resets and connection ids from the secret and the node's name. So a node that restarts
-/// on its old address recognises packets for its former process, and answers with resets that its peers
-/// believe. They needn't wait for their idle timeout.
+/// Derives the keys for stateless resets and connection ids from the secret and the node's name. So a node that
+/// restarts at its old address recognises packets for its previous process, and responds with resets that its peers
+/// accept. They don't have to wait for their idle timeout.
 fn endpoint_config(secret: &Secret, names: &[&[u8]]) -> EndpointConfig {
     let reset = hmac::Key::new(hmac::HMAC_SHA256, &secret.derive("stateless reset", names));
     let ids = u64::from_le_bytes(first_eight_bytes(&secret.derive("connection ids", names)));

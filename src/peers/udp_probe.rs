@@ -1,6 +1,6 @@
-//! Finds out which nodes can't be reached by UDP from a new port. Firewalls may let answers through and no first packet:
-//! then a link works that one node has made, and after an interruption the other one can't make it again. Only people
-//! who look for faults ask for this.
+//! Probes which nodes can't be reached by UDP from a new port. A firewall may allow replies but block new flows. Then a
+//! link that one node dialled works, but the other node can't re-establish it after an interruption. This is used only
+//! for diagnostics.
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,19 +11,19 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Peers;
 
-/// Packets may be lost, so each node gets so many.
+/// Probes sent to each node, because packets may be lost.
 const ATTEMPTS: usize = 3;
-/// How long each may take to be answered: together less than a caller waits.
+/// Timeout for each attempt. The total stays below the caller's timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
-/// QUIC answers no shorter first packet.
+/// QUIC ignores shorter Initial packets.
 const PACKET_BYTES: usize = 1200;
-/// A version of QUIC that doesn't exist, and never will. Every node answers with those that it speaks, and keeps nothing.
+/// A reserved QUIC version. Every node responds with a Version Negotiation packet, and keeps no state.
 const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 /// Bytes of a connection id.
 const CONNECTION_ID_BYTES: usize = 8;
 
 impl Peers {
-    /// Those of the addresses at which no node answers. A node that may use no sockets of its own finds none.
+    /// Returns the addresses at which no node responds. A node that may not open its own sockets returns none.
     pub async fn probe_unreachable(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,
@@ -42,7 +42,7 @@ impl Peers {
     }
 }
 
-/// Knocks at all addresses, and returns those that stay silent.
+/// Probes all addresses, and returns those that don't respond.
 pub(super) async fn probe(from: IpAddr, mut unresponsive: BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
     if !unresponsive.is_empty()
         && let Err(error) = probe_from(from, &mut unresponsive).await
@@ -59,14 +59,14 @@ async fn probe_from(from: IpAddr, unresponsive: &mut BTreeSet<SocketAddr>) -> io
     let (packet, mut response) = (probe_packet(), [0; 64]);
     for _ in 0..ATTEMPTS {
         for address in unresponsive.iter() {
-            // An address that can't be reached stays silent.
+            // An unreachable address simply stays in the set.
             let _lost = socket.send_to(&packet, address).await;
         }
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         while !unresponsive.is_empty() {
             match timeout_at(deadline, socket.recv_from(&mut response)).await {
                 Ok(Ok((_, node))) => drop(unresponsive.remove(&node)),
-                // The system tells of a port without a process.
+                // The OS reports a closed port.
                 Ok(Err(_)) => {}
                 Err(_) => break,
             }
@@ -75,7 +75,7 @@ async fn probe_from(from: IpAddr, unresponsive: &mut BTreeSet<SocketAddr>) -> io
     Ok(())
 }
 
-/// The beginning of a connection in a version that nobody speaks.
+/// Builds an Initial packet with an unsupported version.
 fn probe_packet() -> Vec<u8> {
     let mut packet = vec![0xc0];
     packet.extend(RESERVED_VERSION);

@@ -1,7 +1,7 @@
-//! Steps through the text of a serialized value. Each method returns `None` if the text doesn't go on as it should.
+//! A cursor over a value in PHP's `serialize` format. Each method returns `None` if the input is malformed.
 use std::str;
 
-/// A place in a serialized text.
+/// A position in a serialized value.
 #[derive(Clone, Debug)]
 pub(crate) struct PhpCursor<'a> {
     input: &'a [u8],
@@ -18,17 +18,17 @@ impl<'a> PhpCursor<'a> {
         self.position
     }
 
-    /// The bytes that have been read since an earlier place.
+    /// The bytes that have been read since the position `start`.
     pub(crate) fn since(&self, start: usize) -> &'a [u8] {
         &self.input[start..self.position]
     }
 
-    /// The next byte, which tells the kind of a value.
+    /// The next byte, which is the type tag at the start of a value.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.input.get(self.position).copied()
     }
 
-    /// A value that can't contain others: null, a truth value, a number, a text, or a case of an enum.
+    /// Reads a value that can't contain others: null, a boolean, a number, a string, or an enum case.
     pub(crate) fn scalar(&mut self) -> Option<&'a [u8]> {
         let start = self.position;
         match self.input.get(start..start + 2)? {
@@ -47,12 +47,12 @@ impl<'a> PhpCursor<'a> {
         Some(self.since(start))
     }
 
-    /// The key of an entry: a whole number or a text.
+    /// Reads the key of an entry: an integer or a string.
     pub(crate) fn key(&mut self) -> Option<&'a [u8]> {
         if matches!(self.peek()?, b'i' | b's') { self.scalar() } else { None }
     }
 
-    /// `O:LENGTH:"CLASS":` or the same with `C`. Returns it without the last colon.
+    /// Reads `O:LENGTH:"CLASS":` or the same with `C`. Returns it without the last colon.
     pub(crate) fn class(&mut self) -> Option<&'a [u8]> {
         let start = self.position;
         self.take(1)?;
@@ -62,27 +62,27 @@ impl<'a> PhpCursor<'a> {
         self.skip(b":").map(|()| class)
     }
 
-    /// `COUNT:{`, which begins the entries of an array or an object.
+    /// Reads `COUNT:{`, which starts the entries of an array or an object.
     pub(crate) fn entry_count(&mut self) -> Option<usize> {
         let count = self.number_until(b':')?;
         self.skip(b"{").map(|()| count)
     }
 
-    /// `LENGTH:{BYTES}`, which a class has written in its own way.
+    /// Reads `LENGTH:{BYTES}`, the payload of a class with custom serialization.
     pub(crate) fn braced(&mut self) -> Option<&'a [u8]> {
         let length = self.entry_count()?;
         let bytes = self.take(length)?;
         self.skip(b"}").map(|()| bytes)
     }
 
-    /// `r:N;` or `R:N;`
+    /// Reads `r:N;` or `R:N;`.
     pub(crate) fn back_reference(&mut self) -> Option<usize> {
         self.take(1)?;
         self.skip(b":")?;
         self.number_until(b';')
     }
 
-    /// `LENGTH:"TEXT"`
+    /// Reads `LENGTH:"STRING"`.
     pub(crate) fn quoted(&mut self) -> Option<&'a [u8]> {
         let length = self.number_until(b':')?;
         self.skip(b"\"")?;
@@ -94,7 +94,7 @@ impl<'a> PhpCursor<'a> {
         self.input[self.position..].starts_with(expected).then(|| self.position += expected.len())
     }
 
-    /// A number and the byte behind it.
+    /// Reads a number and the byte that terminates it.
     fn number_until(&mut self, terminator: u8) -> Option<usize> {
         let length =
             self.input[self.position..].iter().take(20).position(|byte| *byte == terminator)?;

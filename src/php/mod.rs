@@ -1,5 +1,4 @@
-//! Values as PHP's `serialize` writes them: [`PhpWriter`] makes new ones, and [`PhpCursor`] steps through those of
-//! applications.
+//! PHP's `serialize` format: [`PhpWriter`] encodes values, and [`PhpCursor`] reads those that applications send.
 mod cursor;
 
 use std::io::Write as _;
@@ -8,12 +7,12 @@ use bytes::Bytes;
 
 pub(crate) use cursor::PhpCursor;
 
-/// Writes a value.
+/// Encodes a value in PHP's `serialize` format.
 #[derive(Debug, Default)]
 pub(crate) struct PhpWriter(Vec<u8>);
 
 impl PhpWriter {
-    /// A value that is written already.
+    /// Appends bytes that are already serialized.
     pub(crate) fn raw(&mut self, value: &[u8]) {
         self.0.extend_from_slice(value);
     }
@@ -32,7 +31,7 @@ impl PhpWriter {
         self.0.extend_from_slice(b"\";");
     }
 
-    /// A key of an array. PHP turns texts that are whole numbers in their shortest form into numbers.
+    /// Writes an array key. PHP converts strings that are integers in canonical form into integers.
     pub(crate) fn key(&mut self, key: &[u8]) {
         match std::str::from_utf8(key) {
             Ok(text) if is_canonical_integer(text) => self.put(format_args!("i:{text};")),
@@ -40,7 +39,7 @@ impl PhpWriter {
         }
     }
 
-    /// An array: each entry is written by `write`, key first.
+    /// Writes an array. `write` writes each entry, key first.
     pub(crate) fn array<T>(
         &mut self,
         entries: impl ExactSizeIterator<Item = T>,
@@ -51,7 +50,7 @@ impl PhpWriter {
         self.0.push(b'}');
     }
 
-    /// An array whose entries are written already.
+    /// Writes an array whose entries are already serialized.
     pub(crate) fn raw_array<'a>(
         &mut self,
         count: u64,
@@ -62,7 +61,7 @@ impl PhpWriter {
         self.0.push(b'}');
     }
 
-    /// An array with the keys 0, 1, 2, …
+    /// Writes an array with the keys 0, 1, 2, …
     pub(crate) fn list<T>(
         &mut self,
         entries: impl ExactSizeIterator<Item = T>,

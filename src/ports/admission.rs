@@ -1,4 +1,4 @@
-//! Accepts connections, decides whether they come in, and runs each one as a task.
+//! Admission control: accepts connections, admits or rejects them, and spawns a task for each admitted one.
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,22 +14,22 @@ use super::{
 };
 use crate::tasks::{Spawner, lock};
 
-/// Pause after a failed accept. Trying again at once would only take processor time from the connections that could
-/// close some files.
+/// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
+/// descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// Most connections that a leaving node still takes from a listener's backlog.
+/// Maximum number of connections that a draining node still accepts from the listen backlog.
 const DRAIN_ACCEPTS_MAX: usize = 4_096;
 
-/// Why a connection isn't let in.
+/// Why a connection is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum RejectReason {
-    /// The port has all connections that it may have.
-    #[error("the port has as many connections as its `connections_max` allows")]
+    /// The port has reached its connection limit.
+    #[error("the port has reached its `connections_max`")]
     TooManyConnections,
-    /// The node has no memory for one more.
+    /// The node has no memory for another connection.
     #[error("the node has no memory for another connection: raise `memory_max`")]
     OutOfMemory,
-    /// The node hasn't been ready since its start.
+    /// The node has not become ready since it started.
     #[error("the node isn't ready yet: `/readyz` says why")]
     NotReady,
 }
@@ -45,7 +45,7 @@ impl RejectReason {
 }
 
 impl Ports {
-    /// Serves the connections that come to a listener, until the node drains or stops.
+    /// Serves connections from a listener until the node drains or stops.
     pub fn serve<S: PortService>(&self, listener: PortListener, service: Arc<S>, tasks: &Spawner) {
         let protocol = listener.protocol;
         self.metrics(protocol).is_listening.store(true, Ordering::Relaxed);
@@ -54,7 +54,7 @@ impl Ports {
         tasks.spawn_background("port", self.0.tasks.track_future(acceptor.accept_loop(listener)));
     }
 
-    /// Enters a caller in the list of connections.
+    /// Adds an accepted connection to the connection list.
     pub(super) fn register(
         &self,
         protocol: PortProtocol,
@@ -65,7 +65,7 @@ impl Ports {
     }
 }
 
-/// The way in at one port.
+/// The accept loop of one port.
 struct Acceptor<S> {
     ports: Ports,
     protocol: PortProtocol,
@@ -88,7 +88,7 @@ impl<S: PortService> Acceptor<S> {
                 }
             }
         }
-        // A script in the backlog may have sent its message and ended, and would never learn of a reset.
+        // A client in the backlog may have sent its message and exited. It would never notice a connection reset.
         let backlog = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
         backlog.take(DRAIN_ACCEPTS_MAX).for_each(|accepted| self.admit(accepted));
     }
@@ -106,7 +106,7 @@ impl<S: PortService> Acceptor<S> {
         }
         let (stopped, service) = (ports.0.stopped.clone(), service.clone());
         let task = async move {
-            // Pinned here, or the future around it would have room for it twice.
+            // Pinned here, or the outer future would reserve space for it twice.
             stopped.run_until_cancelled(pin!(serve_connection(connection, service))).await;
         };
         tasks.spawn_isolated(ports.0.tasks.track_future(task));

@@ -1,4 +1,4 @@
-//! A connection's row in the list of connections: who it is, how it has logged in, and what it has done.
+//! A connection's entry in the connection list: its identity, credentials and statistics.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Context;
@@ -14,45 +14,45 @@ use crate::memory::MemoryTracker;
 use crate::sanitize::single_line;
 use crate::tasks::lock;
 
-/// Bytes that a connection takes while its buffers have their usual size.
+/// Memory used by a connection whose buffers have their default size.
 const CONNECTION_BYTES: usize = 2 * super::socket::BUFFER_BYTES + (4 << 10);
-/// Bytes of a name that lists and logs show.
+/// Names are truncated to this length in listings and logs.
 const NAME_BYTES_MAX: usize = 128;
 
-/// One connection, as lists show it.
+/// A snapshot of one connection, for listings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConnectionInfo {
-    /// Its number, unique since the start of the node.
+    /// The connection id, unique since the node started.
     pub id: u64,
-    /// The protocol that it speaks.
+    /// The connection's protocol.
     pub protocol: PortProtocol,
-    /// The address of the process, or `unix`.
+    /// The client's address, or `unix`.
     pub address: String,
-    /// The name that it gave itself.
+    /// The name that the client has set.
     pub name: String,
-    /// Its library, as it says.
+    /// The client library, as reported by the client.
     pub library: String,
-    /// The name of the API key with which it logged in.
+    /// The name of the API key that the client authenticated with.
     pub key_name: String,
-    /// Time since it connected.
+    /// Time since the client connected.
     pub age: Duration,
-    /// Commands that it has sent.
+    /// The number of commands received.
     pub commands: u64,
-    /// Bytes that wait for it.
+    /// Bytes queued for the client.
     pub unread_bytes: u64,
 }
 
-/// See the module. The row is gone when this is dropped.
+/// A connection's handle to its entry in the connection list. Dropping it removes the entry.
 #[derive(Debug)]
 pub struct ConnectionEntry {
     pub(super) ports: Ports,
     pub(super) state: Arc<ConnectionState>,
-    /// How long the connection waited until the node was ready.
+    /// How long the connection waited for the node to become ready.
     pub ready_wait: Duration,
     _memory: MemoryTracker,
 }
 
-/// The part of a seat that others read.
+/// The state of a connection that is shared with other tasks.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
     id: u64,
@@ -95,66 +95,67 @@ impl ConnectionEntry {
         Self { ports: ports.clone(), state, ready_wait: Duration::ZERO, _memory }
     }
 
-    /// The number of the connection, from 1.
+    /// The connection id, starting at 1.
     pub fn id(&self) -> u64 {
         self.state.id
     }
 
-    /// The address of the process, or `unix`.
+    /// The client's address, or `unix`.
     pub fn address(&self) -> &str {
         &self.state.address
     }
 
-    /// The connection as lists show it.
+    /// Returns a snapshot of the connection, for listings.
     pub fn info(&self) -> ConnectionInfo {
         self.state.info()
     }
 
-    /// Notes the name that the process gives itself.
+    /// Records the name that the client has set.
     pub fn set_name(&self, name: &[u8]) {
         lock(&self.state.identity).name = display_name(name);
     }
 
-    /// Notes the library that it uses.
+    /// Records the client library.
     pub fn set_library(&self, library: &[u8]) {
         lock(&self.state.identity).library = display_name(library);
     }
 
-    /// Counts commands of the process.
+    /// Adds to the command counters.
     pub fn count_commands(&self, count: u64) {
         self.state.commands.fetch_add(count, Ordering::Relaxed);
         self.ports.metrics(self.state.protocol).commands.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Counts a refused command, without a line in the log.
+    /// Counts a refused command without logging it.
     pub fn count_refusal(&self, reason: &'static str) {
         self.ports.metrics(self.state.protocol).count_refusal(reason);
     }
 
-    /// Counts a refused command, and logs it. Each reason has at most one line a minute.
+    /// Counts a refused command and logs it, at most once a minute per reason.
     pub fn record_refusal(&self, reason: &'static str, detail: impl std::fmt::Display) {
         self.ports.record_refusal(&self.state, reason, &detail);
     }
 
-    /// A new token that is cancelled when the node announces that it leaves.
+    /// Returns a new token that is cancelled when the node announces that it is leaving.
     pub fn leaving_token(&self) -> CancellationToken {
         self.ports.0.leaving.child_token()
     }
 
-    /// Whether the port asks for a password, by the present settings.
+    /// Whether the current settings require a password on this port.
     pub fn needs_password(&self) -> bool {
         self.ports.0.settings.load().for_protocol(self.state.protocol).passwords.is_some()
     }
 
-    /// The rights that a password gives; `None` if it is wrong, and then an earlier login stays.
+    /// Returns the rights that a password grants. Returns `None` for a wrong password, and keeps any earlier
+    /// authentication.
     pub fn authenticate(&self, password: &[u8]) -> Option<PortRights> {
-        // Under the lock, so that a reload either comes first or sees this login.
+        // The lock ensures that a reload either happens first or sees this authentication.
         let mut identity = lock(&self.state.identity);
         let settings = self.ports.0.settings.load();
         let passwords = settings.for_protocol(self.state.protocol).passwords.as_deref();
         let Some(key) = ApiKey::find_match(passwords.unwrap_or_default(), [password]) else {
             drop(identity);
-            self.record_refusal("wrong_password", "the password is none that this port takes");
+            self.record_refusal("wrong_password", "the password is not valid for this port");
             return None;
         };
         identity.key = Some(key.clone());
@@ -185,7 +186,7 @@ impl ConnectionState {
         }
     }
 
-    /// Whether it has logged in as these rules demand.
+    /// Whether the connection's credentials are valid under these settings, with unchanged rights.
     pub(super) fn is_allowed_by(&self, settings: &PortSettings) -> bool {
         let Some(passwords) = &settings.for_protocol(self.protocol).passwords else { return true };
         let Some(current_key) = &lock(&self.identity).key else { return false };
@@ -200,7 +201,7 @@ impl ConnectionState {
         self.waker.wake();
     }
 
-    /// If it isn't, the task is woken when that changes.
+    /// Returns whether the connection must close, and registers the task to be woken on such a request.
     pub(super) fn poll_close_requested(&self, cx: &Context<'_>) -> bool {
         self.waker.register(cx.waker());
         self.close_requested.load(Ordering::Acquire)

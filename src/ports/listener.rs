@@ -1,4 +1,4 @@
-//! Listens at a TCP address or a Unix socket, and hides which of the two a connection has.
+//! A listener on a TCP address or a Unix socket. Accepted connections have one type for both.
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::AsFd;
@@ -14,16 +14,16 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use super::PortProtocol;
 use crate::config::PortAddress;
 
-/// Maximum number of connections that wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 4_096;
-/// The node's user and group may use a Unix socket.
+/// The node's user and group may connect to a Unix socket.
 const SOCKET_MODE: u32 = 0o660;
-/// Silence after which the system asks whether a process's machine is still there. Idle connections are usual.
+/// Idle time before the kernel sends TCP keep-alive probes. Idle connections are normal.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-/// Pause between such questions.
+/// Interval between keep-alive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A connected socket of either kind.
+/// A connected TCP or Unix socket.
 pub(super) trait PortSocket:
     AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug
 {
@@ -32,18 +32,18 @@ pub(super) trait PortSocket:
 impl PortSocket for TcpStream {}
 impl PortSocket for tokio::net::UnixStream {}
 
-/// A connection that was just accepted.
+/// A newly accepted connection.
 pub(super) struct AcceptedConnection {
     pub(super) socket: Box<dyn PortSocket>,
     pub(super) address: String,
 }
 
-/// A bound socket. The file of a Unix socket is removed with it.
+/// A bound socket. Dropping it removes the file of a Unix socket.
 #[derive(Debug)]
 pub struct PortListener {
-    /// The protocol that it is for.
+    /// The protocol that it serves.
     pub protocol: PortProtocol,
-    /// Its address, with the port that the system chose in place of 0.
+    /// The bound address. Port 0 is replaced by the port that the kernel chose.
     pub address: PortAddress,
     socket: ListeningSocket,
 }
@@ -55,7 +55,7 @@ enum ListeningSocket {
 }
 
 impl PortListener {
-    /// Binds an address. Must be called on a runtime.
+    /// Binds an address. Must be called within a tokio runtime.
     pub fn bind(protocol: PortProtocol, address: &PortAddress) -> io::Result<Self> {
         match address {
             PortAddress::Tcp(address) => {
@@ -81,13 +81,13 @@ impl PortListener {
         }
     }
 
-    /// Checks that a Unix socket can be bound at `path`, and changes nothing. A socket that exists is no fault: it
-    /// belongs to a running node, or the next start removes it.
+    /// Checks, without side effects, that a Unix socket can be bound at `path`. An existing socket is not an error:
+    /// either a running node owns it, or the next start removes it.
     pub fn check_path(path: &Path) -> io::Result<()> {
         SockAddr::unix(path)?;
         match fs::symlink_metadata(path) {
             Ok(metadata) if metadata.file_type().is_socket() => Ok(()),
-            Ok(_) => Err(io::Error::other("a file that isn't a socket has this path")),
+            Ok(_) => Err(io::Error::other("the path exists and is not a socket")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(access(path.parent().unwrap_or(path), Access::WRITE_OK | Access::EXEC_OK)?)
             }
@@ -95,14 +95,14 @@ impl PortListener {
         }
     }
 
-    /// Cancel-safe.
+    /// Accepts a connection. Cancel-safe.
     pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
                 let (socket, peer_address) = listener.accept().await?;
                 let keepalive =
                     TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
-                // These fail if the process has gone already. What it sent is still worth reading.
+                // These calls fail if the client has already disconnected. The data that it sent must still be read.
                 let _ignored = socket.set_nodelay(true);
                 let _ignored = SockRef::from(&socket).set_tcp_keepalive(&keepalive);
                 Ok(AcceptedConnection {
@@ -121,7 +121,7 @@ impl PortListener {
 impl Drop for PortListener {
     fn drop(&mut self) {
         if let PortAddress::Unix(path) = &self.address {
-            // If it stays, the next start removes it.
+            // If this fails, the next start removes the file.
             let _ignored = fs::remove_file(path);
         }
     }
@@ -133,7 +133,7 @@ fn start_listening(socket: Socket) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Removes the socket that a killed node has left. Other files stay, and so does a socket at which somebody listens.
+/// Removes a socket left behind by a killed node. Keeps other files, and sockets that have a listener.
 fn remove_stale_socket(path: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The metrics of the ports, by protocol. A protocol without a port has none.
+//! Prometheus metrics of the ports, labelled by protocol. Protocols without a listener are omitted.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
@@ -28,7 +28,7 @@ impl ProtocolMetrics {
 }
 
 impl Ports {
-    /// The refused connections and commands of a protocol since the start, by reason.
+    /// The number of refused connections and commands of a protocol since startup, by reason.
     pub fn refusals(&self, protocol: PortProtocol) -> BTreeMap<&'static str, u64> {
         lock(&self.metrics(protocol).refusals).clone()
     }
@@ -39,7 +39,7 @@ impl Collector for Ports {
         if self.protocols().next().is_none() {
             return Ok(());
         }
-        let help = "Connections of your processes. At `connections_max`, new ones are refused";
+        let help = "Open connections from application processes. New ones are refused at `connections_max`";
         let mut family =
             encoder.encode_descriptor("orbweb_port_connections", help, None, MetricType::Gauge)?;
         for protocol in self.protocols() {
@@ -47,7 +47,7 @@ impl Collector for Ports {
             ConstGauge::new(count)
                 .encode(family.encode_family(&[("protocol", protocol.name())])?)?;
         }
-        let help = "Commands that your processes have sent";
+        let help = "Commands received from application processes";
         let mut family =
             encoder.encode_descriptor("orbweb_port_commands", help, None, MetricType::Counter)?;
         for protocol in self.protocols() {
@@ -55,7 +55,7 @@ impl Collector for Ports {
             ConstCounter::new(self.command_count(protocol))
                 .encode(family.encode_family(&labels)?)?;
         }
-        let help = "Connections and commands of your processes that were refused. The log says why";
+        let help = "Refused connections and commands of application processes. The log has details";
         let mut family =
             encoder.encode_descriptor("orbweb_port_refusals", help, None, MetricType::Counter)?;
         for protocol in self.protocols() {

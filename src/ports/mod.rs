@@ -1,10 +1,13 @@
-//! What the ports for an application's own processes share, whichever protocol they speak.
+//! Protocol-independent code for the ports that serve an application's own processes (Redis and Workerman clients).
 //!
-//! A protocol is a [`PortService`]. `listener` binds its address, `admission` lets connections in, and each one then
-//! has a [`BufferedSocket`] for its bytes and a [`ConnectionEntry`] in the list of connections. `settings` has the settings that a
-//! reload changes, `metrics` the metrics, `sentinel` the addresses at which nodes serve Redis.
+//! Each protocol implements [`PortService`]. Each connection has a [`BufferedSocket`] for I/O and a [`ConnectionEntry`] in the
+//! connection list.
 //!
-//! Connections are tasks on the engine's runtime, because most of their commands go to the engine and back.
+//! - `listener.rs` binds an address, and `admission.rs` accepts or rejects connections.
+//! - `settings.rs` has the reloadable settings, and `metrics.rs` the metrics.
+//! - `sentinel.rs` has the addresses at which nodes serve Redis.
+//!
+//! Connections run as tasks on the engine's runtime, because most commands make a round trip to the engine.
 mod admission;
 mod entry;
 mod listener;
@@ -38,33 +41,33 @@ pub use sentinel::RedisAddresses;
 pub use settings::{PortRights, PortSettings};
 pub use socket::{BufferedSocket, ConnectionError, SocketEvent};
 
-/// Speaks one protocol.
+/// The server side of one protocol.
 pub trait PortService: Send + Sync + 'static {
-    /// How long a connection may wait for a node that has just started.
+    /// How long a connection may wait for a starting node to become ready.
     const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
-    /// Serves one connection, which is closed when this returns. An error is counted and logged.
+    /// Serves one connection, which is closed when this returns. The caller counts and logs an error.
     fn serve(
         self: Arc<Self>,
         connection: PortConnection,
     ) -> impl Future<Output = Result<(), ConnectionError>> + Send;
 
-    /// The bytes that a connection gets if it isn't let in.
+    /// Returns the bytes to send to a rejected connection before it is closed.
     fn rejection_reply(&self, _reason: RejectReason) -> &'static [u8] {
         b""
     }
 }
 
-/// A connection of a process.
+/// A connection from an application process.
 #[derive(Debug)]
 pub struct PortConnection {
-    /// Its bytes.
+    /// The socket with its read and write buffers.
     pub socket: BufferedSocket,
-    /// Its row in the list of connections.
+    /// The entry in the connection list.
     pub entry: ConnectionEntry,
 }
 
-/// The connections at all ports of a node. A clone is the same.
+/// The connections on all ports of a node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Ports(Arc<Inner>);
 
@@ -76,20 +79,20 @@ struct Inner {
     last_id: AtomicU64,
     metrics: [ProtocolMetrics; PortProtocol::ALL.len()],
     log_limiter: Mutex<LogRateLimiter>,
-    /// Cancelled when the node is ready for the first time.
+    /// Cancelled when the node first becomes ready.
     opened: CancellationToken,
-    /// Cancelled when the node announces that it leaves.
+    /// Cancelled when the node announces that it is leaving.
     leaving: CancellationToken,
-    /// Cancelled when connections are to finish their work.
+    /// Cancelled when connections must finish their work and close.
     closing: CancellationToken,
-    /// Cancelled when their time for that is over.
+    /// Cancelled when the grace period for closing has expired.
     stopped: CancellationToken,
-    /// Listeners and connections.
+    /// The listener and connection tasks.
     tasks: TaskTracker,
 }
 
 impl Ports {
-    /// Ports whose connections wait until [`Ports::open`] is called.
+    /// Creates the ports. Connections wait until [`Ports::open`] is called.
     pub fn new(settings: PortSettings, memory: MemoryBudget) -> Self {
         Self(Arc::new(Inner {
             settings: ArcSwap::from_pointee(settings),
@@ -106,12 +109,12 @@ impl Ports {
         }))
     }
 
-    /// Begins to serve: the node is ready.
+    /// Starts serving connections. Called when the node is ready.
     pub fn open(&self) {
         self.0.opened.cancel();
     }
 
-    /// Goes by other settings, and ends the connections that these wouldn't have let in with the same rights.
+    /// Applies reloaded settings. Closes each connection that they would not admit with the same rights.
     pub fn apply_settings(&self, settings: PortSettings) {
         self.0.settings.store(Arc::new(settings));
         let settings = self.0.settings.load();
@@ -122,12 +125,13 @@ impl Ports {
             .for_each(|it| it.request_close());
     }
 
-    /// Tells connections that the node is about to leave. They go on, and begin nothing that it would have to wait for.
+    /// Notifies connections that the node is about to leave. They keep running, but start no work that would delay the
+    /// shutdown.
     pub fn announce_leaving(&self) {
         self.0.leaving.cancel();
     }
 
-    /// Stops listening, asks all connections to finish their work, and returns when they are gone.
+    /// Stops listening, asks all connections to finish their work, and waits until they have closed.
     pub async fn drain(&self) {
         self.0.closing.cancel();
         lock(&self.0.connections).values().for_each(|state| state.request_close());
@@ -135,30 +139,30 @@ impl Ports {
         self.0.tasks.wait().await;
     }
 
-    /// Ends all listeners and connections at once.
+    /// Stops all listeners and connections immediately.
     pub fn stop(&self) {
         self.0.closing.cancel();
         self.0.stopped.cancel();
     }
 
-    /// All connections, the oldest first.
+    /// Lists all connections, oldest first.
     pub fn list_connections(&self) -> Vec<ConnectionInfo> {
         lock(&self.0.connections).values().map(|state| state.info()).collect()
     }
 
-    /// The protocols for which this node has a port.
+    /// The protocols that this node listens for.
     pub fn protocols(&self) -> impl Iterator<Item = PortProtocol> {
         let is_listening =
             |protocol: &_| self.metrics(*protocol).is_listening.load(Ordering::Relaxed);
         PortProtocol::ALL.into_iter().filter(is_listening)
     }
 
-    /// How many connections speak a protocol.
+    /// The number of open connections of a protocol.
     pub fn connection_count(&self, protocol: PortProtocol) -> u64 {
         self.metrics(protocol).connections.load(Ordering::Relaxed)
     }
 
-    /// How many commands of a protocol have come since the start.
+    /// The number of commands of a protocol received since startup.
     pub fn command_count(&self, protocol: PortProtocol) -> u64 {
         self.metrics(protocol).commands.load(Ordering::Relaxed)
     }
@@ -167,7 +171,7 @@ impl Ports {
         &self.0.metrics[protocol as usize]
     }
 
-    /// Counts a refusal. Each reason has a line in the log, at most once a minute.
+    /// Counts a refusal and logs it, at most once a minute per reason.
     fn record_refusal(
         &self,
         state: &ConnectionState,

@@ -1,10 +1,10 @@
-//! The addresses at which nodes serve Redis. A client that asks a node as its Sentinel is told them.
+//! The addresses at which nodes serve Redis. A node returns them to clients that query it as a Sentinel.
 use std::fmt;
 use std::sync::Arc;
 
 use crate::config::HostPort;
 
-/// See the module.
+/// The Redis addresses of this node and of its peers.
 #[derive(Clone)]
 pub struct RedisAddresses {
     local: Option<HostPort>,
@@ -12,7 +12,7 @@ pub struct RedisAddresses {
 }
 
 impl RedisAddresses {
-    /// `peers` is called at each question, and must not wait.
+    /// Creates the address list. The closure is called for each query and must not block.
     pub fn new(
         local: Option<HostPort>,
         peers: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,

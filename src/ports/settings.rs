@@ -1,20 +1,20 @@
-//! The settings of the ports that a reload changes: limits and passwords.
+//! The reloadable settings of the ports: limits and passwords.
 use super::PortProtocol;
 use crate::config::{ApiKey, ApiRight, Config, PortLimits};
 
-/// What a connection may do.
+/// The access rights of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortRights {
-    /// Send messages.
+    /// May publish messages.
     pub publish: bool,
-    /// Subscribe, and read values.
+    /// May subscribe and read values.
     pub read: bool,
-    /// Change values.
+    /// May write values.
     pub manage: bool,
 }
 
 impl PortRights {
-    /// Everything.
+    /// All rights.
     pub const ALL: Self = Self { publish: true, read: true, manage: true };
 
     pub(super) fn from_key(key: &ApiKey) -> Self {
@@ -27,7 +27,7 @@ impl PortRights {
     }
 }
 
-/// See the module.
+/// The limits and passwords of all ports.
 #[derive(Clone, Debug)]
 pub struct PortSettings {
     redis: ProtocolSettings,
@@ -38,12 +38,12 @@ pub struct PortSettings {
 pub(super) struct ProtocolSettings {
     pub(super) connections_max: u64,
     pub(super) unread_bytes_max: usize,
-    /// `None` = no password is needed. With an empty list, nobody comes in.
+    /// `None` means that no password is required. An empty list admits no client.
     pub(super) passwords: Option<Vec<ApiKey>>,
 }
 
 impl PortSettings {
-    /// The rules in a configuration whose secrets have been read.
+    /// Extracts the settings from a configuration whose secrets are already loaded.
     pub fn from_config(config: &Config) -> Self {
         let redis = &config.ports.redis;
         let port_password = redis.password.iter().map(ApiKey::unnamed);

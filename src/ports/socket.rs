@@ -1,4 +1,4 @@
-//! The bytes of one connection: reads and writes them, and counts both buffers in the node's memory.
+//! Buffered I/O for one connection. Both buffers are charged to the node's memory budget.
 use std::future::poll_fn;
 use std::io::Read as _;
 use std::pin::{Pin, pin};
@@ -18,45 +18,46 @@ use super::listener::PortSocket;
 use super::{ConnectionEntry, Ports};
 use crate::memory::MemoryTracker;
 
-/// The usual size of each buffer. It grows for long commands and answers, and shrinks while the connection waits.
+/// Default size of each buffer. A buffer grows for large commands and replies, and shrinks when the connection is idle.
 pub(super) const BUFFER_BYTES: usize = 8 << 10;
-/// Room for a read after one that filled the buffer.
+/// Capacity to reserve after a read that filled the buffer.
 const LARGE_READ_BYTES: usize = 64 << 10;
-/// With so much in `output`, the protocol should add no more.
+/// With this many bytes in `output`, the protocol should stop adding more.
 const HIGH_WATERMARK_BYTES: usize = 256 << 10;
-/// How long a connection that ends may take nothing of its last bytes.
+/// How long a closing connection may make no progress on its remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most bytes that are read after the node has asked a connection to end: more than the system buffers.
+/// Maximum bytes read after the node has asked a connection to close. It exceeds the kernel's socket buffer.
 const FINAL_READ_BYTES_MAX: usize = 8 << 20;
 
-/// What happened to a connection.
+/// An I/O event on a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SocketEvent {
-    /// `input` has more bytes.
+    /// `input` has new bytes.
     Read,
-    /// `output` had to wait or was backed up, and is empty now.
+    /// `output` was blocked or congested, and has been written completely.
     Flushed,
-    /// The process sends no more. `input` may still hold commands. Told once.
+    /// The client has stopped sending. `input` may still contain commands. Reported once.
     Eof,
-    /// The node drains, or the connection's password is gone: finish the work and return. Told once.
+    /// The node is draining, or the connection's password was revoked. The protocol must finish its work and return.
+    /// Reported once.
     Closing,
 }
 
-/// Why the node ends a connection.
+/// Why the node closes a connection.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub enum ConnectionError {
-    /// The process reads too slowly.
-    #[error("closed, because the process doesn't read: see `unread_max` and `memory_max`")]
+    /// The client reads too slowly.
+    #[error("closed because the client reads too slowly: see `unread_max` and `memory_max`")]
     SlowConsumer,
-    /// There is no memory for what it sends.
-    #[error("closed, because the node has no memory for so long a command: raise `memory_max`")]
+    /// The node has no memory for the client's input.
+    #[error("closed because the node has no memory for a command this large: raise `memory_max`")]
     OutOfMemory,
-    /// The protocol's own reason.
+    /// A protocol-specific reason.
     #[error("closed: {detail}")]
     Refused {
-        /// The label in the metrics.
+        /// The metric label.
         reason: &'static str,
-        /// The words in the log.
+        /// The description for the log.
         detail: String,
     },
 }
@@ -71,24 +72,22 @@ impl ConnectionError {
     }
 }
 
-/// See the module.
+/// A socket with a read buffer and a write buffer.
 #[derive(Debug)]
 pub struct BufferedSocket {
-    /// Bytes from the process. The protocol takes whole commands from the front, and limits their length.
+    /// Bytes from the client. The protocol consumes complete commands from the front and limits their length.
     pub input: BytesMut,
-    /// Bytes for the process. The protocol appends them.
+    /// Bytes for the client. The protocol appends to it.
     pub output: BytesMut,
     inner: Box<dyn PortSocket>,
     ports: Ports,
     state: Arc<ConnectionState>,
-    /// The bytes by which each buffer has outgrown its usual size.
+    /// Track the bytes by which each buffer exceeds its default size.
     input_growth: MemoryTracker,
     output_growth: MemoryTracker,
-    /// Whether the last read filled the buffer.
     last_read_was_full: bool,
-    /// Whether the socket took less than `output` had.
+    /// Whether the socket accepted only a part of `output`.
     is_write_blocked: bool,
-    /// Whether a write has failed.
     write_failed: bool,
     is_eof: bool,
     closing_reported: bool,
@@ -113,12 +112,13 @@ impl BufferedSocket {
         }
     }
 
-    /// Writes `output` as far as the socket takes it, and waits for news. Reads only if `read` is true. Cancel-safe.
+    /// Writes as much of `output` as the socket accepts, and waits for the next event. Reads only if `may_read` is
+    /// true. Cancel-safe.
     pub async fn next_event(&mut self, may_read: bool) -> Result<SocketEvent, ConnectionError> {
         poll_fn(|cx| self.poll_event(cx, may_read)).await
     }
 
-    /// Writes all of `output`, unless the process takes nothing for a long time.
+    /// Writes all of `output`. Fails if the client reads nothing within the flush timeout.
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
         while !self.output.is_empty() {
             let written = poll_fn(|cx| self.poll_write_some(cx));
@@ -127,7 +127,7 @@ impl BufferedSocket {
         Ok(())
     }
 
-    /// Writes as much of `output` as the socket takes now.
+    /// Writes as much of `output` as the socket accepts without waiting.
     pub async fn try_flush(&mut self) {
         poll_fn(|cx| {
             self.write_until_blocked(cx);
@@ -137,21 +137,21 @@ impl BufferedSocket {
         self.is_write_blocked |= !self.output.is_empty();
     }
 
-    /// Whether the socket has taken everything that was ever in `output`.
+    /// Whether the socket has accepted every byte that was ever added to `output`.
     pub fn is_flushed(&self) -> bool {
         self.output.is_empty() && !self.write_failed
     }
 
-    /// Whether so much waits in `output` that the protocol should take no more commands.
+    /// Whether `output` has reached the high watermark, so that the protocol should stop processing commands.
     pub fn is_congested(&self) -> bool {
         self.output.len() >= HIGH_WATERMARK_BYTES
     }
 
-    /// Adds to `input` what the system has received already, and reads nothing after that. For commands that have no
-    /// answer, whose senders would never learn that they were lost.
+    /// Appends the bytes that the kernel has already received to `input`, and stops reading. This matters for commands
+    /// without a reply, whose senders would never notice their loss.
     pub fn read_remaining(&mut self) {
         let mut remaining = Vec::new();
-        // It ends with the error that there is no more.
+        // The read ends with `WouldBlock`.
         let _would_block = (&*SockRef::from(&self.inner))
             .take(FINAL_READ_BYTES_MAX as u64)
             .read_to_end(&mut remaining);
@@ -159,10 +159,10 @@ impl BufferedSocket {
         self.is_eof = true;
     }
 
-    /// Sends a few bytes if the socket takes them at once, and closes it.
+    /// Sends a short reply if the socket accepts it immediately, and closes the socket.
     pub(super) fn close_with(self, reply: &[u8]) {
         let socket = SockRef::from(&self.inner);
-        // With unread bytes, closing would reset the connection, and the process might not get to read.
+        // Closing with unread input would reset the connection, and the client might not see the reply.
         let _ignored = (&*socket).read(&mut [0; BUFFER_BYTES]);
         let _ignored = socket.send(reply);
     }
@@ -172,7 +172,8 @@ impl BufferedSocket {
         cx: &mut Context<'_>,
         may_read: bool,
     ) -> Poll<Result<SocketEvent, ConnectionError>> {
-        // A protocol that has stopped for its output must hear that it may go on, even if the socket takes all at once.
+        // A protocol that paused for backpressure needs an event to resume, even if the socket accepts everything at
+        // once.
         let was_blocked = self.is_write_blocked || self.is_congested();
         self.write_until_blocked(cx);
         self.is_write_blocked = !self.output.is_empty();
@@ -203,7 +204,7 @@ impl BufferedSocket {
         match ready!(Pin::new(&mut *self.inner).poll_write(cx, &self.output)) {
             Ok(written) if written < self.output.len() => self.output.advance(written),
             Ok(_) => self.output.clear(),
-            // The process has gone. The commands that it sent before are still read.
+            // The client has disconnected. The commands that it sent earlier are still read.
             Err(_) => {
                 self.output.clear();
                 self.write_failed = true;
@@ -234,7 +235,7 @@ impl BufferedSocket {
         }
         let growth = untracked_bytes(&self.input, &self.input_growth);
         if growth > 0 && !self.input_growth.try_add(growth) {
-            // Short commands go on while long ones of other connections have taken the memory.
+            // Small commands keep working while large ones on other connections use up the memory.
             if self.input.len() > BUFFER_BYTES {
                 return Poll::Ready(Err(ConnectionError::OutOfMemory));
             }
@@ -246,7 +247,7 @@ impl BufferedSocket {
         Poll::Ready(Ok(if self.is_eof { SocketEvent::Eof } else { SocketEvent::Read }))
     }
 
-    /// Gives grown buffers back that hold little.
+    /// Shrinks grown buffers that are nearly empty.
     fn shrink(&mut self) {
         for (buffer, growth) in
             [(&mut self.input, &mut self.input_growth), (&mut self.output, &mut self.output_growth)]
@@ -256,14 +257,14 @@ impl BufferedSocket {
                 shrunk.extend_from_slice(buffer);
                 *buffer = shrunk;
                 growth.sub(growth.bytes() as usize);
-                // A meter tells the budget of small changes only when it is asked.
+                // A memory tracker reports small changes to the budget only when it is queried.
                 growth.is_within_capacity();
             }
         }
     }
 }
 
-/// The bytes of a buffer that neither its usual size nor its meter accounts for.
+/// The capacity of a buffer that neither its default size nor its memory tracker accounts for.
 fn untracked_bytes(buffer: &BytesMut, tracker: &MemoryTracker) -> usize {
     buffer.capacity().saturating_sub(BUFFER_BYTES + tracker.bytes() as usize)
 }

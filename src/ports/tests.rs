@@ -1,4 +1,4 @@
-//! The ports with a protocol that sends back what it gets.
+//! Tests of the ports, using an echo protocol.
 use std::os::unix::fs::PermissionsExt as _;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,7 +16,7 @@ impl Ports {
         Self::new(PortSettings::from_config(&Config::default()), MemoryBudget::default())
     }
 
-    /// A connection, and the process's end of it.
+    /// Returns a connection and the client's side of its socket.
     pub(crate) fn connect(&self, protocol: PortProtocol) -> (PortConnection, UnixStream) {
         let (server, client) = UnixStream::pair().expect("two sockets");
         (
@@ -77,7 +77,7 @@ async fn connect_and_echo(address: std::net::SocketAddr) -> TcpStream {
 
 async fn read_to_end(mut socket: TcpStream) -> String {
     let mut text = String::new();
-    socket.read_to_string(&mut text).await.expect("an orderly end");
+    socket.read_to_string(&mut text).await.expect("a clean close");
     text
 }
 
@@ -127,16 +127,19 @@ async fn a_connection_waits_for_readiness_until_the_timeout() {
 
 #[tokio::test]
 async fn a_unix_socket_replaces_only_a_stale_one_and_is_removed_on_drop() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("port");
     let bind = || PortListener::bind(PortProtocol::Channel, &PortAddress::Unix(path.clone()));
     std::fs::write(&path, "precious").expect("a file");
     assert!(bind().is_err());
     std::fs::remove_file(&path).expect("it is still there");
     drop(std::os::unix::net::UnixListener::bind(&path).expect("a socket"));
-    let listener = bind().expect("the abandoned socket is replaced");
-    assert!(bind().is_err(), "somebody listens");
-    assert_eq!(path.metadata().expect("it stays").permissions().mode() & 0o777, 0o660);
+    let listener = bind().expect("the stale socket is replaced");
+    assert!(bind().is_err(), "the socket has a listener");
+    assert_eq!(
+        path.metadata().expect("the socket still exists").permissions().mode() & 0o777,
+        0o660
+    );
     drop(listener);
     assert!(!path.exists());
 }

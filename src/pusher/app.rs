@@ -1,5 +1,5 @@
-//! An app: the key and the secret that an application shares with this cluster, and the names of its channels and users
-//! here.
+//! A Pusher app: the key and secret that an application shares with this cluster, and the mapping of its channel names
+//! and user IDs to the cluster's.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -10,41 +10,41 @@ use crate::gateway::Origins;
 use crate::hooks::webhooks::{LocalEvent, LocalEvents};
 use crate::protocol::channel::Channel;
 
-/// Longest name of a channel, as in soketi. Pusher has 164.
+/// Maximum length of a channel name, as in soketi. Pusher allows 164.
 pub(super) const NAME_BYTES_MAX: usize = 200;
-/// The channel by which an application reaches the clients of a user, before the user's id.
+/// The prefix of the channel that reaches all clients of a user. The user's ID follows it.
 pub(super) const USER_CHANNEL_PREFIX: &str = "#server-to-user-";
 
-/// See the module.
+/// One configured Pusher app.
 #[derive(Debug)]
 pub struct App {
     pub(super) id: Arc<str>,
     pub(super) key: String,
     secret: hmac::Key,
-    /// The namespace of its channels, with the colon.
+    /// The namespace of its channels, including the colon.
     prefix: String,
-    /// The beginning of its users' ids.
+    /// The prefix of its users' IDs in the cluster.
     user_prefix: String,
     pub(super) client_events: bool,
-    /// Whether its namespace lets subscribers know who is there.
+    /// Whether its namespace supports presence channels.
     pub(super) has_presence: bool,
-    /// Whether its namespace keeps publications.
+    /// Whether its namespace keeps a history.
     pub(super) has_history: bool,
     pub(super) origins: Origins,
-    /// Its connections at this node; 0 = no limit.
+    /// Maximum number of its connections on this node; 0 = no limit.
     pub(super) connections_max: u32,
-    /// Takes events for its webhooks, if it has any.
+    /// The queues for the local events of its webhooks, if it has any.
     local_events: Option<LocalEvents>,
 }
 
-/// The rules that the beginning of a channel's name sets.
+/// The kind of a channel, which the prefix of its name determines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChannelKind {
-    /// Clients need a signature.
+    /// Subscribing requires a signature.
     pub(super) needs_auth: bool,
-    /// Subscribers know who is there.
+    /// A presence channel: subscribers see who is present.
     pub(super) is_presence: bool,
-    /// A new subscriber gets the last event.
+    /// A cache channel: a new subscriber gets the last event.
     pub(super) is_cache: bool,
 }
 
@@ -63,7 +63,7 @@ impl ChannelKind {
 }
 
 impl App {
-    /// An app as the operator has written it. `origins`: the pages that may connect.
+    /// Creates an app from its configuration. `origins` are the web origins that may connect.
     pub fn new(app: &PusherApp, channels: &Channels, origins: Origins) -> Self {
         let options = channels.namespaces.get(&app.namespace);
         Self {
@@ -81,24 +81,24 @@ impl App {
         }
     }
 
-    /// The same app, whose webhooks also tell what only this node knows.
+    /// Makes the app's webhooks also report the events that only this node knows.
     pub fn with_local_events(self, local_events: &LocalEvents) -> Self {
         Self { local_events: Some(local_events.clone()), ..self }
     }
 
-    /// Tells the application something by a webhook.
+    /// Queues a local event for the app's webhooks, if it has any.
     pub(super) fn emit(&self, event: impl FnOnce() -> LocalEvent) {
         if let Some(local_events) = &self.local_events {
             local_events.push(&self.id, event());
         }
     }
 
-    /// The channel of this name.
+    /// Maps a Pusher channel name to the cluster's channel.
     pub(super) fn channel(&self, name: &str) -> Result<Channel, String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-=@,.;".contains(&byte);
         let invalid = || {
             format!(
-                "the name of a channel has 1 to {NAME_BYTES_MAX} letters, digits and signs of _ - = @ , . ;"
+                "a channel name must have 1 to {NAME_BYTES_MAX} characters: letters, digits or _ - = @ , . ;"
             )
         };
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
@@ -107,7 +107,7 @@ impl App {
         Channel::parse(&format!("{}{name}", self.prefix)).map_err(|error| error.to_string())
     }
 
-    /// The name that clients know; `None` if the channel isn't one of this app.
+    /// Maps a channel to its Pusher name; `None` if it doesn't belong to this app.
     pub(super) fn pusher_name<'a>(&self, channel: &'a str) -> Option<Cow<'a, str>> {
         if let Some(name) = channel.strip_prefix(&*self.prefix) {
             return Some(name.into());
@@ -116,34 +116,34 @@ impl App {
         Some(format!("{USER_CHANNEL_PREFIX}{}", self.user_id(&user)?).into())
     }
 
-    /// The user with this id, as the cluster knows it.
+    /// Maps a Pusher user ID to the cluster's user.
     pub(super) fn cluster_user(&self, id: &str) -> String {
         format!("{}{id}", self.user_prefix)
     }
 
-    /// The id of a user of the cluster; `None` if it isn't one of this app.
+    /// Maps a user of the cluster to its Pusher ID; `None` if it doesn't belong to this app.
     pub(super) fn user_id<'a>(&self, user: &'a str) -> Option<&'a str> {
         user.strip_prefix(&*self.user_prefix).filter(|id| !id.is_empty())
     }
 
-    /// The pattern for the names of all channels that begin so.
+    /// Prepends the app's namespace to a prefix of channel names.
     pub(super) fn prefixed(&self, prefix: &str) -> String {
         format!("{}{prefix}", self.prefix)
     }
 
-    /// The signature of a message to the application.
+    /// Signs a message to the application.
     pub(super) fn sign(&self, body: &[u8]) -> String {
         let signature = hmac::sign(&self.secret, body);
         signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Whether `KEY:SIGNATURE` is right for a text. The time that this takes tells nothing about the right one.
+    /// Verifies `KEY:SIGNATURE` for a string. The signature is compared in constant time.
     pub(super) fn verify_auth(&self, text: &str, auth: &str) -> bool {
         let signature = auth.split_once(':').filter(|(key, _)| *key == self.key);
         signature.is_some_and(|(_, signature)| self.verify_signature(text, signature))
     }
 
-    /// The same for a signature alone.
+    /// Verifies a signature without a key.
     pub(super) fn verify_signature(&self, text: &str, signature: &str) -> bool {
         from_hex(signature).is_some_and(|signature| {
             hmac::verify(&self.secret, text.as_bytes(), &signature).is_ok()
@@ -151,7 +151,7 @@ impl App {
     }
 }
 
-/// The bytes of hexadecimal digits.
+/// Decodes a hexadecimal string.
 fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
     let pairs = digits.as_bytes().chunks(2);
@@ -163,7 +163,7 @@ pub(super) mod tests {
     use super::*;
     use crate::config::{HookName, Namespace, SecretString};
 
-    /// An app with the key and the secret of the examples.
+    /// An app with the key and secret of the test vectors.
     pub(in crate::pusher) fn app() -> App {
         app_with("secret-1")
     }

@@ -1,4 +1,4 @@
-//! Checks who has signed the request of a service.
+//! Verifies the signatures of requests to Pusher's HTTP API.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,17 +8,17 @@ use md5::{Digest as _, Md5};
 
 use super::{App, Apps};
 
-/// How far the time of a request may be from that of this node, in seconds.
+/// Maximum difference between a request's timestamp and this node's clock, in seconds.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 600;
 
-/// A request that isn't carried out.
+/// Why a request failed authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AuthError {
     pub(super) status: StatusCode,
     pub(super) reason: &'static str,
 }
 
-/// The parts of a request that a service has signed.
+/// The parts of a request that its signature covers.
 #[derive(Debug)]
 pub(super) struct SignedRequest<'a> {
     pub(super) method: &'a Method,
@@ -27,14 +27,14 @@ pub(super) struct SignedRequest<'a> {
 }
 
 impl SignedRequest<'_> {
-    /// The parameters by their names, in small letters.
+    /// The query parameters, with lowercase names.
     pub(super) fn parameters(uri: &Uri) -> BTreeMap<String, String> {
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(uri);
         let pairs = pairs.map(|Query(pairs)| pairs).unwrap_or_default().into_iter();
         pairs.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
     }
 
-    /// The app that has signed it. `id`: the app that its path names.
+    /// Verifies the signature and returns the app that signed the request. `id` is the app ID in the path.
     pub(super) fn verify(
         &self,
         apps: &Apps,
@@ -47,17 +47,17 @@ impl SignedRequest<'_> {
         let Some(app) = apps.by_key(parameter("auth_key")) else {
             return unauthorized("auth_key isn't the key of an app");
         };
-        // The library of webman writes always the same id, and no version.
+        // webman's library always sends the same app ID, and no version.
         if parameters.contains_key("auth_version") && id.is_some_and(|id| id != &*app.id) {
-            let reason = "auth_key belongs to another app than the path names";
+            let reason = "auth_key doesn't belong to the app in the path";
             return Err(AuthError { status: StatusCode::NOT_FOUND, reason });
         }
         let time = parameter("auth_timestamp").parse::<u64>();
         if time.is_err() || time.is_ok_and(|time| time.abs_diff(now) > CLOCK_SKEW_SECONDS_MAX) {
-            return unauthorized("auth_timestamp isn't within 600 s of the time of this node");
+            return unauthorized("auth_timestamp isn't within 600 s of this node's clock");
         }
         if !self.body.is_empty() && !parameter("body_md5").eq_ignore_ascii_case(&md5(self.body)) {
-            return unauthorized("body_md5 isn't that of the body");
+            return unauthorized("body_md5 doesn't match the body");
         }
         let signed = parameters.iter().filter(|(name, _)| *name != "auth_signature");
         let signed: Vec<_> = signed.map(|(name, value)| format!("{name}={value}")).collect();
@@ -65,7 +65,7 @@ impl SignedRequest<'_> {
         match app.verify_signature(&string_to_sign, parameter("auth_signature")) {
             true => Ok(app.clone()),
             false => unauthorized(
-                "auth_signature is wrong: the service and this node need the same secret",
+                "auth_signature is invalid: the backend and this node need the same secret",
             ),
         }
     }
@@ -86,7 +86,7 @@ mod tests {
 
     fn status(id: &str, query: &str, body: &[u8], now: u64) -> Option<StatusCode> {
         let apps = Apps(vec![Arc::new(app())]);
-        let uri: Uri = format!("/apps/{id}/events?{query}").parse().expect("an address");
+        let uri: Uri = format!("/apps/{id}/events?{query}").parse().expect("a URI");
         let request = SignedRequest { method: &Method::POST, uri: &uri, body };
         request.verify(&apps, Some(id), now).err().map(|error| error.status)
     }

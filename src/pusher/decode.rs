@@ -1,4 +1,4 @@
-//! Understands the messages of clients.
+//! Parses the messages of Pusher clients into gateway actions.
 use std::borrow::Cow;
 
 use bytes::Bytes;
@@ -19,14 +19,14 @@ use crate::gateway::token::Grant;
 use crate::protocol::message::ClientInfo;
 use crate::protocol::payload::{self, NESTING_MAX};
 
-/// Longest `user_info` in bytes. Every member of a channel gets those of all others.
+/// Maximum size of `user_info` in bytes. Every member of a channel receives that of all others.
 const USER_INFO_BYTES_MAX: usize = 4096;
-/// Longest `user_id` in bytes.
+/// Maximum length of `user_id` in bytes.
 const USER_ID_BYTES_MAX: usize = 255;
-/// Longest name of an event in bytes, as in soketi.
+/// Maximum length of an event name in bytes, as in soketi.
 pub(super) const EVENT_NAME_BYTES_MAX: usize = 200;
 
-/// A message of a client.
+/// A message from a client.
 #[derive(Deserialize)]
 struct ClientMessage<'a> {
     #[serde(borrow)]
@@ -57,7 +57,7 @@ struct SignInData {
     user_data: String,
 }
 
-/// The member that an application has signed.
+/// The member data that the application signed.
 #[derive(Deserialize)]
 struct ChannelData<'a> {
     #[serde(borrow)]
@@ -66,14 +66,14 @@ struct ChannelData<'a> {
     user_info: Option<&'a RawValue>,
 }
 
-/// The user that an application has signed.
+/// The user data that the application signed.
 #[derive(Deserialize)]
 struct UserData<'a> {
     #[serde(borrow)]
     id: &'a RawValue,
 }
 
-/// A subscription that a client doesn't get.
+/// Why a subscription is refused.
 struct SubscribeError {
     cause: Cause,
     status: u16,
@@ -87,11 +87,11 @@ impl SubscribeError {
     }
 }
 
-/// The client's wish, by a message that it has sent.
+/// Parses a client message into an action.
 pub(super) fn parse(app: &App, message: &str, client: &ClientInfo) -> ClientAction {
     let parsed: ClientMessage<'_> = match serde_json::from_str(message) {
         Ok(parsed) => parsed,
-        Err(error) => return invalid(format!("the message isn't an event in JSON: {error}")),
+        Err(error) => return invalid(format!("the message isn't a valid JSON event: {error}")),
     };
     match &*parsed.event {
         "pusher:ping" => ClientAction::Reply(pong()),
@@ -101,7 +101,7 @@ pub(super) fn parse(app: &App, message: &str, client: &ClientInfo) -> ClientActi
             None => invalid("pusher:subscribe needs data with the channel".to_owned()),
         },
         "pusher:unsubscribe" => match parse_data::<UnsubscribeData>(parsed.data) {
-            // The user's own channel stays as long as the client.
+            // The user's own channel stays subscribed until the client disconnects.
             Some(data) if data.channel.starts_with(USER_CHANNEL_PREFIX) => {
                 ClientAction::Reply(Vec::new())
             }
@@ -123,14 +123,14 @@ fn invalid(reason: String) -> ClientAction {
     ClientAction::Refuse { cause: Cause::Command, reply: command_error(&reason), detail: reason }
 }
 
-/// The data of an event of the protocol, which some clients put into a text.
+/// Parses the data of a protocol event. Some clients send it as a JSON-encoded string.
 fn parse_data<T: DeserializeOwned>(data: Option<&RawValue>) -> Option<T> {
     let data = data?.get();
     let unquoted = serde_json::from_str::<String>(data);
     serde_json::from_str(unquoted.as_deref().unwrap_or(data)).ok()
 }
 
-/// An id that may be a number. 7 and "7" are one user.
+/// Parses a user ID, which may be a number: 7 and "7" are the same user.
 fn parse_user_id(raw: &RawValue) -> Option<String> {
     let id = serde_json::from_str::<String>(raw.get()).ok();
     let is_number = raw.get().bytes().all(|byte| byte.is_ascii_digit());
@@ -141,10 +141,11 @@ fn parse_user_id(raw: &RawValue) -> Option<String> {
 fn subscribe(app: &App, data: &SubscribeData, client: &ClientInfo) -> ClientAction {
     let name = &*data.channel;
     if let Some(user) = name.strip_prefix(USER_CHANNEL_PREFIX) {
-        // Signing in has begun it.
+        // Signing in has already subscribed the client.
         let is_own = !user.is_empty() && app.user_id(&client.user) == Some(user);
         let refused = || {
-            let reason = "only a client that has signed in as this user may have the channel";
+            let reason =
+                "only a client that has signed in as this user may subscribe to the channel";
             refuse(name, SubscribeError::new(Cause::Permission, reason))
         };
         return if is_own {
@@ -164,7 +165,7 @@ fn refuse(name: &str, SubscribeError { cause, status, reason }: SubscribeError) 
     ClientAction::Refuse { cause, detail: format!("{}: {reason}", truncate(name)), reply: answer }
 }
 
-/// The channel that a client wants, if it may have it.
+/// Validates and authorizes a subscription.
 fn authorize(
     app: &App,
     SubscribeData { channel: name, auth, channel_data }: &SubscribeData,
@@ -185,7 +186,7 @@ fn authorize(
         let data = member.map(|data| format!(":{data}")).unwrap_or_default();
         let string_to_sign = format!("{}:{name}{data}", socket_id(client.client));
         if !app.verify_auth(&string_to_sign, auth.as_deref().unwrap_or_default()) {
-            let reason = "the signature is missing or wrong: the application and this server need the same key and secret";
+            let reason = "the signature is missing or invalid: the application and this server need the same key and secret";
             return Err(SubscribeError::new(Cause::App, reason));
         }
     }
@@ -207,11 +208,11 @@ fn authorize(
     })
 }
 
-/// The id of a member, and the JSON that others see.
+/// Parses a member's ID and the JSON that other members see.
 fn parse_member(channel_data: &str) -> Option<(String, Bytes)> {
     let data: ChannelData<'_> = serde_json::from_str(channel_data).ok()?;
     let info = data.user_info.map(RawValue::get).filter(|info| *info != "null").unwrap_or_default();
-    // Line feeds would end a message.
+    // A newline would terminate the message.
     let info = info.replace(['\n', '\r'], " ");
     // Clients with other SDKs parse it, too.
     let is_valid = info.len() <= USER_INFO_BYTES_MAX && payload::check(&info).is_ok();
@@ -241,7 +242,7 @@ fn sign_in(
     }
 }
 
-/// An event for the others in a channel.
+/// Handles a client event, which goes to the channel's other subscribers.
 fn client_event(
     app: &App,
     ClientMessage { event, data, channel }: &ClientMessage<'_>,
@@ -253,16 +254,16 @@ fn client_event(
         detail: format!("{}: {reason}", truncate(name)),
     };
     if !app.client_events {
-        return denied("events of clients are switched off: client_events isn't set for this app");
+        return denied("client events are disabled: client_events isn't set for this app");
     }
     if !ChannelKind::from_name(name).needs_auth || name.starts_with("private-encrypted-") {
         return denied("clients can send events to private and presence channels only");
     }
     if event.len() > EVENT_NAME_BYTES_MAX {
-        return invalid(format!("the name of an event has at most {EVENT_NAME_BYTES_MAX} bytes"));
+        return invalid(format!("an event name may have at most {EVENT_NAME_BYTES_MAX} bytes"));
     }
     let data = data.map_or("null", RawValue::get);
-    // A text stays as it is. Anything else goes out as JSON in a text.
+    // A string is passed on unchanged. Any other value is sent as a JSON-encoded string.
     let text = serde_json::from_str::<String>(data);
     let TaggedData { data, tags } = TaggedData::new(event, text.as_deref().unwrap_or(data));
     match app.channel(name) {

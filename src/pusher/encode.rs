@@ -1,4 +1,4 @@
-//! Writes the messages to clients. `data` is JSON inside a text, except in answers that concern one client alone.
+//! Encodes messages to Pusher clients. `data` is a JSON-encoded string, except in replies that concern only one client.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::protocol::codes::{DisconnectCode, ErrorCode};
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
-/// Clients that have heard nothing for so much longer than the pause between pings ask whether the node is there.
+/// A client that receives nothing for the ping interval plus this margin sends its own ping.
 const ACTIVITY_MARGIN: Duration = Duration::from_secs(5);
-/// The codes of `pusher:error`. Clients stay away for good after 4000 to 4099, and come back at once after 4200 to 4299.
+/// The codes of `pusher:error`. Clients never reconnect after 4000 to 4099, and reconnect at once after 4200 to 4299.
 pub(super) const UNKNOWN_APP: u16 = 4001;
 const OVER_QUOTA: u16 = 4004;
 pub(super) const UNAUTHORIZED: u16 = 4009;
 const RECONNECT: u16 = 4200;
 const NO_PONG: u16 = 4201;
 const COMMAND_FAILED: u16 = 4301;
-/// Clients stay away after a close with these.
+/// Clients don't reconnect after a close with these codes.
 const TERMINAL_CODES: std::ops::Range<u16> = 4000..4100;
 
 /// A message to a client.
@@ -40,7 +40,7 @@ struct PusherEvent<'a> {
 
 impl PusherEvent<'_> {
     fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("texts can always be written")
+        serde_json::to_vec(self).expect("strings always serialize")
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn pong() -> Vec<u8> {
     PusherEvent { event: "pusher:pong", channel: None, data: "{}", user_id: None }.to_json()
 }
 
-/// The answer to something that wasn't done. The connection stays.
+/// The reply to a failed command. The connection stays open.
 pub(super) fn command_error(reason: &str) -> Vec<u8> {
     error(COMMAND_FAILED, reason)
 }
@@ -72,7 +72,7 @@ fn error(code: u16, message: &str) -> Vec<u8> {
         .into_bytes()
 }
 
-/// The answer to a client that doesn't get a subscription.
+/// The reply to a refused subscription.
 pub(super) fn subscription_error(channel: &str, status: u16, reason: &str) -> Vec<u8> {
     let error_type = if status == 401 { "AuthError" } else { "SubscriptionError" };
     json!({
@@ -84,7 +84,7 @@ pub(super) fn subscription_error(channel: &str, status: u16, reason: &str) -> Ve
     .into_bytes()
 }
 
-/// The HTTP status that tells clients of an error.
+/// The HTTP status that represents an error to clients.
 pub(super) fn http_status(code: ErrorCode) -> u16 {
     match code {
         ErrorCode::PermissionDenied | ErrorCode::Unauthorized => 403,
@@ -101,7 +101,7 @@ pub(super) fn signin_success(user_data: &str) -> Vec<u8> {
         .into_bytes()
 }
 
-/// The beginning of a subscription, and whether the last event is missing that the client wants.
+/// The confirmation of a subscription, plus a cache miss if a cache channel has no last event.
 pub(super) fn subscription_succeeded(name: &str, last: Option<&[Publication]>) -> Vec<u8> {
     let kind = ChannelKind::from_name(name);
     let mut bytes = Vec::new();
@@ -117,7 +117,7 @@ pub(super) fn subscription_succeeded(name: &str, last: Option<&[Publication]>) -
     bytes
 }
 
-/// The JSON about a user that others see.
+/// The JSON about a user that other members see.
 fn user_info(info: &ClientInfo) -> &RawValue {
     let json = [&info.chan_info, &info.conn_info].into_iter().find(|info| !info.is_empty());
     let json = json.and_then(|info| serde_json::from_slice(info).ok());
@@ -136,7 +136,7 @@ struct MemberHash<'a> {
     hash: BTreeMap<&'a str, &'a RawValue>,
 }
 
-/// The beginning of a subscription to a channel with members: the users of the app who are there.
+/// The confirmation of a subscription to a presence channel. It lists the app's users who are present.
 pub(super) fn presence_subscription_succeeded(
     app: &App,
     channel: &str,
@@ -150,7 +150,7 @@ pub(super) fn presence_subscription_succeeded(
     channel_event("pusher_internal:subscription_succeeded", &name, &data).to_json()
 }
 
-/// The words for a push; empty if there are none.
+/// Encodes a push; empty if Pusher has no equivalent.
 pub(super) fn push(app: &App, push: &Push<'_>) -> Vec<u8> {
     match push {
         Push::Publication { channel, publication } => publication_event(app, channel, publication),
@@ -160,7 +160,7 @@ pub(super) fn push(app: &App, push: &Push<'_>) -> Vec<u8> {
     }
 }
 
-/// Its `user_info` goes on as it came: not all JSON can be read into a value and written again.
+/// `user_info` is passed through verbatim, because not all JSON survives parsing and serializing.
 #[derive(Serialize)]
 struct MemberData<'a> {
     user_id: &'a str,
@@ -168,7 +168,7 @@ struct MemberData<'a> {
     user_info: Option<&'a RawValue>,
 }
 
-/// A member who has come, or has left.
+/// The event for a member who joined or left.
 fn member_event(app: &App, channel: &str, info: &ClientInfo, joined: bool) -> Vec<u8> {
     let name = app.pusher_name(channel).filter(|name| ChannelKind::from_name(name).is_presence);
     let Some((name, user_id)) = name.zip(app.user_id(&info.user)) else { return Vec::new() };
@@ -186,13 +186,13 @@ fn publication_event(app: &App, channel: &str, publication: &PublicationFields<'
     PusherEvent { event, channel: Some(&name), data: &data, user_id }.to_json()
 }
 
-/// The id of the client's user who has sent an event, as members of a channel know it.
+/// The user ID of an event's sender, as the members of a presence channel see it.
 pub(super) fn sender_id<'a>(app: &App, name: &str, message: &'a Message) -> Option<&'a str> {
     let info = message.info.as_ref().filter(|_| ChannelKind::from_name(name).is_presence)?;
     app.user_id(&info.user)
 }
 
-/// The end of a connection in the codes that clients know, with a message where they stay away for good.
+/// Maps a close reason to a Pusher close code. Also returns an error message if the client won't reconnect.
 pub(super) fn close(close_reason: &CloseReason) -> (Vec<u8>, u16) {
     let code = match close_reason.code {
         code if code == DisconnectCode::Shutdown.code() => RECONNECT,
@@ -207,7 +207,7 @@ pub(super) fn close(close_reason: &CloseReason) -> (Vec<u8>, u16) {
     (bytes, code)
 }
 
-/// A text for a log or an answer that quotes somebody.
+/// Truncates untrusted input that is quoted in a log or a reply.
 pub(super) fn truncate(text: &str) -> Cow<'_, str> {
     match text.char_indices().nth(100) {
         Some((end, _)) => format!("{}…", &text[..end]).into(),

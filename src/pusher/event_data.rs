@@ -1,5 +1,5 @@
-//! The content of events. Applications send a text, which is nearly always JSON. The cluster carries JSON, so that clients
-//! with other SDKs see plain payloads, and notes where it was another text.
+//! Maps Pusher events to publications and back. An event's data is a string, which nearly always contains JSON. The
+//! cluster stores it as JSON, so that clients with other SDKs see ordinary payloads. A tag marks data that wasn't JSON.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -9,27 +9,27 @@ use crate::protocol::ids::ClientId;
 use crate::protocol::message::Message;
 use crate::protocol::payload;
 
-/// The tag that has the event's name.
+/// The tag with the event's name.
 const EVENT_TAG: &str = "event";
-/// The tag of data that isn't JSON, but a text.
+/// The tag that marks data as a plain string instead of JSON.
 const TEXT_TAG: &str = "text";
-/// The tag that has the `socket_id` of the connection that doesn't get the event.
+/// The tag with the `socket_id` of the connection that is excluded from the event.
 const EXCEPT_TAG: &str = "except";
-/// The name of publications that came without one.
+/// The event name of publications without one.
 const DEFAULT_EVENT: &str = "message";
-/// The names of events of clients begin so.
+/// The prefix of the names of client events.
 pub(super) const CLIENT_EVENT_PREFIX: &str = "client-";
 
-/// An event on its way into the cluster.
+/// An event, converted to the payload and tags of a publication.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TaggedData {
-    /// JSON.
+    /// The payload as JSON.
     pub(super) data: String,
     pub(super) tags: BTreeMap<String, String>,
 }
 
 impl TaggedData {
-    /// The event of this name with data that is a text.
+    /// Converts the event with this name and data.
     pub(super) fn new(event: &str, text: &str) -> Self {
         let mut tags = BTreeMap::from([(EVENT_TAG.to_owned(), event.to_owned())]);
         let is_json = serde_json::from_str::<&RawValue>(text).is_ok_and(|json| json.get() == text)
@@ -43,19 +43,19 @@ impl TaggedData {
         Self { data, tags }
     }
 
-    /// The same event for all but one connection.
+    /// Excludes one connection from the event.
     pub(super) fn excluding(mut self, socket_id: Option<&str>) -> Self {
         self.tags.extend(socket_id.map(|id| (EXCEPT_TAG.to_owned(), id.to_owned())));
         self
     }
 }
 
-/// The name of the event that a publication is.
+/// The event name of a publication.
 pub(super) fn event_name(message: &Message) -> &str {
     message.tags.get(EVENT_TAG).map_or(DEFAULT_EVENT, String::as_str)
 }
 
-/// The data of an event as its sender wrote it.
+/// The data of an event, as its sender wrote it.
 pub(super) fn data_string(message: &Message) -> Cow<'_, str> {
     let json = str::from_utf8(&message.data).unwrap_or("null").trim_ascii();
     let is_text = message.tags.contains_key(TEXT_TAG);
@@ -63,7 +63,8 @@ pub(super) fn data_string(message: &Message) -> Cow<'_, str> {
     text.map_or(Cow::Borrowed(json), Cow::Owned)
 }
 
-/// The connection that doesn't get a publication: the one that the application names, or the client that has published it.
+/// The connection that is excluded from a publication: the one that the application names, or the client that published
+/// it.
 pub(super) fn excluded_client(message: &Message) -> Option<ClientId> {
     if let Some(id) = message.tags.get(EXCEPT_TAG) {
         return parse_socket_id(id);
@@ -73,12 +74,12 @@ pub(super) fn excluded_client(message: &Message) -> Option<ClientId> {
     info.map(|info| info.client)
 }
 
-/// The id of a connection as clients and applications know it: two numbers.
+/// Formats a connection's ID as a Pusher socket ID: two numbers separated by a dot.
 pub(super) fn socket_id(ClientId(id): ClientId) -> String {
     format!("{}.{}", (id >> 64) as u64, id as u64)
 }
 
-/// The connection with such an id; `None` if no connection can have it.
+/// Parses a socket ID; `None` if it is invalid.
 pub(super) fn parse_socket_id(socket_id: &str) -> Option<ClientId> {
     let number = |digits: &str| {
         let are_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -108,7 +109,10 @@ mod tests {
             assert_eq!(!tagged.tags.contains_key(TEXT_TAG), is_json, "{text}");
         }
         let deep = format!("{}{}", "[".repeat(500), "]".repeat(500));
-        assert!(TaggedData::new("e", &deep).tags.contains_key(TEXT_TAG), "no parser fails");
+        assert!(
+            TaggedData::new("e", &deep).tags.contains_key(TEXT_TAG),
+            "deep nesting must not reach other parsers"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The requests of services: events, channels and their members, and the end of connections. Each becomes a call of the
-//! server API.
+//! Pusher's HTTP API for backends: trigger events, query channels and their members, and terminate connections. Each
+//! request becomes calls to the server API.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,23 +31,23 @@ use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::time;
 
-/// The name of these callers in metrics.
+/// The label of these callers in metrics.
 const CALLER: &str = "pusher";
-/// Channels of one event, and events of one batch.
+/// Maximum number of channels per event, and of events per batch.
 const CHANNELS_MAX: usize = 100;
 const BATCH_MAX: usize = 10;
-/// Channels about which the cluster is asked at the same time, and how long a service waits for the facts about all.
+/// How many channels are queried concurrently, and the timeout for all queries of a request.
 const QUERY_CONCURRENCY: usize = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The parts that answer services.
+/// The shared state of the handlers.
 #[derive(Clone)]
 struct ApiState {
     apps: Arc<Apps>,
     api: Arc<Api>,
 }
 
-/// The routes for services.
+/// The routes of Pusher's HTTP API.
 pub fn routes(apps: Arc<Apps>, api: Arc<Api>) -> Router {
     Router::new()
         .route("/apps/{id}/events", post(events))
@@ -56,12 +56,12 @@ pub fn routes(apps: Arc<Apps>, api: Arc<Api>) -> Router {
         .route("/apps/{id}/channels/{name}", get(channel))
         .route("/apps/{id}/channels/{name}/users", get(users))
         .route("/apps/{id}/users/{user}/terminate_connections", post(terminate))
-        // The library for Python leaves the app out.
+        // The Python library omits the app.
         .route("/users/{user}/terminate_connections", post(terminate))
         .with_state(ApiState { apps, api })
 }
 
-/// An answer that says why something wasn't done.
+/// An error response: its status and message.
 struct HttpError(StatusCode, String);
 
 impl IntoResponse for HttpError {
@@ -92,7 +92,7 @@ fn json_response(body: &Value) -> HttpResult {
     Ok(([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response())
 }
 
-/// A service whose signature is right.
+/// A request with a valid signature.
 struct AuthenticatedRequest {
     app: Arc<App>,
     api: Arc<Api>,
@@ -100,7 +100,7 @@ struct AuthenticatedRequest {
     parameters: BTreeMap<String, String>,
 }
 
-/// The numbers of a channel that a service may ask for.
+/// The channel attributes that a request asks for in `info`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct InfoFields {
     user_count: bool,
@@ -108,14 +108,14 @@ struct InfoFields {
     cache: bool,
 }
 
-/// A channel about which a service asks.
+/// A query for the attributes of one channel.
 struct ChannelQuery<'a> {
     name: &'a str,
     fields: InfoFields,
 }
 
 impl ChannelQuery<'_> {
-    /// The same without what there isn't in this kind of channel.
+    /// The same query without the attributes that this kind of channel doesn't have.
     fn applicable(&self) -> Self {
         let users = self.fields.user_count && ChannelKind::from_name(self.name).is_presence;
         Self { fields: InfoFields { user_count: users, ..self.fields }, ..*self }
@@ -133,7 +133,7 @@ impl InfoFields {
                 "cache" => fields.cache = true,
                 _ => {
                     return Err(bad_request(
-                        "info may have user_count, subscription_count and cache",
+                        "info may only contain user_count, subscription_count and cache",
                     ));
                 }
             }
@@ -143,7 +143,7 @@ impl InfoFields {
 }
 
 impl ApiState {
-    /// Finds out who asks. `id`: the app that the path names.
+    /// Reads the body and verifies the signature. `id` is the app ID in the path.
     async fn authenticate(
         self,
         id: Option<&str>,
@@ -165,7 +165,7 @@ impl ApiState {
 impl AuthenticatedRequest {
     fn parse_body<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| bad_request(format!("the body: {error}")))
+            .map_err(|error| bad_request(format!("invalid body: {error}")))
     }
 
     async fn call<T: DeserializeOwned>(
@@ -181,10 +181,10 @@ impl AuthenticatedRequest {
         serde_json::from_str(result.get()).map_err(internal_error)
     }
 
-    /// The channel that a service means, which may be that of a user.
+    /// Maps a Pusher channel name, which may be a user channel, to the cluster's channel.
     fn channel(&self, name: &str) -> Result<String, HttpError> {
         let channel = match name.strip_prefix(USER_CHANNEL_PREFIX) {
-            Some("") => return Err(bad_request("the id of the user is missing")),
+            Some("") => return Err(bad_request("the user ID is missing")),
             Some(user) => {
                 Channel::inbox(&self.app.cluster_user(user)).map_err(|error| error.to_string())
             }
@@ -193,8 +193,8 @@ impl AuthenticatedRequest {
         channel.map(|channel| channel.to_string()).map_err(bad_request)
     }
 
-    /// The call that publishes an event. Nothing is published yet, so a service can correct what is refused here and send
-    /// all of its request again.
+    /// Validates an event and builds the call that publishes it. Nothing is published yet, so after an error the
+    /// backend can correct its request and resend all of it.
     fn prepare_broadcast(&self, event: &EventBody) -> Result<BroadcastParams, HttpError> {
         let names: Vec<&String> = event.channels.iter().chain(&event.channel).collect();
         if names.is_empty() || names.len() > CHANNELS_MAX {
@@ -204,7 +204,7 @@ impl AuthenticatedRequest {
         let is_reserved = name.starts_with("pusher:") || name.starts_with("pusher_internal:");
         if !(1..=EVENT_NAME_BYTES_MAX).contains(&length) || is_reserved {
             return Err(bad_request(format!(
-                "the name of an event has 1 to {EVENT_NAME_BYTES_MAX} bytes, and doesn't begin with pusher:"
+                "an event name must have 1 to {EVENT_NAME_BYTES_MAX} bytes and must not start with pusher:"
             )));
         }
         let socket_id = event.socket_id.as_deref().filter(|id| !id.is_empty());
@@ -235,7 +235,7 @@ impl AuthenticatedRequest {
         }
     }
 
-    /// The channels whose names match, with their subscribers.
+    /// The occupied channels that match a pattern, with their numbers of subscribers.
     async fn occupied_channels(&self, pattern: String) -> Result<BTreeMap<String, u64>, HttpError> {
         let ChannelsResult { channels } =
             self.call("channels", &json!({ "pattern": pattern })).await?;
@@ -247,14 +247,14 @@ impl AuthenticatedRequest {
 
     async fn user_count(&self, name: &str) -> Result<u64, HttpError> {
         if !ChannelKind::from_name(name).is_presence {
-            return Err(bad_request("user_count is there for presence channels only"));
+            return Err(bad_request("user_count is only available for presence channels"));
         }
         let params = json!({ "channel": self.channel(name)? });
         let PresenceStatsResult { num_users } = self.call("presence_stats", &params).await?;
         Ok(num_users)
     }
 
-    /// The facts that a service wants to know about a channel.
+    /// Queries the requested attributes of a channel.
     async fn channel_info(&self, name: &str, fields: InfoFields) -> Result<Value, HttpError> {
         let mut info = json!({});
         if fields.user_count {
@@ -273,7 +273,7 @@ impl AuthenticatedRequest {
         Ok(info)
     }
 
-    /// The facts about several channels, in their order.
+    /// Queries the attributes of several channels, in order.
     async fn channel_infos(&self, queries: &[ChannelQuery<'_>]) -> Result<Vec<Value>, HttpError> {
         let all = async {
             let mut infos = Vec::with_capacity(queries.len());
@@ -286,13 +286,13 @@ impl AuthenticatedRequest {
             Ok(infos)
         };
         timeout(QUERY_TIMEOUT, all).await.unwrap_or_else(|_| {
-            let reason = "the answer takes too long: ask about fewer channels";
+            let reason = "the query timed out: request fewer channels";
             Err(HttpError(StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()))
         })
     }
 
-    /// The same behind events that are published. Without an answer, nothing is told of the channels: after an error, the
-    /// service would send its events again.
+    /// The same after events were published. On failure the attributes are empty, because an error would make the
+    /// backend send its events again.
     async fn channel_infos_after_publish(&self, queries: &[ChannelQuery<'_>]) -> Vec<Value> {
         let queries: Vec<_> = queries.iter().map(ChannelQuery::applicable).collect();
         self.channel_infos(&queries).await.unwrap_or_else(|_| vec![json!({}); queries.len()])
@@ -327,7 +327,7 @@ async fn batch(
     let caller = state.authenticate(Some(&id), request).await?;
     let BatchBody { batch } = caller.parse_body()?;
     if batch.len() > BATCH_MAX {
-        return Err(bad_request(format!("a batch may have {BATCH_MAX} events")));
+        return Err(bad_request(format!("a batch may have at most {BATCH_MAX} events")));
     }
     let prepare = |event: &EventBody| {
         Ok((caller.prepare_broadcast(event)?, InfoFields::parse(event.info.as_deref())?))
@@ -357,7 +357,9 @@ async fn channels(
         return Err(bad_request("user_count needs filter_by_prefix=presence-"));
     }
     if prefix.len() > NAME_BYTES_MAX {
-        return Err(bad_request(format!("filter_by_prefix may have {NAME_BYTES_MAX} bytes")));
+        return Err(bad_request(format!(
+            "filter_by_prefix may have at most {NAME_BYTES_MAX} bytes"
+        )));
     }
     let pattern = format!("{}*", escape(&caller.app.prefixed(prefix)));
     let occupied = caller.occupied_channels(pattern).await?;
@@ -405,7 +407,7 @@ async fn users(
 }
 
 async fn terminate(State(state): State<ApiState>, uri: Uri, request: Request) -> HttpResult {
-    // The path has the app in front, or not.
+    // The path may or may not begin with the app.
     let parts: Vec<_> = uri.path().trim_matches('/').split('/').collect();
     let id = if parts.len() == 5 { Some(parts[1]) } else { None };
     let user = parts.iter().rev().nth(1).copied().unwrap_or_default();

@@ -1,13 +1,12 @@
-//! Clients and services that speak Pusher: pusher-js, Laravel Echo, and the libraries of many languages. An app's channels
-//! are those of a namespace, so that clients with other SDKs can share them. The gateway has the connections, and the server
-//! API does what services want. This part translates.
+//! The Pusher protocol, for clients and backends: pusher-js, Laravel Echo, and the server libraries of many languages.
+//! An app's channels are those of a namespace, so clients with other SDKs can share them. The gateway manages the
+//! connections, and the server API executes the backends' requests. This module only translates.
 //!
-//! - [`App`]: keys, signatures, and names.
-//! - `decode` reads what clients send, and `encode` writes what they get.
-//! - [`PusherFormat`] tell an application what happens in its channels.
-//! - `service` answers the requests of services, `request` checks who has signed them, and `schema` has
-//!   their JSON.
-//! - `event_data`: the data of events.
+//! - [`App`]: keys, signatures and name mapping.
+//! - `decode` parses client messages, and `encode` builds the messages to clients.
+//! - [`PusherFormat`] notify an application of what happens in its channels.
+//! - `http_api` serves Pusher's HTTP API, `auth` verifies its request signatures, and `schema` has its JSON types.
+//! - `event_data`: the mapping between events and publications.
 mod app;
 mod auth;
 mod decode;
@@ -45,7 +44,7 @@ pub use webhooks::{PusherFormat, WebhookKinds};
 pub struct Apps(Vec<Arc<App>>);
 
 impl Apps {
-    /// These apps; `None` if there are none.
+    /// Collects the apps; `None` if there are none.
     pub fn new(apps: impl Iterator<Item = App>) -> Option<Arc<Self>> {
         let apps: Vec<_> = apps.map(Arc::new).collect();
         (!apps.is_empty()).then(|| Arc::new(Self(apps)))
@@ -56,7 +55,7 @@ impl Apps {
     }
 }
 
-/// The parameters with which libraries introduce themselves. Some send none.
+/// The query parameters that identify a client library. Some libraries send none.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct LibraryInfo {
@@ -79,7 +78,7 @@ impl DialectAcceptor for Apps {
             Rejection { cause: Cause::App, close: CloseReason { code: UNKNOWN_APP, reason } }
         });
         DialectHandshake {
-            // All write the end of a connection in the same words.
+            // All apps encode a close in the same way, so any app can refuse an unknown key.
             dialect: app.unwrap_or(&self.0[0]).clone(),
             app_name: format!("pusher {}", library.client).trim_end().into(),
             app_version: library.version.into(),
@@ -112,7 +111,7 @@ impl Dialect for App {
     }
 
     fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8> {
-        // The client asks for its user's channel only when it has signed in, and is answered then.
+        // The client subscribes to its user channel only after signing in, and gets the confirmation then.
         let name = self.pusher_name(channel).filter(|name| !name.starts_with('#'));
         let Some(name) = name else { return Vec::new() };
         if ChannelKind::from_name(&name).is_cache && last.is_some_and(<[_]>::is_empty) {

@@ -1,11 +1,11 @@
-//! The shapes of the JSON that services send, and of the answers of the server API.
+//! JSON types: the request bodies of Pusher's HTTP API, and the parameters and results of the server API.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// An event for some channels.
+/// An event for one or more channels.
 #[derive(Deserialize)]
 pub(super) struct EventBody {
     pub(super) name: String,
@@ -20,7 +20,7 @@ pub(super) struct EventBody {
     pub(super) info: Option<String>,
 }
 
-/// Several events.
+/// A batch of events.
 #[derive(Deserialize)]
 pub(super) struct BatchBody {
     pub(super) batch: Vec<EventBody>,
@@ -32,7 +32,7 @@ pub(super) struct ChannelsResult {
     pub(super) channels: BTreeMap<String, ClientCount>,
 }
 
-/// A channel with its subscribers.
+/// The number of subscribers of a channel.
 #[derive(Deserialize)]
 pub(super) struct ClientCount {
     pub(super) num_clients: u64,
@@ -50,13 +50,13 @@ pub(super) struct PresenceResult {
     pub(super) presence: BTreeMap<String, PresenceEntry>,
 }
 
-/// One client.
+/// One entry of `presence`.
 #[derive(Deserialize)]
 pub(super) struct PresenceEntry {
     pub(super) user: String,
 }
 
-/// Its data goes on as it came.
+/// Parameters of `broadcast`. `data` is passed through verbatim.
 #[derive(Serialize)]
 pub(super) struct BroadcastParams {
     pub(super) channels: Vec<String>,
@@ -76,7 +76,7 @@ pub(super) struct BroadcastResponse {
     pub(super) error: Option<BroadcastError>,
 }
 
-/// The error, if there is one.
+/// The error for one channel.
 #[derive(Deserialize)]
 pub(super) struct BroadcastError {
     pub(super) code: u32,

@@ -1,4 +1,4 @@
-//! Clients of Pusher at a gateway whose cores are fake.
+//! Tests Pusher clients against a gateway with fake state machines.
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ fn auth_for(text: &str) -> String {
     format!("key-1:{}", app().sign(text.as_bytes()))
 }
 
-/// An event that clients get, and what its data says.
+/// Reads the next event and returns its name and parsed data.
 async fn next_event(client: &mut Client) -> (String, Value) {
     let message = client.message().await;
     let data = match &message["data"] {
@@ -40,7 +40,7 @@ async fn next_event(client: &mut Client) -> (String, Value) {
     (message["event"].as_str().expect("a name").to_owned(), data)
 }
 
-/// A client that has come, and its `socket_id`.
+/// Connects a client and returns it with its `socket_id`.
 async fn connect(harness: &Harness) -> (Client, String) {
     let (response, mut client) =
         harness.handshake_at("/app/key-1", "?protocol=7&client=js", "").await;
@@ -167,7 +167,7 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
             (confirmation, next_event(&mut client).await)
         };
         let core_task = async {
-            // Two questions for the subscription with its last event, and one for the members.
+            // The subscription and its last event take two requests, and the member list takes one.
             for request in 0..3 {
                 while harness.core.stalled_count() == 0 {
                     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -191,7 +191,7 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cache_channel_delivers_its_last_event_even_if_its_owner_was_not_ready() {
-    // One question finds out where the channel is, and the next one brings the event.
+    // The first request reads the channel's position, and the second one fetches the event.
     for failing in 0..2 {
         run(pusher_config(), async |harness| {
             let name = "app:cache-a";
@@ -213,7 +213,7 @@ async fn a_cache_channel_delivers_its_last_event_even_if_its_owner_was_not_ready
             };
             let (confirmation, ()) =
                 tokio::join!(subscribe(&mut client, &socket_id, "cache-a", None), core_task);
-            assert_eq!(confirmation.0, SUBSCRIBED, "question {failing} failed");
+            assert_eq!(confirmation.0, SUBSCRIBED, "request {failing} failed");
             assert_eq!(next_event(&mut client).await, ("last".to_owned(), json!(1)));
         })
         .await;
@@ -227,7 +227,7 @@ async fn a_new_secret_applies_to_connected_clients() {
         assert_eq!(subscribe(&mut client, &socket_id, "private-a", None).await.0, SUBSCRIBED);
         let mut next = pusher_config();
         next.dialect_acceptor = Some(Arc::new(Apps(vec![Arc::new(app_with("secret-2"))])));
-        harness.gateway.reload(next).await.expect("sound");
+        harness.gateway.reload(next).await.expect("a valid configuration");
         let (refused, data) = subscribe(&mut client, &socket_id, "private-b", None).await;
         assert_eq!((&*refused, &data["status"]), ("pusher:subscription_error", &json!(401)));
     })
@@ -241,7 +241,7 @@ async fn signed_subscriptions_skip_the_subscribe_hook() {
     let hooks = r#"[{ name = "decides", url = "http://127.0.0.1:1/" }]"#;
     let all =
         Config { hooks: HookList::read(Raw::Text(hooks)).expect("a hook"), ..Config::default() };
-    config.hooks = Hooks::new(&all, &HookStats::default()).expect("sound");
+    config.hooks = Hooks::new(&all, &HookStats::default()).expect("a valid configuration");
     let namespace = config.channels.namespaces.get_mut("app").expect("a namespace");
     namespace.subscribe_hook = hook;
     run(config, async |harness| {

@@ -1,5 +1,5 @@
-//! Webhooks: tell an application what happens in its channels, in Pusher's form. The application knows by a signature that
-//! a request is from here.
+//! Webhooks in Pusher's format: they notify an application of what happens in its channels. A signature proves that a
+//! request comes from this cluster.
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -17,22 +17,22 @@ use crate::protocol::message::Message;
 const KEY: HeaderName = HeaderName::from_static("x-pusher-key");
 const SIGNATURE: HeaderName = HeaderName::from_static("x-pusher-signature");
 
-/// The names of events about channels that are occupied or vacated, and about users who come and leave. webman has others.
+/// The event names for occupied and vacated channels, and for added and removed members. webman uses other names.
 const NAMES: [&str; 4] = ["channel_occupied", "channel_vacated", "member_added", "member_removed"];
 const WEBMAN_NAMES: [&str; 4] = ["channel_added", "channel_removed", "user_added", "user_removed"];
 
-/// The webhooks that go to one address.
+/// The kinds of webhook that go to one URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WebhookKinds {
-    /// All.
+    /// All events.
     All,
-    /// Those about users.
+    /// Only events about members.
     Users,
-    /// All but these.
+    /// All events except those about members.
     Channels,
 }
 
-/// See the module.
+/// Encodes and signs the webhooks of one app.
 #[derive(Debug)]
 pub struct PusherFormat {
     app: Arc<App>,
@@ -41,7 +41,7 @@ pub struct PusherFormat {
 }
 
 impl PusherFormat {
-    /// Webhooks about the channels of an app. `webman`: with the names that webman gives them.
+    /// Creates the format for an app's webhooks. `webman` selects webman's event names.
     pub fn new(app: Arc<App>, kinds: WebhookKinds, webman: bool) -> Self {
         Self { app, kinds, names: if webman { WEBMAN_NAMES } else { NAMES } }
     }
@@ -83,19 +83,19 @@ impl WebhookFormat for PusherFormat {
         let body = [format!("{{\"time_ms\":{now_ms},").as_bytes(), rest].concat();
         let signed = [(KEY, self.app.key.clone()), (SIGNATURE, self.app.sign(&body))];
         let headers = signed.into_iter().filter_map(|(name, value)| {
-            // The configuration has checked the key.
+            // The key was validated with the configuration.
             Some((name, HeaderValue::try_from(value).ok()?))
         });
         (body.into(), headers.collect())
     }
 }
 
-/// A client was told that a cache channel has no event yet.
+/// The event for a client that subscribed to an empty cache channel.
 pub(super) fn cache_miss(channel: &str) -> LocalEvent {
     local_event("cache_miss", json!({ "name": "cache_miss", "channel": channel }))
 }
 
-/// A client has sent an event to the others in a channel.
+/// The event for a client that sent an event to the others in a channel.
 pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> LocalEvent {
     let mut body = json!({
         "name": "client_event",

@@ -1,5 +1,5 @@
-//! Reads files that an operator names. A pipe or a device in the place of a file could keep the reader waiting for ever,
-//! without a word. [`text`] reads them as people and editors save them.
+//! Reads files at paths that an operator configures, with a size limit and a timeout. A pipe or a device at such a path
+//! could otherwise block the reader forever, with no error. [`text`] decodes text files as editors save them.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -15,23 +15,24 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-/// How long a pipe may give nothing: behind it may be a program that asks for a password.
+/// How long a pipe may be idle. The program that writes to it may be prompting for a password.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens a file as the options say, and refuses what isn't one.
+/// Opens a file with the given options, and refuses anything but a regular file.
 pub fn open_file(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     match open_nonblocking(options, path) {
         Ok(file) if file.metadata()?.is_file() => Ok(file),
-        // Nobody reads the pipe that was to be written.
+        // `ENXIO` means a pipe that is opened for writing and has no reader.
         Err(error) if error.raw_os_error() != Some(Errno::NXIO.raw_os_error()) => Err(error),
         _ => Err(io::Error::new(
             ErrorKind::InvalidInput,
-            "it is a pipe, a device or a folder, not a file",
+            "it is a pipe, a device or a directory, not a file",
         )),
     }
 }
 
-/// All bytes of a file, or of a pipe such as `/dev/stdin` or `<(command)`, if they aren't more than `bytes_max`.
+/// Reads all bytes of a file, or of a pipe such as `/dev/stdin` or `<(command)`. Fails if there are more than
+/// `bytes_max`.
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     read_with_timeout(path, bytes_max, IDLE_TIMEOUT)
 }
@@ -59,19 +60,18 @@ fn read_with_timeout(path: &Path, bytes_max: u64, idle_timeout: Duration) -> io:
     }
 }
 
-/// Opens without waiting for the other end of a pipe.
+/// Opens a path without blocking on the other end of a pipe.
 fn open_nonblocking(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
 }
 
-/// Waits until a pipe has more, or has ended.
+/// Waits until a pipe has more data or is closed.
 fn wait_readable(file: &File, idle_timeout: Duration) -> io::Result<()> {
     let timeout = Timespec::try_from(idle_timeout).map_err(io::Error::other)?;
     match poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&timeout)) {
         Ok(0) => {
             let seconds = idle_timeout.as_secs();
-            let message =
-                format!("it is a pipe or a device, and nothing came from it for {seconds} s");
+            let message = format!("it is a pipe or a device, and it sent no data for {seconds} s");
             Err(io::Error::new(ErrorKind::TimedOut, message))
         }
         Ok(_) | Err(Errno::INTR) => Ok(()),
@@ -79,7 +79,7 @@ fn wait_readable(file: &File, idle_timeout: Duration) -> io::Result<()> {
     }
 }
 
-// `mknodat` makes the pipes, and macOS lacks it.
+// `mknodat` creates the pipes, and macOS doesn't have it.
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::path::PathBuf;
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn open_file_refuses_a_pipe_for_reading_and_writing() {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         let path = pipe(&dir);
         for options in [File::options().read(true), File::options().append(true)] {
             let error = open_file(options, &path).expect_err("a pipe").to_string();
@@ -110,11 +110,11 @@ mod tests {
 
     #[test]
     fn a_pipe_is_read_until_eof_and_an_idle_one_times_out() {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         let path = pipe(&dir);
-        let error =
-            read_with_timeout(&path, 9, Duration::from_millis(1)).expect_err("nobody writes");
-        assert!(error.to_string().contains("nothing came"), "{error}");
+        let error = read_with_timeout(&path, 9, Duration::from_millis(1))
+            .expect_err("the pipe has no writer");
+        assert!(error.to_string().contains("sent no data"), "{error}");
         for (text, is_accepted) in [("", false), ("two\nlines", true), ("ten bytes!", false)] {
             let write_path = path.clone();
             let writer = thread::spawn(move || std::fs::write(write_path, text));
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn reading_a_device_stops_at_the_size_limit() {
-        assert_eq!(read(Path::new("/dev/null"), 9).expect("nothing"), b"");
+        assert_eq!(read(Path::new("/dev/null"), 9).expect("an empty read"), b"");
         assert!(read(Path::new("/dev/zero"), 9).is_err());
     }
 }

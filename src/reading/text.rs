@@ -1,16 +1,16 @@
-//! Reads the text files that a configuration consists of, as people and editors save them: with or without a
-//! byte-order mark, with line ends of any kind. The command line does so at start.
+//! Reads configuration text files as editors save them: with or without a byte-order mark, and with any line endings.
+//! The CLI calls this at startup.
 use std::ops::Range;
 use std::path::Path;
 
-/// Longest configuration or secret file in bytes. It is far above any sensible length, and it also
-/// ends the reading of devices, which have no end.
+/// Maximum size of a configuration or secret file in bytes. It is far above any sensible size, and it also stops reads
+/// of endless devices.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Quotes that people copy from pages, and that no format takes as such.
+/// Typographic quotes, which people copy from web pages and which no format accepts as quotes.
 pub const CURLY_QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
 
-/// How a parser begins to say that a value is none.
+/// The prefixes of the parser's error messages about invalid values.
 const VALUE_ERROR_PREFIXES: [&str; 6] = [
     "invalid float",
     "invalid integer",
@@ -20,7 +20,7 @@ const VALUE_ERROR_PREFIXES: [&str; 6] = [
     "unexpected key or value",
 ];
 
-/// The text of a file, with `\n` for every line end; or why it can't be read.
+/// Reads a text file and normalizes its line endings to `\n`. The error says why it can't be read.
 pub fn read_text(path: &Path) -> Result<String, String> {
     let bytes = crate::read(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     decode(&bytes)
@@ -41,14 +41,17 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-/// The text of a file in UTF-16, which some editors call "Unicode", if it has a byte-order mark.
+/// Decodes a UTF-16 file, which some editors call "Unicode". It must have a byte-order mark. Returns `None` if the file
+/// isn't UTF-16.
 fn decode_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
     let from_bytes = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
-        // Every other byte is zero, as in no other text.
+        // Only UTF-16 text has a zero in every other byte.
         [0, ..] | [_, 0, ..] => {
-            return Some(Err("it is UTF-16 text without its mark: save it as UTF-8".to_owned()));
+            return Some(Err(
+                "it is UTF-16 text without a byte-order mark: save it as UTF-8".to_owned()
+            ));
         }
         _ => return None,
     };
@@ -57,24 +60,24 @@ fn decode_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
     Some(
         text.map(|text| normalize_newlines(&text))
-            .ok_or_else(|| "it is damaged UTF-16 text: save it as UTF-8".to_owned()),
+            .ok_or_else(|| "it is invalid UTF-16 text: save it as UTF-8".to_owned()),
     )
 }
 
-/// The text with `\n` for every line end.
+/// Replaces all line endings with `\n`.
 fn normalize_newlines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// A text without the quotes around it, if it has any. Some files with variables keep them.
+/// Strips the surrounding quotes from a string; `None` if it has none. Some environment files keep them.
 pub fn unquoted(text: &str) -> Option<&str> {
     let text = text.trim();
     let strip_quotes = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     strip_quotes('"').or_else(|| strip_quotes('\'')).filter(|text| !text.contains(['"', '\'']))
 }
 
-/// Says where in a text an error is, without showing the line: it may hold a secret. Text copied from a page may
-/// have curly quotes and no-break spaces, which look right; the first one on the line is named.
+/// Describes the position of an error without quoting the line, which may contain a secret. Text copied from a web page
+/// may have curly quotes and no-break spaces, which look correct; the first one on the line is reported.
 pub fn describe_position(text: &str, offset: usize) -> String {
     let (before, after) = text.split_at_checked(offset).unwrap_or((text, ""));
     let line_start = before.rfind('\n').map_or(0, |end| end + 1);
@@ -89,7 +92,7 @@ pub fn describe_position(text: &str, offset: usize) -> String {
     }
 }
 
-/// A mistake that a parser found at a place of a text, in words that name the mistake. Shows no value: it may be a
+/// Rewrites a parser's error message so that it names the actual problem. It never shows a value, which may be a
 /// secret.
 pub fn explain_parse_error(text: &str, span: Range<usize>, message: &str) -> String {
     match message {
@@ -102,7 +105,7 @@ pub fn explain_parse_error(text: &str, span: Range<usize>, message: &str) -> Str
     .unwrap_or_else(|| message.to_owned())
 }
 
-/// The advice to put quotes around the value at this place, if it has none and is neither a number nor a boolean.
+/// Returns a hint to quote the value at this offset, if it is unquoted and is neither a number nor a boolean.
 fn missing_quotes_hint(text: &str, offset: usize) -> Option<String> {
     let (before, after) = text.split_at_checked(offset)?;
     let (_, line) = before.rsplit_once('\n').unwrap_or(("", before));
@@ -117,9 +120,9 @@ fn missing_quotes_hint(text: &str, offset: usize) -> Option<String> {
         return None;
     }
     Some(match (key.trim(), before.contains('[')) {
-        ("", _) => "text needs quotes: \"…\"".to_owned(),
-        (key, true) => format!("text needs quotes: {key} = [\"…\"]"),
-        (key, false) => format!("text needs quotes: {key} = \"…\""),
+        ("", _) => "a string needs quotes: \"…\"".to_owned(),
+        (key, true) => format!("a string needs quotes: {key} = [\"…\"]"),
+        (key, false) => format!("a string needs quotes: {key} = \"…\""),
     })
 }
 
@@ -157,17 +160,17 @@ mod tests {
     fn missing_quotes_and_duplicate_keys_are_explained() {
         let explain = |text: &str| {
             let error = text.parse::<toml::Table>().expect_err(text);
-            explain_parse_error(text, error.span().expect("a place"), error.message())
+            explain_parse_error(text, error.span().expect("a span"), error.message())
         };
         for (text, expected) in [
-            ("listen = 0.0.0.0:8000", "text needs quotes: listen = \"…\""),
-            ("name = n1 # the first", "text needs quotes: name = \"…\""),
-            ("secret = abcdEFG/+=", "text needs quotes: secret = \"…\""),
-            ("client_url = http://n1:8000", "text needs quotes: client_url = \"…\""),
-            ("[session]\nttl = 5m", "text needs quotes: ttl = \"…\""),
-            ("join = [n1.example.org]", "text needs quotes: join = [\"…\"]"),
-            ("join = [\"n1\", n2]", "text needs quotes: join = [\"…\"]"),
-            ("join = [\n  n1.example.org,\n]", "text needs quotes: \"…\""),
+            ("listen = 0.0.0.0:8000", "a string needs quotes: listen = \"…\""),
+            ("name = n1 # the first", "a string needs quotes: name = \"…\""),
+            ("secret = abcdEFG/+=", "a string needs quotes: secret = \"…\""),
+            ("client_url = http://n1:8000", "a string needs quotes: client_url = \"…\""),
+            ("[session]\nttl = 5m", "a string needs quotes: ttl = \"…\""),
+            ("join = [n1.example.org]", "a string needs quotes: join = [\"…\"]"),
+            ("join = [\"n1\", n2]", "a string needs quotes: join = [\"…\"]"),
+            ("join = [\n  n1.example.org,\n]", "a string needs quotes: \"…\""),
             ("copies = 2\ncopies = 3", "duplicate key `copies`"),
             ("[client]\n[log]\n[client]", "duplicate key `client`"),
         ] {

@@ -1,4 +1,4 @@
-//! `CLIENT` and its subcommands: what a connection is called, and the list of this node's connections.
+//! `CLIENT` and its subcommands: connection names, and the list of this node's connections.
 use std::collections::BTreeSet;
 
 use super::errors::{SYNTAX, quoted};
@@ -6,10 +6,10 @@ use super::resp::{Resp, parse_integer};
 use super::session::RedisSession;
 use crate::ports::{ConnectionInfo, PortProtocol};
 
-/// Longest name of a client, of its library, and of that one's version.
+/// Maximum length of a client name, library name or library version.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
-/// What a client has said of itself.
+/// The names that a client has reported.
 #[derive(Debug, Default)]
 pub(super) struct ClientNames {
     client: String,
@@ -17,7 +17,7 @@ pub(super) struct ClientNames {
     version: String,
 }
 
-/// A name that can stand between spaces in `CLIENT LIST`.
+/// Checks that a name is safe in the space-separated output of `CLIENT LIST`.
 fn validate_name(arg: &[u8], label: &str) -> Result<String, Resp> {
     if arg.len() > NAME_BYTES_MAX {
         Err(Resp::error(format!("ERR {label} may have at most {NAME_BYTES_MAX} bytes.")))
@@ -60,7 +60,7 @@ pub(super) fn setinfo(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp
     Ok(Resp::OK)
 }
 
-/// `NO-EVICT` and `NO-TOUCH` are about eviction. The node evicts nothing, so both always hold.
+/// `NO-EVICT` and `NO-TOUCH` control eviction. The node evicts nothing, so both have no effect.
 pub(super) fn ignore_flag(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let is_valid = args[2].eq_ignore_ascii_case(b"on") || args[2].eq_ignore_ascii_case(b"off");
     is_valid.then_some(Resp::OK).ok_or(SYNTAX)

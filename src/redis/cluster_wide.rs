@@ -1,4 +1,4 @@
-//! The commands that ask all nodes: about the keys of a database, and about subscriptions.
+//! Commands that query all nodes, about the keys of a database or about subscriptions.
 use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, quoted, reply_too_large};
 use super::resp::Resp;
 use super::values::DATABASES;
@@ -7,14 +7,14 @@ use crate::bus::BusSpace;
 use crate::protocol::value::{KeySpace, ValueKey};
 use crate::store::{ClearError, Store};
 
-/// `SCAN` looks at no fewer keys: smaller pages cost the cluster as much.
+/// Minimum number of keys that `SCAN` examines. Smaller pages cost the cluster just as much.
 const PAGE_KEYS_MIN: usize = 100;
-/// And at about so many at most.
+/// Approximate maximum number of keys that `SCAN` examines.
 const PAGE_KEYS_MAX: usize = 10_000;
-/// Bytes that a name takes in an answer, beside its length.
+/// Encoding overhead per key name in a reply.
 const NAME_OVERHEAD_BYTES: usize = 8;
 
-/// A command that asks all nodes.
+/// A command that queries all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterWideCommand {
     /// `SCAN`.
@@ -23,9 +23,9 @@ pub enum ClusterWideCommand {
     Keys,
     /// `DBSIZE`.
     DbSize,
-    /// `FLUSHDB`, or `FLUSHALL`.
+    /// `FLUSHDB` or `FLUSHALL`.
     Flush {
-        /// Whether it empties all databases.
+        /// Whether all databases are flushed.
         all: bool,
     },
     /// `PUBSUB CHANNELS`.
@@ -72,7 +72,7 @@ impl ClusterWideCommand {
     }
 }
 
-/// The names of keys that fit a pattern, for an answer.
+/// Collects the key names that match a pattern, for a reply.
 struct MatchingKeys<'a> {
     pattern: &'a [u8],
     names: Vec<Resp>,
@@ -132,7 +132,7 @@ async fn keys(store: &Store, space: KeySpace, pattern: &[u8]) -> Result<Resp, Re
     }
 }
 
-/// `ASYNC` changes nothing: the keys must be gone before the answer in either case.
+/// `ASYNC` has no effect: the keys must be deleted before the reply in either mode.
 async fn flush(
     store: &Store,
     databases: std::ops::Range<u8>,
@@ -145,7 +145,7 @@ async fn flush(
     }
     let spaces: Vec<_> = databases.map(KeySpace::Database).collect();
     store.clear(&spaces).await.map_err(|ClearError { cause, is_partial }| match is_partial {
-        // `TRYAGAIN` would say that nothing has changed.
+        // `TRYAGAIN` would imply that nothing has changed.
         true => Resp::error(format!("ERR {cause} (some keys may have been deleted)")),
         false => cause.into(),
     })?;

@@ -1,5 +1,5 @@
-//! The commands that the door serves. Dispatch, rights, `COMMAND`, `INFO commandstats` and the check before a move all
-//! follow from the one table in `table`.
+//! The supported commands. Dispatch, access control, `COMMAND`, `INFO commandstats` and the pre-migration check all use
+//! the one table in `table.rs`.
 mod describe;
 mod table;
 
@@ -17,22 +17,22 @@ use crate::bus::BusSpace;
 use crate::ports::PortRights;
 use table::COMMANDS;
 
-/// Answers a command at once, of what this node knows.
+/// Replies to a command immediately, from this node's local state.
 pub type LocalHandler = fn(&mut RedisSession, &[&[u8]]) -> Result<Resp, Resp>;
 
-/// A row of the table.
+/// An entry of the command table.
 #[derive(Debug)]
 pub struct RedisCommand {
-    /// As `INFO commandstats` writes it: `get`, `client|setname`.
+    /// The name as in `INFO commandstats`: `get`, `client|setname`.
     pub name: &'static str,
-    /// The number of its words, with its name; `-n` = at least `n`.
+    /// The number of arguments, including the command name. `-n` means at least `n`.
     pub arity: i8,
-    /// How it runs.
+    /// How the command is executed.
     pub kind: CommandKind,
     keys: KeyPositions,
 }
 
-/// Which words of a command are keys. A negative place counts from the end.
+/// Which arguments of a command are keys. A negative position counts from the end.
 #[derive(Clone, Copy, Debug)]
 struct KeyPositions {
     first: i8,
@@ -40,44 +40,44 @@ struct KeyPositions {
     step: i8,
 }
 
-/// How a command runs.
+/// How a command is executed.
 #[derive(Clone, Copy, Debug)]
 pub enum CommandKind {
-    /// It reads values.
+    /// Reads values.
     Read(Planner),
-    /// It may change values.
+    /// May write values.
     Write(Planner),
-    /// It sends a message.
+    /// Publishes a message.
     Publish(BusSpace),
-    /// It begins subscriptions.
+    /// Adds subscriptions.
     Subscribe(PubSubType),
-    /// It ends them.
+    /// Removes subscriptions.
     Unsubscribe(PubSubType),
-    /// It asks all nodes.
+    /// Queries all nodes.
     ClusterWide(ClusterWideCommand),
-    /// It begins, guards or ends a transaction.
+    /// Controls a transaction.
     Transaction(TransactionCommand),
-    /// It runs or keeps a script. The rights of the client hold for each command of that.
+    /// Runs or manages scripts. The client's rights apply to each command that a script calls.
     Script,
-    /// This node answers it alone.
+    /// Is handled by this node alone.
     Local(LocalHandler),
-    /// The same, even before the client has logged in.
+    /// Like `Local`, but also allowed before authentication.
     NoAuth(LocalHandler),
-    /// Its second word names a subcommand, which has a row of its own.
+    /// A container command: the second argument names a subcommand, which has its own table entry.
     Container,
 }
 
-/// Why words are no command.
+/// Why a request doesn't match a command.
 #[derive(Clone, Debug)]
 pub enum LookupError {
-    /// The table lacks this name.
+    /// The table has no command with this name.
     Unknown(String),
-    /// This command has another number of words.
+    /// The command takes a different number of arguments.
     WrongArity(&'static RedisCommand),
 }
 
 impl LookupError {
-    /// The error of Redis for these words.
+    /// Returns Redis' error reply for this request.
     pub fn to_reply(&self, args: &[&[u8]]) -> Resp {
         match (self, lookup_top_level(args[0])) {
             (Self::WrongArity(command), _) => wrong_arity(command.name),
@@ -110,8 +110,8 @@ pub fn all() -> &'static [RedisCommand] {
     COMMANDS
 }
 
-/// Whether the door serves a command that `INFO commandstats` of a Redis names. Before version 7, that has only the
-/// first word of a subcommand.
+/// Whether a command, named as in Redis' `INFO commandstats`, is supported. Before version 7, Redis lists only the
+/// container of a subcommand.
 pub fn is_supported(name: &str) -> bool {
     find_by_full_name(name.as_bytes()).is_some()
         || name.get(..8).is_some_and(|container| container.eq_ignore_ascii_case("cluster|"))
@@ -121,7 +121,7 @@ fn find_by_full_name(name: &[u8]) -> Option<&'static RedisCommand> {
     COMMANDS.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The command that a request means; it has at least one word.
+/// Looks up the command of a request and checks its arity. The request must have at least one argument.
 pub fn lookup(args: &[&[u8]]) -> Result<&'static RedisCommand, LookupError> {
     let unknown = |name: String| LookupError::Unknown(name.to_ascii_lowercase());
     let mut command = lookup_top_level(args[0]).ok_or_else(|| unknown(quoted(args[0])))?;
@@ -138,7 +138,7 @@ pub fn lookup(args: &[&[u8]]) -> Result<&'static RedisCommand, LookupError> {
     }
 }
 
-/// The command with this first word.
+/// Looks up a command by the first argument of a request.
 fn lookup_top_level(arg: &[u8]) -> Option<&'static RedisCommand> {
     static BY_NAME: LazyLock<Vec<(u128, &RedisCommand)>> = LazyLock::new(|| {
         let mut entries: Vec<_> = (COMMANDS.iter().filter(|it| !it.is_subcommand()))
@@ -151,7 +151,7 @@ fn lookup_top_level(arg: &[u8]) -> Option<&'static RedisCommand> {
     Some(BY_NAME[index].1)
 }
 
-/// A short word in lower case, and its length, as one number.
+/// Packs a short, lower-cased name and its length into one integer.
 fn lookup_key(arg: &[u8]) -> Option<u128> {
     let mut bytes = [0; 16];
     let (length, name_bytes) = bytes.split_first_mut()?;
@@ -194,7 +194,7 @@ impl RedisCommand {
     }
 }
 
-/// How often clients have called each command.
+/// The number of calls of each command.
 #[derive(Debug)]
 pub(super) struct CommandCounts(Box<[AtomicU64]>);
 
@@ -211,7 +211,7 @@ impl CommandCounts {
         }
     }
 
-    /// The calls of each command, in the order of [`all`].
+    /// The call count of each command, in the order of [`all`].
     pub(super) fn calls(&self) -> impl Iterator<Item = u64> {
         self.0.iter().map(|calls| calls.load(Ordering::Relaxed))
     }

@@ -1,4 +1,5 @@
-//! One connection: takes the requests that have come, writes their answers together, and waits for more.
+//! The I/O loop of one connection: processes the received requests, writes their replies in one batch, and waits for
+//! more.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,27 +10,27 @@ use super::resp::{ProtocolError, RequestReader, Resp, RespRequest};
 use super::session::{RedisSession, RequestOutcome};
 use crate::ports::{BufferedSocket, ConnectionError, PortConnection, SocketEvent};
 
-/// Many libraries write a whole pipeline before they read. So the node reads on while its answers wait, up to so much.
+/// Many client libraries write a whole pipeline before they read. So the node keeps reading, up to this limit, while
+/// its replies are blocked.
 const BUFFERED_INPUT_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct RedisConnection {
     socket: BufferedSocket,
     reader: RequestReader,
     session: RedisSession,
-    /// Whether no more input comes.
     is_eof: bool,
-    /// What was wrong with the input. The answers to the requests before it still go out.
+    /// A protocol error in the input. The replies to earlier requests are still sent.
     protocol_error: Option<ProtocolError>,
 }
 
-/// Why the connection takes no further request now.
+/// Why the connection has stopped processing requests.
 enum StopReason {
     NeedsInput,
-    /// Many answers wait for the client to read them.
+    /// The output buffer is at its high watermark.
     OutputCongested,
-    /// Other nodes are behind with messages.
+    /// The bus applies backpressure, because peers lag behind.
     BusFull,
-    /// The client was refused too often.
+    /// Too many of the client's commands were refused.
     Throttled(Duration),
     Quit,
     InvalidInput(ProtocolError),
@@ -114,7 +115,7 @@ impl RedisConnection {
         }
     }
 
-    /// Writes the answers of the commands that are under way, as far as the output has room.
+    /// Writes the replies of the in-flight commands, until the output buffer is congested.
     async fn finish_batch(&mut self) {
         let RedisSession { pipeline, service, version, .. } = &mut self.session;
         pipeline.sync_subscriptions(&service.context.bus).await;
@@ -137,7 +138,7 @@ impl RedisConnection {
         }
     }
 
-    /// Waits until the client has read its answers, or has sent more.
+    /// Waits until the client has read its replies or has sent more data.
     async fn wait_for_client_to_read(&mut self) -> Result<(), ConnectionError> {
         if self.is_eof || self.socket.input.len() > BUFFERED_INPUT_BYTES_MAX {
             return self.socket.flush().await;
@@ -163,7 +164,7 @@ impl RedisConnection {
         error.write(self.session.version, &mut self.socket.output);
         self.socket.flush().await?;
         let detail =
-            format!("it doesn't speak RESP: {}", protocol_error.to_string().escape_debug());
+            format!("the client sent invalid RESP: {}", protocol_error.to_string().escape_debug());
         Err(ConnectionError::Refused { reason: "protocol", detail })
     }
 }

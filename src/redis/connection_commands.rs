@@ -1,4 +1,4 @@
-//! The commands with which a client begins, checks and ends its connection.
+//! Connection commands: `HELLO`, `AUTH`, `SELECT`, `PING`, `ECHO`, `QUIT` and `RESET`.
 use super::errors::{SYNTAX, quoted, wrong_arity};
 use super::resp::{Resp, RespVersion, parse_integer};
 use super::session::RedisSession;
@@ -66,7 +66,7 @@ pub(super) fn auth(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
     }
 }
 
-/// The password alone decides, so a URL can keep the name of its user.
+/// If a password is required, the username is ignored, so an existing URL can keep its username.
 fn authenticate(session: &mut RedisSession, user: &[u8], password: &[u8]) -> Result<Resp, Resp> {
     let rights = match session.entry.needs_password() {
         true => session.entry.authenticate(password),

@@ -1,13 +1,13 @@
-//! The errors that several commands answer with. Where Redis has the same error, the text is that of Redis, because
+//! Error replies shared by several commands. Errors that also exist in Redis use its exact text, because client
 //! libraries compare it.
 use super::resp::{Resp, parse_integer};
 use crate::bus::BusError;
 use crate::protocol::value::ValueLimitError;
 use crate::store::StoreError;
 
-/// Bytes of the values or keys in one answer.
+/// Maximum size of the values or keys in one reply.
 pub(super) const REPLY_BYTES_MAX: usize = 30 << 20;
-/// An error repeats at most so many bytes of a client's word.
+/// An error quotes at most this many bytes of a client's argument.
 pub(super) const QUOTED_BYTES_MAX: usize = 128;
 
 pub(super) const SYNTAX: Resp = Resp::static_error("ERR syntax error");
@@ -17,12 +17,12 @@ pub(super) const OOM: Resp =
     Resp::static_error("OOM command not allowed when used memory > 'maxmemory'.");
 pub(super) const NOAUTH: Resp = Resp::static_error("NOAUTH Authentication required.");
 
-/// An argument that must be a number.
+/// Parses an argument that must be an integer.
 pub(super) fn integer_arg(arg: &[u8]) -> Result<i64, Resp> {
     parse_integer(arg).ok_or(NOT_AN_INTEGER)
 }
 
-/// A word of a client, for an error.
+/// Truncates a client's argument for use in an error.
 pub(super) fn quoted(arg: &[u8]) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(QUOTED_BYTES_MAX)]).into_owned()
 }
@@ -32,12 +32,10 @@ pub(super) fn wrong_arity(command: &str) -> Resp {
 }
 
 pub(super) fn reply_too_large() -> Resp {
-    Resp::error(format!(
-        "ERR the answer would have more than {REPLY_BYTES_MAX} bytes; ask for less"
-    ))
+    Resp::error(format!("ERR the reply would exceed {REPLY_BYTES_MAX} bytes; request less data"))
 }
 
-/// Whether an answer says that its command didn't run, and may be repeated.
+/// Whether a reply says that the command didn't run and may be retried.
 pub(super) fn is_try_again(reply: &Resp) -> bool {
     matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))
 }
@@ -57,7 +55,7 @@ impl From<StoreError> for Resp {
             | StoreError::NotServing
             | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
             StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
-            // Not `TRYAGAIN`: some libraries would repeat the command by themselves.
+            // Not `TRYAGAIN`: some client libraries would retry the command automatically.
             StoreError::OutcomeUnknown => {
                 Self::error(format!("ERR the outcome is unknown: {error}"))
             }

@@ -1,10 +1,10 @@
-//! The patterns of Redis: `*`, `?`, `[ab]`, `[^a]`, `[a-z]`, and `\` before a byte that stands for itself.
+//! Redis' glob-style patterns: `*`, `?`, `[ab]`, `[^a]`, `[a-z]`, and `\` to escape a byte.
 use super::resp::Resp;
 
-/// Longest pattern. Matching takes at most the length of the pattern times that of the name.
+/// Maximum pattern length. Matching takes O(pattern length × name length) time.
 pub const PATTERN_BYTES_MAX: usize = 1 << 10;
 
-/// The pattern of a client, unless it is too long.
+/// Returns a client's pattern, or an error if it is too long.
 pub(super) fn check_length(pattern: &[u8]) -> Result<&[u8], Resp> {
     match pattern.len() {
         ..=PATTERN_BYTES_MAX => Ok(pattern),
@@ -14,12 +14,12 @@ pub(super) fn check_length(pattern: &[u8]) -> Result<&[u8], Resp> {
     }
 }
 
-/// Whether a pattern fits a name. As in Redis, only the empty pattern fits the empty name.
+/// Whether a pattern matches a name. As in Redis, only the empty pattern matches the empty name.
 pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     if name.is_empty() {
         return pattern.is_empty();
     }
-    // After a mismatch, it is enough to let the last star take one more byte.
+    // After a mismatch, it is enough to backtrack to the last star and let it consume one more byte.
     let (mut pattern_after_star, mut name_after_star) = (None, name);
     while let [byte, rest @ ..] = name {
         if let [b'*', pattern_rest @ ..] = pattern {
@@ -40,7 +40,7 @@ pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     pattern.iter().all(|byte| *byte == b'*')
 }
 
-/// The rest of a pattern, if its first part fits a byte.
+/// Returns the rest of the pattern if its first element matches the byte.
 fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [] => None,
@@ -51,7 +51,7 @@ fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// A class without `]` ends with the pattern.
+/// An unterminated class extends to the end of the pattern.
 fn match_class(mut class: &[u8], byte: u8, expected: bool) -> Option<&[u8]> {
     let mut found = false;
     loop {

@@ -1,5 +1,5 @@
-//! What a node says about itself to clients of Redis: `INFO`, `CONFIG GET` and some small commands. It is a master
-//! without replicas, because clients may write at every node.
+//! Server commands: `INFO`, `CONFIG GET`, `TIME`, `ROLE`, `WAIT` and `NO_BROKER_NEEDED`. A node presents itself as a master
+//! without replicas, because clients may write to any node.
 use std::fmt::Display;
 
 use super::errors::integer_arg;
@@ -10,7 +10,7 @@ use super::{REPORTED_VERSION, RedisService, commands, glob};
 use crate::memory::MemoryCategory;
 use crate::ports::PortProtocol;
 
-/// The sections of `INFO`. The last one comes only on request.
+/// The sections of `INFO`. The last one is returned only on request.
 const SECTIONS: [&str; 8] = [
     "Server",
     "Clients",
@@ -59,7 +59,7 @@ fn section(service: &RedisService, name: &str) -> String {
             line("maxmemory_policy", &"noeviction"),
         ]
         .concat(),
-        // The port opens only after the node has read its data.
+        // The port opens only after the node has loaded its data.
         "Persistence" => line("loading", &0),
         "Stats" => line("total_commands_processed", &ports.command_count(PortProtocol::Redis)),
         "Replication" => line("role", &"master") + &line("connected_slaves", &0),
@@ -71,7 +71,7 @@ fn section(service: &RedisService, name: &str) -> String {
     }
 }
 
-/// The settings of Redis that libraries ask for, with the values that describe a node.
+/// Returns the Redis settings that client libraries query, with values that describe this node.
 pub(super) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let (databases, memory) =
         (DATABASES.to_string(), session.service.context.memory.max().to_string());
@@ -102,7 +102,8 @@ pub(super) fn role(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Array(vec![Resp::bulk("master"), Resp::Integer(0), Resp::Array(Vec::new())]))
 }
 
-/// A write is answered only when its copies are made, so there is nothing to wait for. Tells how many there are.
+/// A write is acknowledged only after it is replicated, so there is nothing to wait for. Returns the number of
+/// replicas.
 pub(super) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     integer_arg(args[1])?;
     match integer_arg(args[2]) {
@@ -117,7 +118,7 @@ pub(super) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
     }
 }
 
-/// Clients needn't know where a key lies, so the nodes aren't a Redis Cluster to them.
+/// Clients needn't know which node owns a key, so the nodes don't present themselves as a Redis Cluster.
 pub(super) fn cluster(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Err(Resp::static_error("ERR This instance has cluster support disabled"))
 }

@@ -1,6 +1,6 @@
-//! The commands of one connection that are under way together: a *run*. The store keeps no order between slots, nor
-//! between reads and writes. So a run has only reads, only plain `SET`s, or only writes to one slot, and any other
-//! command waits for its end.
+//! Pipelining: the commands of one connection that are in flight together form a *batch*. The store keeps no order
+//! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, or only writes to
+//! one slot. Any other command waits until the batch completes.
 use std::collections::VecDeque;
 
 use super::resp::Resp;
@@ -10,21 +10,21 @@ use crate::protocol::ids::Slot;
 use crate::protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, ValueStep};
 use crate::store::{Store, StoreFuture};
 
-/// The commands in a connection's first run. The number doubles while the answers are short.
+/// The initial batch size limit. It doubles while replies are small.
 const BATCH_LEN_MIN: usize = 16;
-/// Up to so many.
+/// The maximum batch size.
 const BATCH_LEN_MAX: usize = 128;
-/// After an answer with a value of so many bytes, runs are short again: their answers all wait in memory.
+/// A reply with a value above this size resets the batch size limit, because all replies of a batch are held in memory.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct RedisPipeline {
-    /// In the order of the requests.
+    /// In request order.
     in_flight: VecDeque<InFlightCommand>,
-    /// What they have in common.
+    /// What the in-flight commands have in common.
     kind: BatchKind,
     len_max: usize,
-    /// Whether subscriptions have changed, and other nodes may not know it yet.
+    /// Whether there are subscription changes that other nodes may not know yet.
     needs_sync: bool,
 }
 
@@ -38,9 +38,9 @@ enum InFlightCommand {
 enum BatchKind {
     Reads,
     Writes {
-        /// The slot of all of them, if they have the same.
+        /// The slot of the writes, if it is the same for all.
         slot: Option<Slot>,
-        /// Whether all of them are `SET`s without a condition.
+        /// Whether all writes are unconditional `SET`s.
         only_plain_sets: bool,
     },
 }
@@ -56,7 +56,7 @@ impl BatchKind {
         Self::Writes { slot: Some(store.slot(&step.key)), only_plain_sets }
     }
 
-    /// The kind of a run of both, if there can be one.
+    /// Returns the kind of the combined batch, or `None` if the two can't share a batch.
     fn merge(self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads, Self::Reads) => Some(self),
@@ -82,12 +82,12 @@ impl Default for RedisPipeline {
 }
 
 impl RedisPipeline {
-    /// Whether all earlier commands are done.
+    /// Whether all earlier commands have completed.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && !self.needs_sync
     }
 
-    /// Starts a command of one step, unless it must wait for the end of the run. Returns whether it has.
+    /// Starts a single-step command. Returns `false` if it must wait until the current batch completes.
     pub(super) fn try_start(
         &mut self,
         store: &Store,
@@ -117,20 +117,20 @@ impl RedisPipeline {
         true
     }
 
-    /// Lets subscriptions change, unless commands on values are under way. Returns whether they may.
+    /// Returns whether subscriptions may change. They may not while key-value commands are in flight.
     pub(super) fn try_start_subscription_change(&mut self) -> bool {
         self.needs_sync |= self.in_flight.is_empty();
         self.needs_sync
     }
 
-    /// Waits until all nodes know the subscriptions. Their confirmations may go out only after that.
+    /// Waits until all nodes know the subscriptions. Confirmations may be sent only after that.
     pub(super) async fn sync_subscriptions(&mut self, bus: &Bus) {
         if std::mem::take(&mut self.needs_sync) {
             Box::pin(bus.sync()).await;
         }
     }
 
-    /// The answer to the first command that is under way.
+    /// Waits for the reply to the oldest in-flight command.
     pub(super) async fn next_reply(&mut self) -> Option<Resp> {
         let (outcome, reply_kind) = match self.in_flight.pop_front()? {
             InFlightCommand::Read(read, reply_kind) => {

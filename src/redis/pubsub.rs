@@ -1,4 +1,4 @@
-//! The subscriptions of one connection, and the messages that the bus has for them.
+//! Pub/Sub: the subscriptions of one connection, and the delivery of bus messages to it.
 use std::future::pending;
 
 use bytes::{Bytes, BytesMut};
@@ -10,12 +10,12 @@ use crate::bus::{
 };
 use crate::ports::ConnectionError;
 
-/// Subscriptions of one connection. SignalR has one for each of its clients, users and groups.
+/// Maximum number of subscriptions per connection. SignalR uses one for each of its clients, users and groups.
 const SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
-/// The list of messages keeps room for so many between two batches.
+/// The capacity that the delivery buffer keeps between batches.
 const RETAINED_CAPACITY: usize = 64;
 
-/// The three kinds of subscriptions, each with commands of its own.
+/// The three types of subscription, each with its own commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PubSubType {
     /// `SUBSCRIBE`.
@@ -41,7 +41,7 @@ impl PubSubType {
         BusTopic { space, kind, name }
     }
 
-    /// The letter before its words, as in `psubscribe`.
+    /// The prefix of its command and message names, as in `psubscribe`.
     fn prefix(self) -> &'static str {
         match self {
             Self::Channels => "",
@@ -56,7 +56,7 @@ pub(super) struct RedisSubscriptions {
     /// `None` while there are no subscriptions.
     subscriber: Option<BusSubscriber>,
     deliveries: Vec<BusDelivery>,
-    /// Whether messages of subscriptions that have ended may still wait.
+    /// Whether messages for removed subscriptions may still be queued.
     has_stale_messages: bool,
 }
 
@@ -65,7 +65,7 @@ impl RedisSubscriptions {
         self.subscriber.as_ref()
     }
 
-    /// Subscribes to each name, and confirms it.
+    /// Subscribes to each name and writes a confirmation for it.
     pub(super) fn subscribe(
         &mut self,
         bus: &Bus,
@@ -75,7 +75,7 @@ impl RedisSubscriptions {
         out: &mut BytesMut,
     ) {
         for name in names {
-            // Libraries take an error for the answer to the whole command.
+            // Client libraries treat an error as the reply to the whole command.
             if let Err(error) = self.add(bus, pubsub_type.topic(name)) {
                 error.write(version, out);
                 break;
@@ -99,7 +99,7 @@ impl RedisSubscriptions {
         Ok(subscriber.subscribe(topic)?)
     }
 
-    /// Ends the subscription to each name, or to all if there is none, and confirms it.
+    /// Unsubscribes from each name, or from all if none is given, and writes a confirmation for each.
     pub(super) fn unsubscribe(
         &mut self,
         pubsub_type: PubSubType,
@@ -148,7 +148,7 @@ impl RedisSubscriptions {
         }
     }
 
-    /// Appends a batch of the messages that wait.
+    /// Appends a batch of queued messages to the output.
     pub(super) fn deliver(
         &mut self,
         version: RespVersion,
@@ -173,14 +173,14 @@ impl RedisSubscriptions {
         Ok(())
     }
 
-    /// Waits until the bus gives up on this subscriber.
+    /// Waits until the bus disconnects this subscriber.
     pub(super) async fn disconnected(&self) -> ConnectionError {
         let Some(subscriber) = &self.subscriber else { return pending().await };
         disconnect_error(subscriber.disconnected().await)
     }
 }
 
-/// The client has missed messages, and learns it by the end of its connection.
+/// The client has missed messages. Closing the connection is how it finds out.
 fn disconnect_error(reason: DisconnectReason) -> ConnectionError {
     ConnectionError::Refused { reason: "slow_subscriber", detail: reason.to_string() }
 }
@@ -197,7 +197,7 @@ mod tests {
         for number in 0..SUBSCRIPTIONS_MAX {
             subscriptions
                 .add(&bus, PubSubType::Channels.topic(&number.to_le_bytes()))
-                .expect("room");
+                .expect("within the limit");
         }
         let (first, mut out) = (0_usize.to_le_bytes(), BytesMut::new());
         subscriptions.subscribe(
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(out, refusal);
         assert!(
             subscriptions.add(&bus, PubSubType::Channels.topic(&first)).is_ok(),
-            "it has this one"
+            "already subscribed"
         );
         subscriptions.unsubscribe(PubSubType::Channels, &[&first], RespVersion::Two, &mut out);
         assert!(subscriptions.add(&bus, PubSubType::Sharded.topic(b"x")).is_ok());

@@ -1,5 +1,4 @@
-//! Commands that the node refuses: operators learn which ones it lacks, and a client that retries without a pause is
-//! slowed down.
+//! Refused commands: reports unsupported ones to operators, and throttles clients that retry without backoff.
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,15 +12,15 @@ use tokio::time::Instant;
 use crate::ports::{ConnectionEntry, ConnectionInfo};
 use crate::tasks::lock;
 
-/// Unknown commands that get a label and a line in the log of their own.
+/// Maximum number of unknown commands that get their own metric label and log entry.
 const NAMES_MAX: usize = 64;
-/// The longest of their names.
+/// Maximum length of such a command name.
 const NAME_BYTES_MAX: usize = 32;
-/// The label of all others.
+/// The label of all other unknown commands.
 const OTHER_LABEL: &str = "other";
-/// In the long run, a client is refused at most once in this time.
+/// The sustained rate limit: one refusal per client in this interval.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(10);
-/// So many refusals may follow each other without a pause.
+/// The number of refusals allowed in a burst, without delay.
 const REFUSAL_BURST: u32 = 200;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -29,7 +28,7 @@ struct UnknownCommandLabel {
     command: String,
 }
 
-/// The commands that clients have sent and the node lacks.
+/// Tracks the unsupported commands that clients have sent.
 #[derive(Debug, Default)]
 pub(super) struct UnknownCommands {
     calls: Family<UnknownCommandLabel, Counter>,
@@ -39,12 +38,12 @@ pub(super) struct UnknownCommands {
 impl UnknownCommands {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let unknown = Self::default();
-        let help = "Commands of Redis that clients have sent and this node lacks";
+        let help = "Calls of Redis commands that this node doesn't support";
         registry.register("orbweb_redis_unknown_commands", help, unknown.calls.clone());
         unknown
     }
 
-    /// Counts a command, and logs it if it is the first of its name.
+    /// Counts a command, and logs the first occurrence of each name.
     pub(super) fn record(&self, name: &str, entry: &ConnectionEntry) {
         let is_valid_label = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"|_-.".contains(&byte));
@@ -59,10 +58,10 @@ impl UnknownCommands {
     }
 }
 
-/// How often one client was refused of late.
+/// A leaky-bucket rate limiter for the refusals of one client.
 #[derive(Debug, Default)]
 pub(super) struct RefusalThrottle {
-    /// When all its refusals would be over, if each took its interval.
+    /// When the bucket will be empty, at one refusal per interval.
     drained_at: Option<Instant>,
     delay: Option<Duration>,
 }
@@ -76,7 +75,7 @@ impl RefusalThrottle {
         self.delay = (drained_at - now).checked_sub(REFUSAL_INTERVAL * REFUSAL_BURST);
     }
 
-    /// How long its next command must wait.
+    /// Returns how long the client's next command must wait.
     pub(super) fn take_delay(&mut self) -> Option<Duration> {
         self.delay.take()
     }

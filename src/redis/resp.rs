@@ -1,5 +1,4 @@
-//! RESP, the wire format of Redis, in its versions 2 and 3: [`RequestReader`] reads what clients send, and [`Resp`]
-//! is an answer.
+//! RESP2 and RESP3, the wire format of Redis. [`RequestReader`] parses client requests, and [`Resp`] encodes replies.
 mod inline;
 mod reader;
 #[cfg(test)]
@@ -11,43 +10,43 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 pub use reader::{Args, ProtocolError, RequestReader, RespLimits, RespRequest};
 
-/// Roughly what the mark, the length and the ends of lines add to a value.
+/// Approximate encoding overhead of a value: its type byte, length and CRLFs.
 const FRAMING_BYTES: usize = 8;
 
-/// The version of RESP that a connection speaks.
+/// The RESP version of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RespVersion {
-    /// Every connection begins with it.
+    /// RESP2, the default for a new connection.
     #[default]
     Two = 2,
-    /// `HELLO 3` asks for it.
+    /// RESP3, selected by `HELLO 3`.
     Three = 3,
 }
 
-/// An answer to a command.
+/// A reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Resp {
-    /// A short word, such as `OK`.
+    /// A simple string, such as `OK`.
     Status(Cow<'static, str>),
-    /// An error. Its first word is its code, such as `ERR`.
+    /// An error. It starts with an error code, such as `ERR`.
     Error(Cow<'static, str>),
-    /// A number.
+    /// An integer.
     Integer(i64),
-    /// Any bytes.
+    /// A bulk string of arbitrary bytes.
     Bulk(Bytes),
-    /// A text for people.
+    /// Human-readable text: a verbatim string in RESP3, a bulk string in RESP2.
     Verbatim(String),
-    /// Nothing, in place of bytes.
+    /// A null bulk string.
     Nil,
-    /// Nothing, in place of an array.
+    /// A null array.
     NilArray,
-    /// Answers in an order.
+    /// An ordered list of replies.
     Array(Vec<Resp>),
-    /// Answers without an order.
+    /// An unordered set of replies.
     Set(Vec<Resp>),
-    /// Names and their values, in turns.
+    /// A map, as alternating keys and values.
     Map(Vec<Resp>),
-    /// Something that a subscriber is told.
+    /// An out-of-band push to a subscriber.
     Push(Vec<Resp>),
 }
 
@@ -55,37 +54,37 @@ impl Resp {
     /// `+OK`.
     pub const OK: Self = Self::status("OK");
 
-    /// A short word.
+    /// Creates a simple string.
     pub const fn status(text: &'static str) -> Self {
         Self::Status(Cow::Borrowed(text))
     }
 
-    /// An error whose text is always the same.
+    /// Creates an error with a constant text.
     pub const fn static_error(text: &'static str) -> Self {
         Self::Error(Cow::Borrowed(text))
     }
 
-    /// An error; the text begins with its code.
+    /// Creates an error. The text starts with the error code.
     pub fn error(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
 
-    /// A copy of these bytes.
+    /// Creates a bulk string by copying the bytes.
     pub fn bulk(bytes: impl AsRef<[u8]>) -> Self {
         Self::Bulk(Bytes::copy_from_slice(bytes.as_ref()))
     }
 
-    /// A number of things.
+    /// Creates an integer from a count, saturating at `i64::MAX`.
     pub fn count(count: impl TryInto<i64>) -> Self {
         Self::Integer(count.try_into().unwrap_or(i64::MAX))
     }
 
-    /// Names and their values.
+    /// Creates a map with string keys.
     pub fn map<const N: usize>(fields: [(&str, Resp); N]) -> Self {
         Self::Map(fields.into_iter().flat_map(|(name, value)| [Self::bulk(name), value]).collect())
     }
 
-    /// Roughly the bytes that it has on the wire.
+    /// The approximate size on the wire, in bytes.
     pub fn encoded_size(&self) -> usize {
         FRAMING_BYTES
             + match self {
@@ -99,7 +98,7 @@ impl Resp {
             }
     }
 
-    /// Appends it as it goes over the wire.
+    /// Encodes the reply and appends it to `out`.
     pub fn write(&self, version: RespVersion, out: &mut BytesMut) {
         let is_resp3 = version == RespVersion::Three;
         let mut write_aggregate = |type_byte: u8, count: usize, items: &[Resp]| {
@@ -134,7 +133,7 @@ impl Resp {
     }
 }
 
-/// Appends a push that consists of bytes alone, such as a message.
+/// Appends a push that consists only of bulk strings, such as a Pub/Sub message.
 pub fn write_push(parts: &[&[u8]], version: RespVersion, out: &mut BytesMut) {
     write_header(if version == RespVersion::Three { b'>' } else { b'*' }, parts.len(), out);
     parts.iter().for_each(|part| write_bulk(part, out));
@@ -147,7 +146,7 @@ fn write_bulk(bytes: &[u8], out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// An error may repeat words of the client, which must not end its line.
+/// An error may quote client input, which must not terminate the line.
 fn write_line(type_byte: u8, text: &str, out: &mut BytesMut) {
     out.put_u8(type_byte);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
@@ -172,7 +171,7 @@ fn write_digits(mut number: u64, out: &mut BytesMut) {
     }
 }
 
-/// Reads a number as Redis does: no `+`, no space and no 0 before it.
+/// Parses an integer as Redis does: no `+`, no spaces and no leading zeros.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'0'] => return Some(0),

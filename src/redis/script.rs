@@ -1,11 +1,12 @@
-//! Scripts in Lua: `EVAL` and its family. A script runs at the node of its client, on values that were read with their
-//! versions. Its changes are made only if these still hold; otherwise it runs again. Its messages go out afterwards.
+//! Lua scripting: `EVAL` and related commands. A script runs on its client's node, with optimistic concurrency control:
+//! its writes are committed only if the values that it read are unchanged. Otherwise it runs again. Its messages are
+//! published after the commit.
 //!
-//! - `cache`: the scripts that clients have sent.
-//! - `turns`: scripts on the same key run one after the other, so that few run in vain.
-//! - `attempt`: one run of a script, and the commands that it calls.
-//! - `sandbox` with `budget`, `pattern` and `json`: the Lua that scripts get, and its limits.
-//! - `replies`: translates between replies and values of Lua.
+//! - `cache.rs`: the script cache.
+//! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
+//! - `attempt.rs`: one attempt to run a script, and the commands that it calls.
+//! - `sandbox.rs` with `budget.rs`, `pattern.rs` and `json.rs`: the Lua environment and its limits.
+//! - `convert.rs`: converts between replies and Lua values.
 mod attempt;
 mod budget;
 mod cache;
@@ -41,35 +42,36 @@ pub use cache::SCRIPT_BYTES_MAX;
 use cache::{Script, ScriptCache};
 use contention::{KeyPermit, KeyQueues};
 
-/// Scripts that run at one time, each on a thread that serves nothing else.
+/// Maximum number of concurrent scripts. Each runs on a dedicated thread.
 const RUNNING_MAX: usize = 2;
-/// Keys in `KEYS`.
+/// Maximum number of keys in `KEYS`.
 pub const SCRIPT_KEYS_MAX: usize = 1000;
-/// How often a script may meet keys that aren't in `KEYS`. Each time they are read, and it begins again.
+/// How often a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the script
+/// restarts.
 const RESTARTS_MAX: usize = 32;
-/// For this long a script is tried again: longer than a slot needs to get a new owner.
+/// How long a script is retried. It is longer than the failover of a slot.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A script that holds no more bytes always runs: it may release a lock.
+/// A script that holds at most this many bytes always runs, because it may release a lock.
 const UNTRACKED_BYTES_MAX: usize = 16 << 10;
 
 /// The client that sends a script.
 #[derive(Clone, Copy)]
 pub struct ScriptCaller {
-    /// The database that it has selected.
+    /// The client's selected database.
     pub database: u8,
-    /// Its rights, which hold for each command of the script.
+    /// The client's rights, which apply to each command that the script calls.
     pub rights: PortRights,
 }
 
-/// What a command about scripts comes to.
+/// The outcome of a scripting command.
 pub struct ScriptOutcome {
-    /// The reply to the client; `None` if the script has used a watched key that has changed, and so doesn't count.
+    /// The reply to the client; `None` if the script was discarded because it used a watched key that has changed.
     pub reply: Option<Resp>,
-    /// The name of a command that the script has called, and that isn't served.
+    /// The name of an unsupported command that the script called.
     pub unknown_command: Option<String>,
 }
 
-/// The scripts of a node.
+/// The script cache and script runner of a node.
 #[derive(Debug)]
 pub struct Scripts {
     store: Store,
@@ -82,15 +84,15 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    /// Scripts that work on `store` and publish to `bus`.
+    /// Creates a runner for scripts that operate on `store` and publish to `bus`.
     pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: MemoryBudget) -> Self {
         let (queues, thread_permits) =
             (KeyQueues::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
         Self { store, bus, wall_clock, memory, cache: Mutex::default(), queues, thread_permits }
     }
 
-    /// Answers `EVAL`, `EVALSHA`, their forms with `_RO`, and `SCRIPT`. The number of `args` was checked. Keys that the
-    /// script writes are taken out of `watched`.
+    /// Executes `EVAL`, `EVALSHA`, their `_RO` variants, or `SCRIPT`. The caller has checked the arity. Keys that the
+    /// script writes are removed from `watched`.
     pub async fn run(
         &self,
         args: &[&[u8]],
@@ -118,7 +120,7 @@ impl Scripts {
                 Ok(Resp::OK)
             }
             (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-            // No script runs for long enough.
+            // No script runs long enough to be killed.
             (b"kill", _) => Err(Resp::error("NOTBUSY No scripts in execution right now.")),
             _ => Err(Resp::error("ERR syntax error")),
         }
@@ -145,7 +147,7 @@ impl Scripts {
         self.execute(ScriptCall { script, keys, argv, caller, may_write }.into(), watched).await
     }
 
-    /// Keeps a script, if it is one.
+    /// Caches a script if it compiles.
     async fn load(&self, script: &[u8]) -> Result<Arc<Script>, Resp> {
         let script = Script::new(script)?;
         if let Some(cached) = lock(&self.cache).get(script.hash.as_bytes()) {
@@ -212,7 +214,7 @@ impl Scripts {
         Err(contention::contention_error())
     }
 
-    /// Runs a script to its end, and reads the further keys that it needs.
+    /// Runs a script to completion, and restarts it after loading any undeclared keys that it needs.
     async fn run_attempt(
         &self,
         call: &Arc<ScriptCall>,
@@ -234,11 +236,11 @@ impl Scripts {
             values.load(&self.store, &attempt.missing_keys).await?;
         }
         Err(Resp::error(format!(
-            "ERR the script uses more than {RESTARTS_MAX} keys that aren't in KEYS; name them there"
+            "ERR the script uses more than {RESTARTS_MAX} keys that aren't declared; pass them in KEYS"
         )))
     }
 
-    /// Does work with Lua on another thread, so that it holds up no client and no core.
+    /// Runs Lua on a blocking thread, so that it delays neither clients nor the state machines.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -258,8 +260,8 @@ impl From<Resp> for ScriptOutcome {
     }
 }
 
-/// Counts bytes that a script holds while it waits. It is refused only if others have used up the room, so that a script
-/// can work on the longest value on a small node, too.
+/// Accounts for the memory that a script holds while it waits. Fails only if others have used up the budget, so that a
+/// script can process the largest value on a small node, too.
 fn reserve_memory(memory: &MemoryBudget, bytes: usize) -> Result<Option<MemoryTracker>, Resp> {
     if bytes <= UNTRACKED_BYTES_MAX {
         return Ok(None);
@@ -278,7 +280,7 @@ fn is_flush_mode(args: &[&[u8]]) -> bool {
     args.len() <= 1 && args.iter().all(is_mode)
 }
 
-/// Reads how many of the `remaining_args` words are keys.
+/// Parses the `numkeys` argument and checks it against the number of remaining arguments.
 fn key_count(arg: &[u8], remaining_args: usize) -> Result<usize, Resp> {
     let count = parse_integer(arg)
         .ok_or_else(|| Resp::error("ERR value is not an integer or out of range"))?;

@@ -1,17 +1,17 @@
-//! Each node answers as a sentinel that names the node itself as the master, and the other nodes as sentinels. So a client
-//! with a list of nodes finds a living one when its own dies.
+//! Sentinel emulation. Each node reports itself as the master and its peers as other sentinels. So a client with a list
+//! of nodes finds a live one when its own node fails.
 use super::RedisContext;
 use super::resp::Resp;
 use super::session::RedisSession;
 use crate::config::HostPort;
 
-/// The address of the master with this name.
+/// Returns the address of the master with this name.
 fn master_address(context: &RedisContext, name: &[u8]) -> Result<HostPort, Resp> {
     let local = context.addresses.local().filter(|_| name == context.sentinel_name.as_bytes());
     local.ok_or(Resp::static_error("ERR No such master with that name"))
 }
 
-/// The fields of a master or a sentinel. All their values are texts.
+/// The fields of a master or sentinel. All values are strings.
 fn entry(name: &str, address: &HostPort, extra_fields: &[[&str; 2]]) -> Resp {
     let port = address.port.to_string();
     let fields = [["name", name], ["ip", &address.host], ["port", &port]];

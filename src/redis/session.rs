@@ -1,4 +1,4 @@
-//! What one client has chosen and may do, and what becomes of each of its commands.
+//! The per-connection state of a Redis client, and command dispatch.
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -17,19 +17,19 @@ use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
 use crate::bus::BusSpace;
 use crate::ports::{ConnectionEntry, ConnectionError, PortRights};
 
-/// The size of a request. It has room for several of the largest values.
+/// Size limits of a request. They allow several of the largest values.
 const REQUEST_LIMITS: RespLimits = RespLimits { args_max: 1 << 20, bytes_max: 64 << 20 };
-/// The same before the client has logged in.
+/// Size limits of a request before authentication.
 const UNAUTHENTICATED_LIMITS: RespLimits = RespLimits { args_max: 16, bytes_max: 16 << 10 };
 
-/// See the module.
+/// The state of one Redis client.
 #[derive(Debug)]
 pub struct RedisSession {
     pub(super) service: Arc<RedisService>,
     pub(super) entry: ConnectionEntry,
     pub(super) version: RespVersion,
     pub(super) database: u8,
-    /// `None` until the client has logged in.
+    /// `None` until the client has authenticated.
     pub(super) rights: Option<PortRights>,
     pub(super) names: ClientNames,
     pub(super) pipeline: RedisPipeline,
@@ -37,27 +37,27 @@ pub struct RedisSession {
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
     pub(super) has_quit: bool,
-    /// Commands that the seat wasn't told of yet.
+    /// Commands not yet added to the counters of the connection entry.
     unreported_commands: u64,
 }
 
-/// What has become of a request.
+/// The result of handling a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RequestOutcome {
-    /// It is answered, or under way.
+    /// The request has been answered or is in flight.
     Accepted,
-    /// It must come again when the earlier ones are done.
+    /// The request must be retried after the current batch has completed.
     WaitForBatch,
-    /// It must come again when the bus has room.
+    /// The request must be retried when the bus has capacity.
     WaitForBus,
 }
 
-/// Why a request doesn't run.
+/// Why a request is rejected.
 enum Rejection {
     Lookup(LookupError),
     NoAuth,
     NoPermission(&'static RedisCommand),
-    /// In RESP2, a subscriber couldn't tell the answer from a message.
+    /// In RESP2, a subscriber couldn't distinguish the reply from a message.
     SubscriberMode(&'static RedisCommand),
 }
 
@@ -89,12 +89,12 @@ impl RedisSession {
         }
     }
 
-    /// Whether it is a subscriber that speaks RESP2.
+    /// Whether the client has subscriptions and uses RESP2.
     pub(super) fn is_in_subscriber_mode(&self) -> bool {
         self.version == RespVersion::Two && self.subscriptions.subscriber().is_some()
     }
 
-    /// Takes a request, and appends its answer to `out` unless that comes out of the pipeline.
+    /// Handles a request. Appends the reply to `out`, unless the pipeline will produce it later.
     pub(super) async fn handle_request(
         &mut self,
         args: &[&[u8]],
@@ -194,7 +194,7 @@ impl RedisSession {
         RequestOutcome::Accepted
     }
 
-    /// Runs a command that has no plan and one answer, in a transaction or outside of one.
+    /// Executes a command that has no plan and exactly one reply, inside or outside a transaction.
     pub(super) async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
             CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
@@ -225,7 +225,7 @@ impl RedisSession {
         }
     }
 
-    /// The reply; `None` if the script has used a watched key that has changed.
+    /// Runs a script command. Returns `None` if the script used a watched key that has changed.
     pub(super) async fn run_script(
         &mut self,
         args: &[&[u8]],
@@ -252,9 +252,10 @@ impl RedisSession {
     fn reject(&mut self, rejection: Rejection, args: &[&[u8]]) -> Result<Resp, ConnectionError> {
         self.transaction.abort();
         Ok(match rejection {
-            // A web page can have a browser send this to a port on loopback, with commands in the body.
+            // Cross-protocol attack: a web page can make a browser send HTTP to a loopback port, with commands in the
+            // body.
             Rejection::Lookup(LookupError::Unknown(name)) if name == "post" || name == "host:" => {
-                let detail = "it speaks HTTP, and this port is for clients of Redis".to_owned();
+                let detail = "the client sent HTTP, but this port is for Redis clients".to_owned();
                 return Err(ConnectionError::Refused { reason: "http", detail });
             }
             Rejection::Lookup(error) => match &error {
@@ -269,7 +270,8 @@ impl RedisSession {
             },
             Rejection::NoAuth => self.count_rejection("no_login", NOAUTH),
             Rejection::NoPermission(RedisCommand { name, .. }) => {
-                let text = format!("NOPERM this API key has no right to run the '{name}' command");
+                let text =
+                    format!("NOPERM this API key has no permission to run the '{name}' command");
                 self.count_rejection("no_right", Resp::error(text))
             }
             Rejection::SubscriberMode(RedisCommand { name, .. }) => Resp::error(format!(
@@ -279,14 +281,15 @@ impl RedisSession {
         })
     }
 
-    /// Answers a request that the reader has skipped.
+    /// Replies to an oversized request that the reader has skipped.
     pub(super) fn reject_oversized(&mut self, out: &mut BytesMut) -> RequestOutcome {
         if !self.pipeline.is_idle() {
             return RequestOutcome::WaitForBatch;
         }
         self.transaction.abort();
         let RespLimits { args_max, bytes_max } = REQUEST_LIMITS;
-        let text = format!("ERR a request may have at most {args_max} words and {bytes_max} bytes");
+        let text =
+            format!("ERR a request may have at most {args_max} arguments and {bytes_max} bytes");
         let error = match self.rights {
             Some(_) => self.count_rejection("too_large", Resp::error(text)),
             None => self.count_rejection("no_login", NOAUTH),
@@ -304,7 +307,7 @@ impl RedisSession {
     fn record_unknown_command(&mut self, name: &str) {
         self.entry.count_refusal("unknown_command");
         self.throttle.record();
-        // Strangers neither fill the log nor use up the labels.
+        // Unauthenticated clients must not fill the log or use up the metric labels.
         if self.rights.is_some() {
             self.service.unknown_commands.record(name, &self.entry);
         }

@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH`: keeps the commands and the watched keys of a transaction. `exec` runs it.
+//! `MULTI`, `EXEC` and `WATCH`: holds the queued commands and watched keys of a transaction. `exec.rs` runs it.
 mod exec;
 
 use super::cluster_wide::ClusterWideCommand;
@@ -10,35 +10,35 @@ use super::values::{WatchedKeys, read_keys};
 use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use crate::protocol::value::{KeySpace, ValueKey};
 
-/// Bytes of the commands in one transaction, and of the keys that one connection watches.
+/// Maximum total size of a connection's queued commands and watched keys.
 const STATE_BYTES_MAX: usize = 64 << 20;
-/// Bytes counted for each of their words, beside its length.
+/// Memory overhead per argument or key.
 const ARG_OVERHEAD_BYTES: usize = 64;
 
 pub(super) const NOT_ALLOWED_IN_MULTI: Resp =
     Resp::static_error("ERR Command not allowed inside a transaction");
 
-/// The commands that steer a transaction.
+/// The commands that control a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransactionCommand {
-    /// Begins one.
+    /// Starts a transaction.
     Multi,
-    /// Runs it.
+    /// Runs the queued commands.
     Exec,
-    /// Forgets it.
+    /// Discards the queued commands.
     Discard,
-    /// Lets the next one run only if some keys stay as they are.
+    /// Makes the next transaction conditional on some keys staying unchanged.
     Watch,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RedisTransaction {
-    /// `None` outside of `MULTI`.
+    /// `None` outside `MULTI`.
     queued: Option<Vec<QueuedCommand>>,
-    /// Whether a command was refused, so that the transaction must not run.
+    /// Whether a command was rejected, so that `EXEC` must fail.
     is_aborted: bool,
     watched: WatchedKeys,
-    /// Counts the commands and the keys.
+    /// Tracks the memory of the commands and keys.
     memory_tracker: Option<MemoryTracker>,
 }
 
@@ -53,12 +53,12 @@ impl QueuedCommand {
         self.args.iter().map(|arg| &**arg).collect()
     }
 
-    /// Whether it reaches values without a plan.
+    /// Whether the command accesses values without a plan, so that it ends a segment of the transaction.
     fn splits_transaction(&self) -> bool {
         matches!(self.command.kind, CommandKind::ClusterWide(_) | CommandKind::Script)
     }
 
-    /// Whether it may leave something behind that other clients notice.
+    /// Whether the command may have effects that other clients can observe.
     fn has_side_effects(&self) -> bool {
         match self.command.kind {
             CommandKind::Write(_) | CommandKind::Publish(_) => true,
@@ -72,7 +72,7 @@ impl QueuedCommand {
 }
 
 impl RedisTransaction {
-    /// Whether a command waits for `EXEC`.
+    /// Whether a command must be queued until `EXEC`.
     pub(super) fn should_queue(&self, command: &RedisCommand) -> bool {
         self.queued.is_some()
             && !matches!(command.kind, CommandKind::Transaction(_))
@@ -111,14 +111,14 @@ impl RedisTransaction {
         memory_tracker.try_add(bytes).then_some(()).ok_or(OOM)
     }
 
-    /// Notes that a command was refused.
+    /// Makes the open transaction fail at `EXEC`, because a command was rejected.
     pub(super) fn abort(&mut self) {
         if self.queued.is_some() {
             *self = Self { queued: Some(Vec::new()), is_aborted: true, ..Self::default() };
         }
     }
 
-    /// The answer to `EXEC` with arguments.
+    /// Discards the transaction, and returns the reply to an `EXEC` with arguments.
     pub(super) fn abort_for_arity(&mut self) -> Resp {
         *self = Self::default();
         Resp::static_error(
@@ -148,7 +148,7 @@ pub(super) async fn execute(
         }
         (TransactionCommand::Watch, false) => {
             let result = watch(session, &args[1..]).await;
-            // A client that has pipelined its transaction must not have it run without the guard.
+            // If the client has pipelined its transaction, it must not run without the watch.
             session.transaction.is_aborted |= result.is_err();
             return result.map_or_else(|error| error, |()| Resp::OK);
         }

@@ -1,9 +1,10 @@
-//! The commands that read and change values. Each makes a [`ValuePlan`] of its arguments, without touching a value. A
-//! plan then runs at the owners of its keys, alone or with others, or on a [`ValueOverlay`] of values that were read.
+//! Key-value commands. Each one turns its arguments into a [`ValuePlan`] without accessing a value. The plan then runs
+//! on the owners of its keys, alone or in a batch, or on a [`ValueOverlay`] of values that were read earlier.
 //!
-//! - `strings`, `expiry` and `keyspace` have the commands, and `decimal` adds for `INCRBYFLOAT`.
-//! - `shape` makes the answer of the outcomes of steps.
-//! - `batch` runs plans together, and `commit` runs steps under guards, slot by slot.
+//! - `strings.rs`, `expiry.rs` and `keyspace.rs` implement the commands. `decimal.rs` does the arithmetic for
+//!   `INCRBYFLOAT`.
+//! - `reply.rs` builds the reply from the outcomes of the steps.
+//! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
 mod batch;
 mod commit;
 mod decimal;
@@ -26,20 +27,20 @@ pub(super) use commit::{outcome_of_read, read_keys};
 pub use overlay::{ConflictRetry, ValueOverlay, WatchedKeys, watched_in_same_slots};
 pub use reply::ReplyKind;
 
-/// The number of databases, as in a Redis with its default settings.
+/// The number of databases, as in Redis' default configuration.
 pub const DATABASES: u8 = 16;
 
-/// Makes the plan of a command, or the error that its arguments deserve.
+/// Builds the plan of a command, or returns the error reply for invalid arguments.
 pub type Planner = fn(&ValueCall<'_>) -> Result<ValuePlan, Resp>;
 
-/// A command on values, with the right number of words.
+/// A call of a key-value command, whose arity has been checked.
 #[derive(Clone, Copy, Debug)]
 pub struct ValueCall<'a> {
-    /// Its name, then its arguments.
+    /// The command name, followed by the arguments.
     pub args: &'a [&'a [u8]],
-    /// The database of the connection.
+    /// The connection's selected database.
     pub database: u8,
-    /// Milliseconds since 1970.
+    /// The current Unix time in milliseconds.
     pub now_ms: i64,
 }
 
@@ -48,7 +49,7 @@ impl ValueCall<'_> {
         Ok(ValueKey::new(KeySpace::Database(self.database), self.args[index])?)
     }
 
-    /// A copy, so that a stored value doesn't keep the buffer in which it came.
+    /// Copies the argument, so that a stored value doesn't keep the input buffer alive.
     fn value(&self, index: usize) -> Result<Bytes, Resp> {
         match self.args[index].len() {
             ..=VALUE_BYTES_MAX => Ok(Bytes::copy_from_slice(self.args[index])),
@@ -60,12 +61,12 @@ impl ValueCall<'_> {
         integer_arg(self.args[index])
     }
 
-    /// A step on the first key.
+    /// Builds a step on the first key.
     fn step(&self, edit: ValueEdit) -> Result<ValueStep, Resp> {
         Ok(ValueStep::new(self.key(1)?, edit))
     }
 
-    /// A step for each argument.
+    /// Builds a plan with one step per argument.
     fn plan_per_key(
         &self,
         step: impl Fn(ValueKey) -> ValueStep,
@@ -76,17 +77,18 @@ impl ValueCall<'_> {
     }
 }
 
-/// The database that an argument names.
+/// Parses a database index.
 pub fn parse_database(arg: &[u8]) -> Result<u8, Resp> {
     let database = u8::try_from(integer_arg(arg)?).ok().filter(|number| *number < DATABASES);
     database.ok_or(Resp::static_error("ERR DB index is out of range"))
 }
 
-/// What a command does to values.
+/// The operations that a command performs on values.
 pub enum ValuePlan {
     /// Steps that don't depend on each other's outcomes.
     Steps(SmallVec<[ValueStep; 1]>, ReplyKind),
-    /// What no step can express: these keys are read, and then written unless they have changed.
+    /// For logic that steps can't express: the keys are read, and the results are written unless a key has changed
+    /// meanwhile.
     Computed(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
 }
 
@@ -102,12 +104,12 @@ impl ValuePlan {
         Self::Computed(keys, Box::new(move |values| compute(values).unwrap_or_else(|error| error)))
     }
 
-    /// The plan of a command with wrong arguments.
+    /// The plan of a command with invalid arguments.
     pub(super) fn failed(error: Resp) -> Self {
         Self::computed(Vec::new(), move |_| Err(error.clone()))
     }
 
-    /// The keys that it reads or writes.
+    /// The keys that the plan reads or writes.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let (steps, keys): (&[ValueStep], &[ValueKey]) = match self {
             Self::Steps(steps, _) => (steps, &[]),
@@ -116,7 +118,7 @@ impl ValuePlan {
         steps.iter().map(|step| &step.key).chain(keys)
     }
 
-    /// Runs it on an overlay that has all its keys.
+    /// Runs the plan on an overlay that contains all its keys.
     pub fn run_on(&self, values: &mut ValueOverlay) -> Resp {
         if let Err(error) = values.check_size() {
             return error;

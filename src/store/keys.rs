@@ -1,4 +1,4 @@
-//! Goes through all keys of a space, slot by slot. A key that is there all the time is met exactly once.
+//! Scans all keys of a key space, slot by slot. A key that exists throughout the scan is returned exactly once.
 use futures_util::future::try_join_all;
 
 use super::{Store, StoreError, StoreFuture};
@@ -8,23 +8,23 @@ use crate::protocol::value::{
     KeySpace, Transaction, ValueEdit, ValueKey, ValueQuery, ValueResponse, ValueStep,
 };
 
-/// Slots that are asked together at first. While they have too few keys, twice as many are asked next.
+/// How many slots are queried concurrently at first. The number doubles while they return too few keys.
 const SLOT_BATCH_MIN: u16 = 16;
-/// Most slots that are asked together.
+/// The maximum number of slots that are queried concurrently.
 const SLOT_BATCH_MAX: u16 = 512;
-/// Keys that are deleted together.
+/// How many keys are deleted per batch.
 const DELETE_BATCH_SIZE: usize = 4_096;
 
-/// Some of the keys of a space.
+/// One page of a key scan.
 #[derive(Debug, Default)]
 pub struct KeyPage {
-    /// The keys, those of one slot together.
+    /// The keys, grouped by slot.
     pub keys: Vec<ValueKey>,
-    /// The cursor for the next page; 0 = there is none. It has at most 48 bits.
+    /// The cursor of the next page; 0 if there is none. It has at most 48 bits.
     pub next: u64,
 }
 
-/// Why [`Store::clear`] has stopped.
+/// Why [`Store::clear`] failed.
 #[derive(Clone, Copy, Debug)]
 pub struct ClearError {
     /// The error of the request that failed.
@@ -34,8 +34,8 @@ pub struct ClearError {
 }
 
 impl Store {
-    /// The next keys from a cursor on; the first cursor is 0. There are at least `min_keys` of them, unless the page is the
-    /// last one, and at most some hundred more.
+    /// Returns the page of keys at a cursor; the first cursor is 0. Every page but the last has at least `min_keys`
+    /// keys. A page has at most a few hundred more.
     pub async fn keys(
         &self,
         space: KeySpace,
@@ -65,7 +65,7 @@ impl Store {
         Ok(KeyPage { next: 0, ..page })
     }
 
-    /// Counts the keys of a space.
+    /// Counts the keys of a key space.
     pub async fn count(&self, space: KeySpace) -> Result<u64, StoreError> {
         let (mut cursor, mut count) = (0, 0);
         loop {
@@ -77,7 +77,7 @@ impl Store {
         }
     }
 
-    /// Deletes all keys of these spaces, one slot after the other.
+    /// Deletes all keys of these key spaces, slot by slot.
     pub async fn clear(&self, spaces: &[KeySpace]) -> Result<(), ClearError> {
         let mut is_partial = false;
         for space in spaces {
@@ -105,7 +105,7 @@ impl Store {
         }
     }
 
-    /// Keys of one slot. The page's cursor is a place in the slot.
+    /// Lists keys of one slot. The page's cursor is a position within the slot.
     fn list(&self, slot: Slot, space: KeySpace, from: u32) -> StoreFuture<KeyPage> {
         self.query(ValueQuery::List { slot, space, from }, |reply| match reply {
             Reply::Value(ValueResponse::Keys { keys, next }) => {

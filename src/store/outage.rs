@@ -1,5 +1,5 @@
-//! Tracks for how long this node hasn't been allowed to serve. After a while the store refuses requests at once, so
-//! that callers know that they didn't run. A request that was sent would time out with an unknown outcome.
+//! Tracks how long this node has been unable to serve. After a while the store fails fast, so that callers know that
+//! their requests didn't run. A request that was sent would time out with an unknown outcome.
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,9 +10,9 @@ use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use crate::tasks::lock;
 
 const _: () =
-    assert!(DEGRADED_AFTER_MS < OWNER_TIMEOUT_MS, "requests wait for a node to turn degraded");
+    assert!(DEGRADED_AFTER_MS < OWNER_TIMEOUT_MS, "a node turns degraded before requests time out");
 
-/// See the module.
+/// Tracks the current period, if any, in which this node may not serve.
 #[derive(Debug, Default)]
 pub struct Outage {
     since: Mutex<Option<Millis>>,
@@ -20,9 +20,9 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Takes the outlook of the node `me`. Call this several times a second.
+    /// Updates the tracker with the cluster state of the node `me`. Call this several times a second.
     pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
-        // A node outside the view joins or drains, and passes its requests to the owners.
+        // A node outside the view is joining or draining, and forwards its requests to the owners.
         let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
         let mut since = lock(&self.since);
         *since = is_unavailable.then(|| since.unwrap_or(now));
@@ -30,7 +30,7 @@ impl Outage {
         self.is_prolonged.store(is_prolonged, Ordering::Relaxed);
     }
 
-    /// Whether the node hasn't served for longer than a request would wait.
+    /// Whether the outage has lasted longer than the request timeout.
     pub(super) fn is_prolonged(&self) -> bool {
         self.is_prolonged.load(Ordering::Relaxed)
     }

@@ -1,5 +1,5 @@
-//! Queues. A free worker waits for its turn, takes a job, and confirms it. A job that isn't confirmed in time is given
-//! out again, so none is lost with a node.
+//! Job queues. An idle worker waits for a job, takes it, and acknowledges it. A job that isn't acknowledged in time is
+//! redelivered, so no job is lost when a node fails.
 use bytes::Bytes;
 
 use super::{Store, StoreError, StoreFuture};
@@ -9,30 +9,30 @@ use crate::protocol::value::{
 };
 
 impl Store {
-    /// Adds a job at the end of a queue. It is answered when enough nodes hold the job.
+    /// Appends a job to a queue. It completes once enough nodes store the job.
     pub fn enqueue(&self, queue: QueueName, job: Bytes) -> StoreFuture<()> {
         let extract = |reply| matches!(reply, Reply::Values(ValueReply::Queued(_))).then_some(());
         self.write(ValueRequest::Enqueue { queue, job }, extract)
     }
 
-    /// Stands in the queue's line of free workers, with those of all nodes, until a job waits for this one. Then call
-    /// [`Store::take_job`]. If the caller goes away instead, the next in line gets the job within two seconds.
+    /// Waits in the cluster-wide queue of idle workers until a job is available for this caller, which then calls
+    /// [`Store::take_job`]. If the caller disappears instead, the next worker gets the job within two seconds.
     ///
-    /// A node that leaves waits some seconds for open questions: stop calling this when it begins to leave.
+    /// A leaving node waits a few seconds for pending queries, so stop calling this when the node starts to drain.
     pub async fn wait_for_job(&self, queue: &QueueName) -> Result<(), StoreError> {
         let extract =
             |reply| matches!(reply, Reply::Value(ValueResponse::JobAvailable)).then_some(());
         loop {
             match self.query(ValueQuery::Reserve(queue.clone()), extract).await {
-                // No job has come within the time of a question.
+                // No job arrived within the query timeout.
                 Err(StoreError::ReadTimeout) => {}
                 result => return result,
             }
         }
     }
 
-    /// Borrows the first job of a queue, if one waits. Then [confirm](Store::ack_job) it or [give it
-    /// back](Store::requeue_job).
+    /// Leases the first job of a queue, if there is one. The caller must then [acknowledge](Store::ack_job) or
+    /// [requeue](Store::requeue_job) it.
     pub fn take_job(&self, queue: QueueName) -> StoreFuture<Option<LeasedJob>> {
         self.write(ValueRequest::Take(queue), |reply| match reply {
             Reply::Values(ValueReply::Leased(job)) => Some(job),
@@ -40,12 +40,12 @@ impl Store {
         })
     }
 
-    /// Removes a job that its worker has got.
+    /// Acknowledges that the worker has received a job, which removes the job.
     pub fn ack_job(&self, job: &LeasedJob) -> StoreFuture<StepOutcome> {
         self.run_step(job.ack_step())
     }
 
-    /// Lets the next worker have a job. It keeps its place in the queue.
+    /// Releases a job for the next worker. The job keeps its position in the queue.
     pub fn requeue_job(&self, job: &LeasedJob) -> StoreFuture<StepOutcome> {
         self.run_step(job.requeue_step())
     }

@@ -1,4 +1,4 @@
-//! Which calls become requests, and the errors of those that fail.
+//! Tests which calls become requests, and which errors failed requests return.
 use futures_util::FutureExt as _;
 
 use super::*;
@@ -16,9 +16,9 @@ use crate::protocol::value::{KeySpace, ValueEdit};
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);
 
-/// The cores of a node that owns all slots.
+/// The state machine of a node that owns all slots.
 fn sole_owner() -> SharedStateMachine {
-    let id = NodeId { name: "a".parse().expect("a name"), incarnation: Incarnation(1) };
+    let id = NodeId { name: "a".parse().expect("a valid name"), incarnation: Incarnation(1) };
     let settings = Settings { slots: SLOTS, copies: 1, sessions: SessionTimeouts::default() };
     let (mut machine, live) =
         (StateMachine::new(id.incarnation, settings, 1), [id.incarnation].into());
@@ -38,7 +38,7 @@ fn sole_owner() -> SharedStateMachine {
     };
     machine.handle(Event::ClusterState(cluster_state.into()), Millis(0), &mut Vec::new());
     machine.handle(Event::Tick, NOW, &mut Vec::new());
-    // Slots get their replica sets with the first request about values.
+    // Slots get their replica sets with the first request for values.
     let (id, channel) = (RequestId { shard: ShardId(0), number: 1 }, Channel::anonymous());
     let kind = RequestKind::Read(Query::Values(ValueQuery::Read(deletion().key)));
     let request = Request { id, channel, options: ChannelOptions::default(), kind };
@@ -52,7 +52,7 @@ fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pend
     let (machine, (sender, _mailbox)) = (sole_owner(), EngineSender::channel());
     let local = LocalReader { state_machine: machine.clone(), clock: || NOW };
     let store = Store::new(sender.clone(), Some(local), Arc::default(), ShardId(0), SLOTS);
-    let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a key");
+    let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
     let first = store.read(key.clone());
     let _second = store.read_after(Some(&first), key.clone());
     assert_eq!(sender.queued(), 0);
@@ -65,7 +65,10 @@ fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pend
 }
 
 fn deletion() -> ValueStep {
-    ValueStep::new(ValueKey::new(KeySpace::Database(0), b"key").expect("a key"), ValueEdit::Delete)
+    ValueStep::new(
+        ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key"),
+        ValueEdit::Delete,
+    )
 }
 
 #[tokio::test]
@@ -101,6 +104,10 @@ fn a_member_fails_fast_after_a_prolonged_outage() {
     assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS - 1), None);
     assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS), Some(StoreError::NotServing));
     assert_eq!(error(1, &serving, 10_000), None);
-    assert_eq!(error(1, &not_serving, 10_100), None, "the time begins anew");
-    assert_eq!(error(2, &not_serving, 60_000), None, "a node outside the view joins or drains");
+    assert_eq!(error(1, &not_serving, 10_100), None, "the outage timer restarts");
+    assert_eq!(
+        error(2, &not_serving, 60_000),
+        None,
+        "a node outside the view is joining or draining"
+    );
 }

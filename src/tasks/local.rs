@@ -1,11 +1,11 @@
-//! The same for tasks that stay on the thread of their caller.
+//! The same spawn functions for `!Send` tasks, which stay on the caller's thread.
 use std::future::Future;
 
 use tokio::task::{JoinHandle, spawn_local};
 
 use crate::{register, supervised};
 
-/// Starts a part.
+/// Spawns a critical task.
 pub fn spawn_critical(
     name: &'static str,
     task: impl Future<Output = ()> + 'static,
@@ -13,7 +13,7 @@ pub fn spawn_critical(
     register(name, spawn_local(supervised(name, true, task)))
 }
 
-/// Starts an errand.
+/// Spawns a background task.
 pub fn spawn_background(
     name: &'static str,
     task: impl Future<Output = ()> + 'static,
@@ -21,7 +21,7 @@ pub fn spawn_background(
     spawn_local(supervised(name, false, task))
 }
 
-/// Starts what serves a single client or call.
+/// Spawns an isolated task, which serves a single client or call.
 pub fn spawn_isolated<T: 'static>(task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     spawn_local(task)
 }

@@ -1,8 +1,9 @@
-//! Starts the tasks and threads of a node, so that none ends unnoticed. Lints forbid to start them in another way.
+//! Spawns and supervises the tasks and threads of a node, so that none exits unnoticed. Lints forbid spawning them in
+//! any other way.
 //!
-//! - A *part* never ends. If it does, the node can't go on: [`broken`] tells it, and the process ends.
-//! - An *errand* ends by itself. If it panics, that counts as the end of a part.
-//! - What serves a *single* client or call may fail alone. The log tells of its panic.
+//! - A *critical* task never exits. If it does, the node can't continue: [`broken`] reports it, and the process exits.
+//! - A *background* task may finish on its own. If it panics, that counts as the exit of a critical task.
+//! - An *isolated* task serves a single client or call and may fail alone. Its panic is logged.
 #![forbid(unsafe_code)]
 pub mod local;
 #[cfg(test)]
@@ -21,27 +22,27 @@ use thiserror::Error;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// Most ends that wait to be told. The first one matters.
+/// Maximum number of queued exits. Only the first one matters.
 const EXITS_MAX: usize = 1_000;
 
-/// The parts that have ended. A process has one node, except in tests.
+/// The exits that haven't been reported yet. A process runs one node, except in tests.
 static EXITS: Mutex<VecDeque<TaskExit>> = Mutex::new(VecDeque::new());
 /// Wakes the caller of [`broken`].
 static EXIT_NOTIFY: Notify = Notify::const_new();
-/// The tasks that are parts.
+/// The critical tasks.
 static CRITICAL_TASKS: Mutex<Vec<(&'static str, AbortHandle)>> = Mutex::new(Vec::new());
 
-/// A part of the node has ended, without which it can't go on.
+/// A critical task has exited, or a background task has panicked. The node can't continue.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("its part {name:?} has {}", if *panicked { "panicked" } else { "ended" })]
+#[error("its task {name:?} has {}", if *panicked { "panicked" } else { "exited" })]
 pub struct TaskExit {
-    /// The name of the part.
+    /// The name of the task.
     pub name: String,
     /// Whether it has panicked.
     pub panicked: bool,
 }
 
-/// Waits until a part has ended. Each is told once.
+/// Waits for the next fatal exit of a task. Each exit is reported once.
 pub async fn next_exit() -> TaskExit {
     loop {
         if let Some(exit) = lock(&EXITS).pop_front() {
@@ -51,19 +52,20 @@ pub async fn next_exit() -> TaskExit {
     }
 }
 
-/// The first panic that wasn't told yet. While a node stops, its parts end, and only panics are faults.
+/// Drains the unreported exits and returns the first panic among them. During shutdown, critical tasks exit normally,
+/// so only panics are errors.
 pub fn take_panic() -> Option<TaskExit> {
     lock(&EXITS).drain(..).find(|exit| exit.panicked)
 }
 
-/// The parts that run now. Tests end them.
+/// The critical tasks that are running. Tests abort them.
 pub fn critical_tasks() -> Vec<(&'static str, AbortHandle)> {
     let mut tasks = lock(&CRITICAL_TASKS);
     tasks.retain(|(_, task)| !task.is_finished());
     tasks.clone()
 }
 
-/// Starts a part.
+/// Spawns a critical task.
 pub fn spawn_critical(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
@@ -71,7 +73,7 @@ pub fn spawn_critical(
     register(name, tokio::spawn(supervised(name, true, task)))
 }
 
-/// Starts an errand.
+/// Spawns a background task.
 pub fn spawn_background(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
@@ -79,14 +81,14 @@ pub fn spawn_background(
     tokio::spawn(supervised(name, false, task))
 }
 
-/// Starts what serves a single client or call.
+/// Spawns an isolated task, which serves a single client or call.
 pub fn spawn_isolated<T: Send + 'static>(
     task: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
     tokio::spawn(task)
 }
 
-/// Starts a part that has a thread of its own.
+/// Spawns a critical thread: the node can't continue without it.
 pub fn spawn_critical_thread(name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let guard = ExitGuard { name: name.clone().into(), is_critical: true };
     spawn_optional_thread(&name, move || {
@@ -95,26 +97,26 @@ pub fn spawn_critical_thread(name: String, work: impl FnOnce() + Send + 'static)
     })
 }
 
-/// Starts a thread that the node can do without.
+/// Spawns a thread that the node can do without.
 pub fn spawn_optional_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
-/// A task that isn't running yet.
+/// A task that hasn't been spawned yet.
 pub type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Starts the tasks in which a node decides: its cores and its membership. A simulation passes its own function, which
-/// can make all of a node stand still.
+/// Spawns the tasks that make a node's decisions: its state machines and its membership. A simulation passes its own
+/// spawn function, which can pause a whole node.
 #[derive(Clone)]
 pub struct Spawner(Arc<dyn Fn(BoxedTask) -> JoinHandle<()> + Send + Sync>);
 
 impl Spawner {
-    /// Starts each task with this function.
+    /// Creates a spawner that spawns each task with this function.
     pub fn new(spawn: impl Fn(BoxedTask) -> JoinHandle<()> + Send + Sync + 'static) -> Self {
         Self(Arc::new(spawn))
     }
 
-    /// Starts a part; must be called on a runtime.
+    /// Spawns a critical task. Must be called within a tokio runtime.
     pub fn spawn_critical(
         &self,
         name: &'static str,
@@ -123,7 +125,7 @@ impl Spawner {
         register(name, self.spawn_isolated(supervised(name, true, task)))
     }
 
-    /// Starts an errand; must be called on a runtime.
+    /// Spawns a background task. Must be called within a tokio runtime.
     pub fn spawn_background(
         &self,
         name: &'static str,
@@ -132,7 +134,7 @@ impl Spawner {
         self.spawn_isolated(supervised(name, false, task))
     }
 
-    /// Starts a task that may fail alone; must be called on a runtime.
+    /// Spawns an isolated task, which may fail alone. Must be called within a tokio runtime.
     pub fn spawn_isolated(
         &self,
         task: impl Future<Output = ()> + Send + 'static,
@@ -142,7 +144,7 @@ impl Spawner {
 }
 
 impl Default for Spawner {
-    /// Starts tasks on the tokio runtime of the caller.
+    /// Spawns tasks on the caller's tokio runtime.
     fn default() -> Self {
         Self::new(tokio::spawn)
     }
@@ -150,14 +152,14 @@ impl Default for Spawner {
 
 impl fmt::Debug for Spawner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tasks")
+        f.write_str("Spawner")
     }
 }
 
-/// Belongs to a task or thread, and tells of its end.
+/// Owned by a task or thread, and reports its exit when dropped.
 struct ExitGuard {
     name: Cow<'static, str>,
-    /// Whether it may end only by a panic.
+    /// Whether every exit is reported. Otherwise only a panic is.
     is_critical: bool,
 }
 
@@ -174,14 +176,14 @@ impl Drop for ExitGuard {
     }
 }
 
-/// A task that is watched from here on, even if it never runs.
+/// Wraps a task so that its exit is reported, even if it is never polled.
 fn supervised(
     name: &'static str,
     is_critical: bool,
     task: impl Future<Output = ()>,
 ) -> impl Future<Output = ()> {
     let guard = ExitGuard { name: name.into(), is_critical };
-    // Without the box, the block would have room for it twice: before its first poll, and after.
+    // Without the box, the async block would store the future twice: before its first poll, and after.
     let task = Box::pin(task);
     async move {
         let _guard = guard;
@@ -196,7 +198,7 @@ fn register(name: &'static str, task: JoinHandle<()>) -> JoinHandle<()> {
     task
 }
 
-/// Takes a lock, even if a task has panicked while it held it. What the lock guards is sound after every step.
+/// Locks a mutex and ignores poisoning. The guarded data is consistent after every step.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Which ends are told.
+//! Tests of which task exits are reported.
 use std::future::{pending, ready};
 
 use super::*;
@@ -7,17 +7,17 @@ fn task_exit(part: &str, panicked: bool) -> TaskExit {
     TaskExit { name: part.to_owned(), panicked }
 }
 
-// One test, because all share what a process has once.
+// A single test, because the exit queue is global to the process.
 #[tokio::test]
 async fn critical_exits_and_all_panics_except_those_of_isolated_tasks_are_reported() {
-    let panics = || async { panic!("a fault") };
+    let panics = || async { panic!("a test panic") };
     spawn_critical("returns", ready(()));
     assert_eq!(next_exit().await, task_exit("returns", false));
     spawn_critical("panics", panics());
     assert_eq!(next_exit().await, task_exit("panics", true));
-    spawn_critical("is ended", pending()).abort();
-    assert_eq!(next_exit().await, task_exit("is ended", false));
-    spawn_critical_thread("has a thread".to_owned(), || panic!("a fault")).expect("a thread");
+    spawn_critical("is aborted", pending()).abort();
+    assert_eq!(next_exit().await, task_exit("is aborted", false));
+    spawn_critical_thread("has a thread".to_owned(), || panic!("a test panic")).expect("a thread");
     assert_eq!(next_exit().await, task_exit("has a thread", true));
     assert_eq!(critical_tasks().len(), 0);
 
@@ -25,14 +25,15 @@ async fn critical_exits_and_all_panics_except_those_of_isolated_tasks_are_report
     assert!(spawn_isolated(panics()).await.is_err());
     spawn_background("isn't done", panics());
     let last = next_exit().await;
-    assert_eq!(last.to_string(), r#"its part "isn't done" has panicked"#);
+    assert_eq!(last.to_string(), r#"its task "isn't done" has panicked"#);
 
-    for task in
-        [spawn_critical("ends with the node", ready(())), spawn_critical("fails then", panics())]
-    {
+    for task in [
+        spawn_critical("exits at shutdown", ready(())),
+        spawn_critical("panics at shutdown", panics()),
+    ] {
         let _result = task.await;
     }
-    assert_eq!((take_panic(), take_panic()), (Some(task_exit("fails then", true)), None));
+    assert_eq!((take_panic(), take_panic()), (Some(task_exit("panics at shutdown", true)), None));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Sees in the events of the cores which publications they are about to order or to copy.
+//! Starts spans for the publications that the state machines are about to order or replicate.
 use std::sync::Arc;
 
 use super::{OpenSpan, SpanKind, Tracer};
@@ -9,7 +9,7 @@ use crate::protocol::message::Message;
 use crate::protocol::peer::{Change, Operation, OperationBody, PeerFrame, Query};
 
 impl Tracer {
-    /// Begins a span for each followed publication that an event brings. End them when the cores have handled it.
+    /// Starts a span for each traced publication in an event. End the spans once the state machines have handled it.
     pub fn start_event_spans(&self, event: &Event, machine: &StateMachine) -> Vec<OpenSpan> {
         let Some(state) = &self.0 else { return Vec::new() };
         match event {
@@ -17,7 +17,7 @@ impl Tracer {
                 let placement = &machine.ownership().cluster_state().placement;
                 let slot = request.channel.slot(state.slots);
                 let message = match &request.kind {
-                    // Another owner makes its own span.
+                    // If another node is the owner, it creates its own span.
                     _ if placement.preferred_owner(slot) != Some(state.me) => None,
                     RequestKind::Operation(
                         OperationBody::Publish { message, .. }

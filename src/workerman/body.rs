@@ -1,14 +1,14 @@
-//! The body of a frame from a client: an array with some known fields.
+//! The body of a client frame: a serialized PHP array with known keys.
 use super::value::{PhpValue, ValueScanner, parse_string};
 
-/// The fields that the two protocols have. Others are ignored.
+/// The fields that the two protocols use. Other fields are ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FrameBody<'a> {
-    /// `type`, of Channel.
+    /// Channel's `type` field.
     pub(super) kind: Option<PhpValue<'a>>,
     pub(super) channels: Option<PhpValue<'a>>,
     pub(super) data: Option<PhpValue<'a>>,
-    /// `cmd`, of GlobalData.
+    /// GlobalData's `cmd` field.
     pub(super) command: Option<PhpValue<'a>>,
     pub(super) key: Option<PhpValue<'a>>,
     pub(super) value: Option<PhpValue<'a>>,
@@ -17,7 +17,7 @@ pub(super) struct FrameBody<'a> {
 }
 
 impl<'a> FrameBody<'a> {
-    /// `None` if it isn't an array that PHP could read.
+    /// Returns `None` if the body isn't an array that PHP could unserialize.
     pub(super) fn parse(raw: &'a [u8]) -> Option<Self> {
         let (mut body, mut scanner) = (Self::default(), ValueScanner::new(raw, 0));
         for _ in 0..scanner.array()? {

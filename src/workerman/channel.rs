@@ -1,7 +1,8 @@
-//! One connection of a Channel client: its events go over the bus, its jobs through the store's queues.
+//! One connection of a Channel client. Its events go over the bus, and its jobs through the store's queues.
 //!
-//! No command has an answer. A script may send one and end at once, so all that has come is carried out, also after the
-//! end of the connection. The publisher's node makes the frame of an event or a job, and other nodes only copy it.
+//! No command has a reply. A PHP script may send one and exit immediately, so all received commands are executed, even
+//! after the connection has closed. The publisher's node encodes the frame of an event or job, and other nodes only
+//! copy it.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::ports::{
 use crate::protocol::value::QueueName;
 use crate::store::Store;
 
-/// How long a leaving node tries to bring jobs into their queues, and to tell the store of those that workers got.
+/// How long a draining node keeps trying to enqueue jobs and to acknowledge the jobs that workers have received.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a name that the log shows.
+/// Names are truncated to this length in the log.
 const LOGGED_BYTES_MAX: usize = 64;
 
-/// Speaks Channel.
+/// Serves the Channel protocol.
 #[derive(Debug)]
 pub struct ChannelService {
     bus: Bus,
@@ -34,14 +35,14 @@ pub struct ChannelService {
 }
 
 impl ChannelService {
-    /// Sends events over this bus, and keeps jobs in this store.
+    /// Creates a service that sends events over `bus` and keeps jobs in `store`.
     pub fn new(bus: Bus, store: Store, memory: MemoryBudget) -> Self {
         Self { bus, store, memory }
     }
 }
 
 impl PortService for ChannelService {
-    /// A script that was turned away would never know. Other clients don't block while they wait.
+    /// Long, because a rejected PHP script would never notice. Other clients don't block while they wait.
     const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
     async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
@@ -67,16 +68,16 @@ struct ChannelClient<'a> {
     entry: &'a ConnectionEntry,
     socket: BufferedSocket,
     subscriber: Option<BusSubscriber>,
-    /// Whether it has a subscription that other nodes may not know yet.
+    /// Whether the client has a subscription that other nodes may not know yet.
     needs_sync: bool,
     deliveries: Vec<BusDelivery>,
     producer: JobProducer<'a>,
     worker: QueueWorker<'a>,
-    /// When a leaving node gives up.
+    /// When a draining node abandons the remaining work.
     drain_deadline: Option<Instant>,
 }
 
-/// What a command does with each of its channels.
+/// A command that applies to each channel listed in its frame.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChannelCommand {
     Subscribe,
@@ -92,7 +93,7 @@ impl ChannelClient<'_> {
     async fn run(&mut self) -> Result<(), ConnectionError> {
         loop {
             self.ack_written_jobs().await;
-            // The output must become empty for a job to count as written.
+            // A job counts as written only once the output buffer is empty, so no events are added until then.
             let accepts_events = !self.socket.is_congested() && !self.worker.has_unwritten();
             // Every arm is cancel-safe.
             tokio::select! {
@@ -115,7 +116,7 @@ impl ChannelClient<'_> {
         }
     }
 
-    /// Carries out the last commands, and leaves no job in between.
+    /// Executes the remaining commands, and completes all in-flight jobs.
     async fn finish(mut self, outcome: Result<(), ConnectionError>) -> Result<(), ConnectionError> {
         self.worker.cancel_reservations();
         let outcome = outcome.and(self.handle_frames().await);
@@ -154,7 +155,7 @@ impl ChannelClient<'_> {
         let Some(subscriber) = &self.subscriber else { return Ok(()) };
         let result = subscriber.recv_batch(&mut self.deliveries);
         for BusDelivery { message, .. } in self.deliveries.drain(..) {
-            // The client throws at an event of a channel that it has left.
+            // The PHP client throws on an event for a channel that it has unsubscribed from.
             if subscriber.is_subscribed(topic(message.name())) {
                 self.socket.output.extend_from_slice(message.payload());
             }
@@ -172,7 +173,7 @@ impl ChannelClient<'_> {
                 self.entry.count_commands(1);
                 if let Err(cause) = self.handle_frame(&body).await {
                     self.entry
-                        .record_refusal("bad_request", format_args!("a frame is ignored: {cause}"));
+                        .record_refusal("bad_request", format_args!("ignored a frame: {cause}"));
                 }
             }
         }
@@ -180,7 +181,7 @@ impl ChannelClient<'_> {
     }
 
     async fn handle_frame(&mut self, body: &[u8]) -> Result<(), &'static str> {
-        let body = FrameBody::parse(body).ok_or("its body is no serialized array")?;
+        let body = FrameBody::parse(body).ok_or("the body is not a serialized array")?;
         let command = match body.kind.and_then(PhpValue::string).unwrap_or_default() {
             b"reserve" => {
                 self.worker.reserve();
@@ -193,10 +194,10 @@ impl ChannelClient<'_> {
             b"watch" => ChannelCommand::Watch,
             b"unwatch" => ChannelCommand::Unwatch,
             b"enqueue" => ChannelCommand::Enqueue,
-            _ => return Err("its `type` is none that Channel has"),
+            _ => return Err("`type` is not a Channel command"),
         };
         let channels =
-            body.channels.and_then(PhpValue::elements).ok_or("`channels` is no array")?;
+            body.channels.and_then(PhpValue::elements).ok_or("`channels` is not an array")?;
         for channel in channels {
             if let Err(cause) = self.handle_command(command, channel, body.data).await {
                 let name = name_for_log(&channel.name().unwrap_or_default());
@@ -204,10 +205,10 @@ impl ChannelClient<'_> {
                     if command == ChannelCommand::Enqueue { "job_lost" } else { "bad_request" };
                 self.entry.record_refusal(
                     reason,
-                    format_args!("a command for `{name}` is ignored: {cause}"),
+                    format_args!("ignored a command for `{name}`: {cause}"),
                 );
             }
-            // A frame may name very many channels.
+            // A frame may list very many channels.
             tokio::task::consume_budget().await;
         }
         Ok(())
@@ -219,10 +220,10 @@ impl ChannelClient<'_> {
         channel: PhpValue<'_>,
         data: Option<PhpValue<'_>>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let name = channel.name().ok_or("the name is no string and no number")?;
+        let name = channel.name().ok_or("the name is neither a string nor a number")?;
         let encode = |kind| {
             let frame = frame::encode_delivery(kind, channel.raw, data.unwrap_or(PhpValue::NULL));
-            frame.ok_or("`data` has a reference to something outside it")
+            frame.ok_or("`data` references a value outside itself")
         };
         match command {
             ChannelCommand::Subscribe => {
@@ -252,7 +253,8 @@ impl ChannelClient<'_> {
         Ok(())
     }
 
-    /// A process often subscribes and then asks others to answer there. All nodes must know it before the question goes.
+    /// A process often subscribes to a channel and then asks others to reply on it. All nodes must know the
+    /// subscription before that request is sent.
     async fn sync_subscriptions(&mut self) {
         if std::mem::take(&mut self.needs_sync) {
             self.bus.sync().await;
@@ -266,7 +268,8 @@ impl ChannelClient<'_> {
         }
     }
 
-    /// Meanwhile the store still hears of the jobs that this connection has got, so that none is given out twice.
+    /// While waiting, this keeps acknowledging the jobs that the connection has received, so that none is delivered
+    /// twice.
     async fn wait_for_producer_capacity(&mut self) {
         self.drain_deadline.inspect(|deadline| self.producer.cap_deadlines(*deadline));
         while !self.producer.has_capacity() {
@@ -281,7 +284,7 @@ impl ChannelClient<'_> {
     }
 }
 
-/// Waits for events if they are taken, and else only for the news that some were lost.
+/// Waits for events if the connection accepts them. Otherwise waits only for the bus to disconnect the subscriber.
 async fn wait_for_subscriber(subscriber: Option<&BusSubscriber>, accepts_events: bool) {
     match subscriber {
         Some(subscriber) if accepts_events => subscriber.ready().await,
@@ -294,7 +297,7 @@ fn topic(name: &[u8]) -> BusTopic<'_> {
     BusTopic::name(BusSpace::Workerman, name)
 }
 
-/// A name for the log.
+/// Truncates a name for the log.
 pub(super) fn name_for_log(name: &[u8]) -> String {
     String::from_utf8_lossy(&name[..name.len().min(LOGGED_BYTES_MAX)]).into_owned()
 }

@@ -1,22 +1,22 @@
-//! Frames: 4 bytes with the length of the whole frame, big-endian, and then the body.
+//! Length-prefixed framing: the length of the whole frame as 4 big-endian bytes, followed by the body.
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
 use super::value::PhpValue;
 use crate::ports::ConnectionError;
 
-/// The longest frame, as in Workerman.
+/// Maximum frame size, as in Workerman.
 pub const FRAME_BYTES_MAX: usize = 10 << 20;
 const HEADER_BYTES: usize = 4;
-/// The number of `data` among the values of an event or a job: after the array, the type and the channel.
+/// The index of `data` among the values of an event or job. It follows the array, the type and the channel.
 const DATA_INDEX: usize = 4;
 
-/// Takes the body of the first frame, if all of it has come.
+/// Removes the first frame from `input` and returns its body, or `None` if the frame is incomplete.
 pub(super) fn decode(input: &mut BytesMut) -> Result<Option<BytesMut>, ConnectionError> {
     let Some(header) = input.first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes(*header) as usize;
     if !(HEADER_BYTES..=FRAME_BYTES_MAX).contains(&length) {
         let detail = format!(
-            "a frame says that it has {length} bytes, and {HEADER_BYTES} to {FRAME_BYTES_MAX} are allowed: is this the right port?"
+            "invalid frame length of {length} bytes, expected {HEADER_BYTES} to {FRAME_BYTES_MAX}: is this the right port?"
         );
         return Err(ConnectionError::Refused { reason: "bad_frame", detail });
     }
@@ -33,7 +33,8 @@ pub(super) fn encode(output: &mut BytesMut, body: &[u8]) {
     output.put_slice(body);
 }
 
-/// The frame of an event or a job. `channel` is serialized. `None` if `data` has a link to a value outside it.
+/// Encodes the frame of an event or job. `channel` is already serialized. Returns `None` if `data` references a value
+/// outside itself.
 pub(super) fn encode_delivery(kind: &str, channel: &[u8], data: PhpValue<'_>) -> Option<Vec<u8>> {
     let header = format!("\0\0\0\0a:3:{{s:4:\"type\";s:{}:\"{kind}\";s:7:\"channel\";", kind.len());
     let prefix = [header.as_bytes(), channel, b"s:4:\"data\";"];
@@ -56,7 +57,7 @@ mod tests {
         let (mut input, mut bodies) = (BytesMut::new(), Vec::new());
         for chunk in b"\0\0\0\x04\0\0\0\x08ping\0\0\0\x06N;\0\0".chunks(13) {
             input.extend_from_slice(chunk);
-            bodies.extend(std::iter::from_fn(|| decode(&mut input).expect("sound frames")));
+            bodies.extend(std::iter::from_fn(|| decode(&mut input).expect("valid frames")));
         }
         assert_eq!(bodies, [&b""[..], b"ping", b"N;"]);
         assert_eq!(&input[..], b"\0\0");

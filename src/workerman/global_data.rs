@@ -1,7 +1,7 @@
-//! One connection of a GlobalData client, which sends a command and waits for its answer.
+//! One connection of a GlobalData client, which sends a command and waits for the reply.
 //!
-//! The protocol has no errors, and the client takes a late answer for that of its next command. So whenever a command
-//! fails or takes too long, the node closes the connection: the client throws, and connects again.
+//! The protocol has no error replies, and the client would take a late reply for the reply to its next command. So the
+//! node closes the connection when a command fails or times out. The client then throws and reconnects.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,20 +18,20 @@ use crate::ports::{BufferedSocket, ConnectionError, PortConnection, PortService,
 use crate::protocol::value::{KeySpace, ValueKey};
 use crate::store::{Store, StoreError};
 
-/// Time for an answer. The client waits for 5 s.
+/// Timeout for a reply. The PHP client waits for 5 s.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-/// Bytes of an unknown command that the log shows.
+/// An unknown command is truncated to this length in the log.
 const LOGGED_BYTES_MAX: usize = 64;
 
-/// Speaks GlobalData.
+/// Serves the GlobalData protocol.
 #[derive(Debug)]
 pub struct GlobalDataService {
     store: Store,
 }
 
-/// Why a command ends its connection.
+/// A command failure, which closes the connection.
 enum CommandError {
-    /// The cause in words.
+    /// Contains a description of the problem.
     BadRequest(&'static str),
     UnknownCommand(Vec<u8>),
     Store(StoreError),
@@ -39,29 +39,30 @@ enum CommandError {
 }
 
 impl GlobalDataService {
-    /// Keeps the variables in this store.
+    /// Creates a service that keeps the variables in `store`.
     pub fn new(store: Store) -> Self {
         Self { store }
     }
 
     async fn execute_until(&self, body: &[u8], deadline: Instant) -> Result<Bytes, CommandError> {
         let reply = timeout_at(deadline, self.execute(body)).await.ok();
-        // A node that stood still finds the answer before it looks at the clock.
+        // After a process stall, the timeout future polls the reply before it checks the clock.
         reply.filter(|_| Instant::now() < deadline).unwrap_or(Err(CommandError::Timeout))
     }
 
     async fn execute(&self, body: &[u8]) -> Result<Bytes, CommandError> {
         use CommandError::BadRequest;
-        let body = FrameBody::parse(body).ok_or(BadRequest("the body is no serialized array"))?;
+        let body =
+            FrameBody::parse(body).ok_or(BadRequest("the body is not a serialized array"))?;
         let command =
             body.command.and_then(PhpValue::name).ok_or(BadRequest("`cmd` is missing"))?;
         let name = body.key.and_then(PhpValue::name);
-        let name = name.ok_or(BadRequest("`key` is no string and no number"))?;
+        let name = name.ok_or(BadRequest("`key` is neither a string nor a number"))?;
         let key = ValueKey::new(KeySpace::Variables, &name).map_err(StoreError::from)?;
         let variable = SharedVariable { store: &self.store, key };
         let value = || {
             let value = body.value.unwrap_or(PhpValue::NULL).to_standalone();
-            value.ok_or(BadRequest("`value` has a reference to something outside it"))
+            value.ok_or(BadRequest("`value` references a value outside itself"))
         };
         let succeeded = match &*command {
             b"get" => return Ok(variable.get().await?),
@@ -74,7 +75,7 @@ impl GlobalDataService {
             }
             b"increment" => {
                 let step = PhpNumber::parse_operand(body.step.unwrap_or(PhpValue::NULL).raw);
-                match variable.increment(step.ok_or(BadRequest("`step` is no number"))?).await? {
+                match variable.increment(step.ok_or(BadRequest("`step` is not a number"))?).await? {
                     Some(sum) => return Ok(sum.serialized().into()),
                     None => false,
                 }
@@ -88,7 +89,7 @@ impl GlobalDataService {
 impl PortService for GlobalDataService {
     async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
         let PortConnection { mut socket, entry } = connection;
-        // The client's clock has run while its first command waited for the node.
+        // The client's timeout was already running while its first command waited for the node to become ready.
         let mut waited = entry.ready_wait;
         loop {
             let event = socket.next_event(!socket.is_congested()).await?;
@@ -126,7 +127,8 @@ impl From<StoreError> for CommandError {
 }
 
 impl CommandError {
-    /// Sends the last words that the original server has, if any.
+    /// Sends the error string that the original server would send, if any. Returns the error that closes the
+    /// connection.
     async fn close(self, socket: &mut BufferedSocket) -> ConnectionError {
         let (error_reply, reason, detail) = match self {
             Self::BadRequest(cause) => {
@@ -145,7 +147,7 @@ impl CommandError {
             writer.string(&message);
             frame::encode(&mut socket.output, &writer.finish());
         }
-        // The connection ends either way, and the command is the cause.
+        // The connection closes either way, and the command is the cause to report.
         let _ignored = socket.flush().await;
         ConnectionError::Refused { reason, detail }
     }

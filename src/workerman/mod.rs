@@ -1,10 +1,11 @@
-//! Serves Workerman's clients for Channel and GlobalData, in place of their central PHP processes.
+//! Serves Workerman's Channel and GlobalData clients, replacing their central PHP server processes.
 //!
-//! - Without sockets: `frame` (how both protocols cut their bytes), `body` (the fields of a frame), `value` (PHP values,
-//!   which are copied and never built), `number` (how PHP adds and writes numbers).
-//! - [`ChannelService`]: events go over the bus. `producer` puts jobs into the store's queues, `worker` fetches them.
-//!   `shared_namespace` turns events into publications for clients, and back.
-//! - [`GlobalDataService`]: `variables` are values of the store.
+//! - Codecs without I/O: `frame.rs` (the framing of both protocols), `body.rs` (the fields of a frame), `value.rs`
+//!   (serialized PHP values, which are copied and never deserialized) and `number.rs` (PHP's addition and number
+//!   formatting).
+//! - [`ChannelService`] sends events over the bus. `producer.rs` enqueues jobs in the store, and `worker.rs` fetches
+//!   them. `shared_namespace.rs` converts between events and publications for clients.
+//! - [`GlobalDataService`] keeps variables as values in the store (`variables.rs`).
 mod body;
 mod channel;
 mod frame;
@@ -26,7 +27,7 @@ pub use shared_namespace::SHARED_SPACE;
 pub use value::NESTING_MAX;
 pub use worker::WATCHED_MAX;
 
-/// The label of an error in the metrics.
+/// The metric label of a store error.
 fn error_label(error: StoreError) -> &'static str {
     match error {
         StoreError::Limit(_) | StoreError::TooLarge => "too_long",
@@ -38,10 +39,11 @@ fn error_label(error: StoreError) -> &'static str {
     }
 }
 
-/// Reads bytes as both ports do, for fuzzing. Returns each value that a node would pass on, as it stands alone.
+/// Fuzzing entry point: decodes bytes as both ports do. Returns the standalone form of each value that a node would
+/// forward.
 ///
 /// # Panics
-/// If such a value changes when it is put into a frame and taken out again.
+/// If such a value changes in a round trip through a frame.
 pub fn fuzz_decode(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut input = bytes::BytesMut::from(bytes);
     let mut values = Vec::new();
@@ -54,7 +56,8 @@ pub fn fuzz_decode(bytes: &[u8]) -> Vec<Vec<u8>> {
             if let Some(number) = number::PhpNumber::parse(&standalone) {
                 number.plus(number).serialized();
             }
-            let event = frame::encode_delivery("event", b"i:1;", value).expect("it can be moved");
+            let event = frame::encode_delivery("event", b"i:1;", value)
+                .expect("the value is self-contained");
             let decoded =
                 body::FrameBody::parse(&event[4..]).and_then(|body| body.data?.to_standalone());
             assert_eq!(decoded.as_ref(), Some(&standalone));

@@ -1,10 +1,10 @@
-//! Numbers as PHP reads, adds and serializes them.
+//! Parses, adds and serializes numbers as PHP does.
 use super::value::parse_string;
 
-/// PHP writes a float without an exponent if its first digit stands for one of these powers of ten.
+/// PHP writes a float in fixed notation if its decimal exponent is in this range.
 const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..17;
 
-/// A number of PHP.
+/// A PHP integer or float.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum PhpNumber {
     Integer(i64),
@@ -12,7 +12,7 @@ pub(super) enum PhpNumber {
 }
 
 impl PhpNumber {
-    /// The number in a serialized value for which `is_numeric` is true.
+    /// Parses a serialized value for which PHP's `is_numeric` is true.
     pub(super) fn parse(serialized: &[u8]) -> Option<Self> {
         let text = |bytes| str::from_utf8(bytes).ok();
         match serialized {
@@ -29,7 +29,7 @@ impl PhpNumber {
         }
     }
 
-    /// The same for a value that is added, where null and truth values are numbers, too.
+    /// Like [`Self::parse`], for the operand of an addition, where null and booleans are numbers, too.
     pub(super) fn parse_operand(serialized: &[u8]) -> Option<Self> {
         match serialized {
             b"N;" | b"b:0;" => Some(Self::Integer(0)),
@@ -38,7 +38,7 @@ impl PhpNumber {
         }
     }
 
-    /// The sum. Beyond the whole numbers it is a float.
+    /// Returns the sum. An integer overflow yields a float.
     pub(super) fn plus(self, other: Self) -> Self {
         let integer = match (self, other) {
             (Self::Integer(left), Self::Integer(other)) => left.checked_add(other),
@@ -47,7 +47,7 @@ impl PhpNumber {
         integer.map_or_else(|| Self::Float(self.as_float() + other.as_float()), Self::Integer)
     }
 
-    /// Without its fraction.
+    /// Returns the integer part.
     pub(super) fn truncated(self) -> i64 {
         match self {
             Self::Integer(integer) => integer,
@@ -55,7 +55,7 @@ impl PhpNumber {
         }
     }
 
-    /// As `serialize` writes it.
+    /// Formats the number as PHP's `serialize` does.
     pub(super) fn serialized(self) -> String {
         match self {
             Self::Integer(integer) => format!("i:{integer};"),
@@ -83,7 +83,7 @@ impl PhpNumber {
     }
 }
 
-/// Rust reads the same floats as PHP, and words such as `inf` beside them.
+/// Rust parses the same floats as PHP, but also names such as `inf`, which this function rejects.
 fn parse_float(text: &str) -> Option<PhpNumber> {
     let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
     text.parse().ok().filter(|_| is_numeric).map(PhpNumber::Float)

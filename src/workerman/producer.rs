@@ -1,5 +1,5 @@
-//! The jobs of one connection on their way into queues. `enqueue` has no answer, so the sender never learns of a refusal:
-//! the node tries again, slows the sender down meanwhile, and logs each job that it gives up.
+//! Enqueues the jobs of one connection. `enqueue` has no reply, so the sender never learns of a failure. The node
+//! therefore retries, applies backpressure to the sender meanwhile, and logs each job that it drops.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -11,29 +11,30 @@ use crate::ports::ConnectionEntry;
 use crate::protocol::value::QueueName;
 use crate::store::{Store, StoreFuture};
 
-/// How long the node tries to put a job into its queue.
+/// How long the node tries to enqueue a job.
 pub const ENQUEUE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Jobs of one connection that may be on their way together.
+/// Maximum number of in-flight jobs per connection.
 const IN_FLIGHT_MAX: usize = 256;
-/// Bytes of such jobs, beyond which no other follows.
+/// No further job is sent once the in-flight jobs reach this size.
 const IN_FLIGHT_BYTES_MAX: u64 = 1 << 20;
-/// Pause before a job that was refused again is sent once more.
+/// Minimum interval between two attempts to enqueue a job.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The in-flight jobs of one connection, oldest first.
 pub(super) struct JobProducer<'a> {
     store: &'a Store,
     entry: &'a ConnectionEntry,
     jobs: VecDeque<PendingJob>,
     bytes: MemoryTracker,
-    /// Whether a job was refused since none was on its way. Later ones wait, so that they don't overtake it.
+    /// Whether a job has failed since the in-flight queue was last empty. New jobs wait, so that they don't overtake
+    /// it.
     is_retrying: bool,
 }
 
 struct PendingJob {
     queue: QueueName,
     frame: Bytes,
-    /// `None` between a refusal and the next try.
+    /// `None` between a failure and the next attempt.
     result: Option<StoreFuture<()>>,
     last_attempt: Instant,
     deadline: Instant,
@@ -54,14 +55,14 @@ impl<'a> JobProducer<'a> {
         self.jobs.is_empty()
     }
 
-    /// Whether another job may follow now.
+    /// Whether another job may be sent.
     pub(super) fn has_capacity(&self) -> bool {
         let is_within_limits =
             self.jobs.len() < IN_FLIGHT_MAX && self.bytes.bytes() < IN_FLIGHT_BYTES_MAX;
         is_within_limits && !self.is_retrying
     }
 
-    /// Sends a job, as the frame that its worker will get.
+    /// Sends a job, encoded as the frame that its worker will receive.
     pub(super) fn send(&mut self, queue: QueueName, frame: Bytes) {
         let (result, now) = (self.store.enqueue(queue.clone(), frame.clone()), Instant::now());
         self.bytes.add(frame.len());
@@ -69,12 +70,12 @@ impl<'a> JobProducer<'a> {
         self.jobs.push_back(PendingJob { queue, frame, result, last_attempt: now, deadline });
     }
 
-    /// Gives up sooner, because the node leaves.
+    /// Shortens the deadlines of all in-flight jobs, because the node is draining.
     pub(super) fn cap_deadlines(&mut self, deadline: Instant) {
         self.jobs.iter_mut().for_each(|job| job.deadline = job.deadline.min(deadline));
     }
 
-    /// Waits until the first job is in its queue or given up. Cancel-safe.
+    /// Waits until the oldest job is enqueued or dropped. Cancel-safe.
     pub(super) async fn complete_oldest(&mut self) {
         let Some(job) = self.jobs.front_mut() else { return };
         loop {
@@ -89,7 +90,7 @@ impl<'a> JobProducer<'a> {
                 let queue = super::channel::name_for_log(job.queue.name());
                 self.entry.record_refusal(
                     "job_lost",
-                    format_args!("a job for `{queue}` is given up: {error}"),
+                    format_args!("dropped a job for `{queue}`: {error}"),
                 );
                 break;
             }
@@ -105,7 +106,7 @@ impl Drop for JobProducer<'_> {
     fn drop(&mut self) {
         for job in &self.jobs {
             let queue = super::channel::name_for_log(job.queue.name());
-            let detail = format_args!("the node stopped before `{queue}` had confirmed a job");
+            let detail = format_args!("the node stopped before `{queue}` acknowledged a job");
             self.entry.record_refusal("job_lost", detail);
         }
     }

@@ -1,15 +1,15 @@
-//! Events of Channel in the namespace that processes share with clients. Their data is a string for PHP.
+//! Channel events in the namespace that processes share with clients. PHP sees their data as a string.
 use super::body::FrameBody;
 use super::frame;
 use super::value::ValueScanner;
 use crate::bus::{BusSpace, SharedSpace};
 use crate::php::PhpWriter;
 
-/// How events become publications, and the other way round.
+/// The conversion between Channel events and publications.
 pub const SHARED_SPACE: SharedSpace =
     SharedSpace { space: BusSpace::Workerman, via: "workerman", extract_data, build_payload };
 
-/// The payload is the whole frame of an event, which begins with its length.
+/// The bus payload is the complete event frame, including its length prefix.
 fn extract_data(event: &[u8]) -> Option<&[u8]> {
     FrameBody::parse(event.get(size_of::<u32>()..)?)?.data?.string()
 }

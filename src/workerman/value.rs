@@ -1,77 +1,77 @@
-//! A serialized value inside the body of a frame. The node checks it and copies its bytes, and never builds it.
+//! A serialized PHP value inside a frame body. The node validates it and copies its bytes, but never deserializes it.
 //!
-//! PHP numbers the values of a body from 1, in the order in which they begin. An object or a reference that occurs
-//! again is written as a link to that number: `r:N;` counts as a value itself, `R:N;` doesn't. So the links in a value
-//! change when it moves to another place.
+//! PHP indexes the values of a body from 1, in the order in which they start. A repeated object or reference is written
+//! as a back-reference to that index: `r:N;` counts as a value itself, `R:N;` doesn't. So the back-references in a
+//! value must be renumbered when it moves to another position.
 use std::borrow::Cow;
 
 use super::number::PhpNumber;
 use crate::php::PhpCursor;
 
-/// Deepest nesting of a value: the most that PHP reads by default.
+/// Maximum nesting depth of a value. It is PHP's default limit.
 pub const NESTING_MAX: usize = 4096;
-/// How deep links are looked for in what classes have written in their own way.
+/// Maximum depth at which back-references are searched for in custom-serialized objects.
 const CUSTOM_NESTING_MAX: usize = 16;
 
-/// See the module.
+/// A validated slice that contains one serialized value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PhpValue<'a> {
     pub(super) raw: &'a [u8],
-    /// Its number in its body.
+    /// The value's index in its body.
     index: usize,
-    /// Whether its text may depend on that number.
+    /// Whether the bytes may depend on that index.
     has_references: bool,
 }
 
-/// Something in a value that may depend on the value's number.
+/// A part of a value that may need rewriting when the value's index changes.
 enum Relocation<'a> {
-    /// `r:` or `R:`, and the number.
+    /// A back-reference: `r:` or `R:`, and the target index.
     Reference(&'a [u8], usize),
-    /// An object that has serialized itself: `C:…:"CLASS"`, and its bytes.
+    /// A custom-serialized object: `C:…:"CLASS"`, and its payload.
     Custom(&'a [u8], &'a [u8]),
 }
 
-/// Reads the values of a body one after the other, and counts them.
+/// Scans the values of a body in sequence and counts them.
 #[derive(Clone, Debug)]
 pub(super) struct ValueScanner<'a> {
     pub(super) cursor: PhpCursor<'a>,
-    /// The number of the last value that has begun.
+    /// The index of the last value that has started.
     count: usize,
-    /// Whether `count` may be too low, because values in the bytes of a class count, too.
+    /// Whether `count` may be too low, because values inside custom-serialized objects count, too.
     is_count_inexact: bool,
 }
 
 impl<'a> ValueScanner<'a> {
-    /// `preceding`: how many values stand before the text.
+    /// Creates a scanner for input that follows the given number of values.
     pub(super) fn new(raw: &'a [u8], preceding: usize) -> Self {
         Self { cursor: PhpCursor::new(raw), count: preceding, is_count_inexact: false }
     }
 
-    /// Enters an array, and returns how many entries it has.
+    /// Enters an array and returns its number of entries.
     pub(super) fn array(&mut self) -> Option<usize> {
         self.count += 1;
         self.cursor.skip(b"a:")?;
         self.cursor.entry_count()
     }
 
-    /// The key of an entry.
+    /// Reads the key of an entry.
     pub(super) fn key(&mut self) -> Option<&'a [u8]> {
         self.cursor.key().filter(|key| is_valid_scalar(key))
     }
 
-    /// The next value; `None` if PHP couldn't read it.
+    /// Reads the next value. Returns `None` if PHP couldn't unserialize it.
     pub(super) fn value(&mut self) -> Option<PhpValue<'a>> {
         let (start, index, mut has_references) = (self.cursor.position(), self.count + 1, false);
         self.walk(|_, _| has_references = true)?;
         Some(PhpValue { raw: self.cursor.since(start), index, has_references })
     }
 
-    /// Goes over one value, and tells each landmark with the place of its text.
+    /// Walks one value, and passes each relocation with its byte range to the callback.
     fn walk(
         &mut self,
         mut visit: impl FnMut(Relocation<'a>, std::ops::Range<usize>),
     ) -> Option<()> {
-        // For each open array or object, the entries that haven't begun.
+        // The number of remaining entries of each open array or object.
         let mut open: Vec<usize> = Vec::new();
         loop {
             let (start, kind) = (self.cursor.position(), self.cursor.peek()?);
@@ -113,12 +113,12 @@ impl<'a> PhpValue<'a> {
     /// The value of a field that is missing.
     pub(super) const NULL: Self = Self { raw: b"N;", index: 1, has_references: false };
 
-    /// Its bytes, if it is a string.
+    /// Returns the contents if the value is a string.
     pub(super) fn string(self) -> Option<&'a [u8]> {
         parse_string(self.raw)
     }
 
-    /// The name that it gives as the key of an array, where `"123"`, `123` and `123.0` are the same.
+    /// Converts the value to a name, as PHP converts array keys: `"123"`, `123` and `123.0` are equal.
     pub(super) fn name(self) -> Option<Cow<'a, [u8]>> {
         if let Some(string) = self.string() {
             return Some(string.into());
@@ -127,20 +127,20 @@ impl<'a> PhpValue<'a> {
         Some(number.truncated().to_string().into_bytes().into())
     }
 
-    /// Its entries' values, if it is an array.
+    /// Returns the elements if the value is an array.
     pub(super) fn elements(self) -> Option<impl Iterator<Item = Self> + Clone + use<'a>> {
         let mut scanner = ValueScanner::new(self.raw, self.index - 1);
         let count = scanner.array()?;
         Some((0..count).map_while(move |_| scanner.key().and_then(|_| scanner.value())))
     }
 
-    /// The bytes that PHP writes for this value alone.
+    /// Returns the bytes that PHP would write for this value on its own.
     pub(super) fn to_standalone(self) -> Option<Vec<u8>> {
         let mut standalone = Vec::with_capacity(self.raw.len());
         self.write_at_index(1, &mut standalone).map(|()| standalone)
     }
 
-    /// Appends it for a place where it has another number. `None` if it has a link to a value outside it.
+    /// Appends the value, renumbered for a new index. Returns `None` if it references a value outside itself.
     pub(super) fn write_at_index(self, index: usize, out: &mut Vec<u8>) -> Option<()> {
         if !self.has_references {
             out.extend_from_slice(self.raw);
@@ -150,7 +150,7 @@ impl<'a> PhpValue<'a> {
     }
 }
 
-/// The number of a value before and after a move.
+/// The index of a value before and after a move.
 #[derive(Clone, Copy)]
 struct Renumbering {
     old: usize,
@@ -158,7 +158,7 @@ struct Renumbering {
 }
 
 impl Renumbering {
-    /// `None` unless `text` is one value whose links all stay within the value that moves.
+    /// Returns `None` unless the input is exactly one value whose back-references all stay within the moved value.
     fn copy(self, raw: &[u8], depth: usize, out: &mut Vec<u8>) -> Option<()> {
         let mut scanner = ValueScanner { is_count_inexact: true, ..ValueScanner::new(raw, 0) };
         let (mut copied, mut is_self_contained) = (0, true);
@@ -186,7 +186,8 @@ impl Renumbering {
         (is_self_contained && scanner.cursor.peek().is_none()).then_some(())
     }
 
-    /// Most classes write their bytes with `serialize`, whose numbers then go on from those outside. Others stay.
+    /// Most classes produce their payload with `serialize`, whose indexes continue those of the enclosing value. Other
+    /// payloads are left unchanged.
     fn copy_custom(self, bytes: &[u8], depth: usize) -> Cow<'_, [u8]> {
         let mut moved = Vec::new();
         match depth < CUSTOM_NESTING_MAX && self.copy(bytes, depth + 1, &mut moved).is_some() {
@@ -196,12 +197,12 @@ impl Renumbering {
     }
 }
 
-/// The bytes of a serialized string.
+/// Returns the contents of a serialized string.
 pub(super) fn parse_string(serialized: &[u8]) -> Option<&[u8]> {
     PhpCursor::new(serialized.strip_prefix(b"s:")?).quoted()
 }
 
-/// Whether a truth value or a number is one. A client that can't unserialize an event ends its process.
+/// Whether a boolean or number is well-formed. A client process exits if it can't unserialize an event.
 fn is_valid_scalar(scalar: &[u8]) -> bool {
     match scalar[0] {
         b'b' => matches!(scalar, b"b:0;" | b"b:1;"),
@@ -230,8 +231,8 @@ mod tests {
             )
         };
         assert_eq!(standalone(&array_with(10, 11), 8), Some(array_with(2, 3)));
-        assert_eq!(standalone(&array_with(8, 11), 8), None, "it leads outside");
-        assert_eq!(scan(&array_with(10, 13), 8), None, "it leads to a later value");
+        assert_eq!(standalone(&array_with(8, 11), 8), None, "a reference to an outside value");
+        assert_eq!(scan(&array_with(10, 13), 8), None, "a reference to a later value");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The variables of GlobalData as values of the store.
+//! GlobalData variables, kept as values in the store.
 //!
-//! A whole number is kept as decimal text, so that its owner can add to it. Every other value is kept as PHP serializes
-//! it. Null is the same as no variable.
+//! An integer is stored as a decimal string, so that the slot's owner can increment it. Other values are stored in
+//! PHP's serialization format. Null is equivalent to a missing variable.
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::protocol::value::{
 use crate::store::{Store, StoreError, StoreFuture};
 
 const NULL: &[u8] = b"N;";
-/// Pause before a busy node is asked again.
+/// Backoff before retrying a request that the node was too busy to accept.
 const BUSY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// One variable. All values that go in and out are serialized. The caller limits the time of each method.
+/// One variable. All arguments and results are serialized PHP values. The caller applies the timeout.
 pub(super) struct SharedVariable<'a> {
     pub(super) store: &'a Store,
     pub(super) key: ValueKey,
@@ -40,12 +40,12 @@ impl SharedVariable<'_> {
         self.set(NULL.to_vec()).await
     }
 
-    /// Sets it if it has no value, and returns whether it had none.
+    /// Sets the variable if it doesn't exist. Returns whether it was set.
     pub(super) async fn add(&self, value: Vec<u8>) -> Result<bool, StoreError> {
         Ok(self.run(self.set_step(value).only_if(Condition::Absent)).await?.previous.is_none())
     }
 
-    /// Sets it if its value has this MD5, in hexadecimal digits, and returns whether it had.
+    /// Sets the variable if its current value has this hex-encoded MD5. Returns whether it was set.
     pub(super) async fn compare_and_swap(
         &self,
         md5: &[u8],
@@ -68,7 +68,7 @@ impl SharedVariable<'_> {
         }
     }
 
-    /// Adds a number, and returns the sum; `None` if there is no value. A value that isn't numeric counts as 0.
+    /// Adds a number and returns the sum, or `None` if the variable doesn't exist. A non-numeric value counts as 0.
     pub(super) async fn increment(&self, step: PhpNumber) -> Result<Option<PhpNumber>, StoreError> {
         let mut current = match step {
             PhpNumber::Integer(step) => {
@@ -84,7 +84,8 @@ impl SharedVariable<'_> {
                 retry_while_busy(|| self.store.read(self.key.clone())).await?.value
             }
         };
-        // The owner can't add these. A try that finds another value tells it, for the next try.
+        // The owner can't add these operands, so use a compare-and-swap loop. A failed attempt returns the current
+        // value for the next one.
         while let Some(before) = current {
             let unchanged = Condition::Equals(before.bytes.clone());
             let number = PhpNumber::parse(&to_serialized(Some(before)));
@@ -115,7 +116,7 @@ impl SharedVariable<'_> {
     }
 }
 
-/// Makes a request again while the node is too busy to take it.
+/// Retries a request while the node is too busy to accept it.
 async fn retry_while_busy<T>(request: impl Fn() -> StoreFuture<T>) -> Result<T, StoreError> {
     loop {
         match request().await {

@@ -1,6 +1,8 @@
-//! One connection as a worker: the queues that it watches, its places in their lines, and the jobs that it has borrowed.
+//! One connection as a queue worker: the queues that it watches, its reservations in them, and the jobs that it has
+//! leased.
 //!
-//! A job leaves its queue only after it was written to the worker. If the node dies before, another worker gets it.
+//! A job is removed from its queue only after it was written to the worker. If the node fails before that, another
+//! worker gets the job.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,29 +17,29 @@ use crate::ports::ConnectionEntry;
 use crate::protocol::value::{JOB_LEASE_MS, LeasedJob, QueueName};
 use crate::store::{Store, StoreError};
 
-/// Queues that one connection may watch.
+/// Maximum number of queues that one connection may watch.
 pub const WATCHED_MAX: usize = 4096;
-/// Bytes that a watched queue takes beside its name.
+/// Memory overhead of a watched queue, in addition to its name.
 const WATCH_BYTES: usize = 1024;
-/// Pause after the store has refused something.
+/// Backoff after a failed store request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The worker state of one connection.
 pub(super) struct QueueWorker<'a> {
     store: &'a Store,
     entry: &'a ConnectionEntry,
     memory: &'a MemoryBudget,
     watched: BTreeMap<QueueName, WatchedQueue>,
-    /// Cancelled when the worker is to get no more jobs.
+    /// Cancelled when the worker must not receive more jobs.
     active: CancellationToken,
-    /// Places in lines, which end with a job, and answers to the store, which end with nothing.
+    /// Pending reservations, which yield a job, and pending acks and requeues, which yield nothing.
     pending: FuturesUnordered<BoxFuture<'a, Option<FetchedJob>>>,
-    /// Jobs whose frames haven't left the node yet.
+    /// Jobs whose frames haven't been written to the socket yet.
     unwritten: Vec<LeasedJob>,
 }
 
 struct WatchedQueue {
-    /// The worker's place in line, which it leaves when this is cancelled.
+    /// The worker's position among the workers that wait for this queue. Cancelling the token gives it up.
     reservation: Option<CancellationToken>,
     _memory: MemoryTracker,
 }
@@ -58,14 +60,14 @@ impl<'a> QueueWorker<'a> {
         Self { store, entry, memory, watched, active: entry.leaving_token(), pending, unwritten }
     }
 
-    /// The error says why the worker can't watch one more.
+    /// Watches a queue. The error says which limit was reached.
     pub(super) fn watch(&mut self, queue: QueueName) -> Result<(), String> {
         let bytes = WATCH_BYTES + queue.name().len();
         if self.watched.contains_key(&queue) {
             return Ok(());
         }
         if self.watched.len() >= WATCHED_MAX {
-            return Err(format!("a connection may watch {WATCHED_MAX} queues"));
+            return Err(format!("a connection may watch at most {WATCHED_MAX} queues"));
         }
         if !self.memory.has_client_capacity(bytes) {
             return Err("the node has no memory for another worker: raise `memory_max`".to_owned());
@@ -85,7 +87,7 @@ impl<'a> QueueWorker<'a> {
         }
     }
 
-    /// Takes a place in the line of each watched queue, unless the worker has one there.
+    /// Makes a reservation in each watched queue that has none.
     pub(super) fn reserve(&mut self) {
         for (queue, watched) in self.watched.iter_mut().filter(|(_, it)| it.reservation.is_none()) {
             let reservation = watched.reservation.insert(self.active.child_token()).clone();
@@ -93,7 +95,7 @@ impl<'a> QueueWorker<'a> {
         }
     }
 
-    /// Whether [`QueueWorker::next_job`] has something to wait for.
+    /// Whether [`QueueWorker::next_job`] has anything to wait for.
     pub(super) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
@@ -102,10 +104,10 @@ impl<'a> QueueWorker<'a> {
         !self.unwritten.is_empty()
     }
 
-    /// Waits until an errand ends. Returns the frame of a job, if it has brought one. Cancel-safe.
+    /// Waits until a pending operation completes. Returns the job's frame if it fetched one. Cancel-safe.
     pub(super) async fn next_job(&mut self) -> Option<bytes::Bytes> {
         let FetchedJob { queue, reservation, job } = self.pending.next().await??;
-        // The client throws at a job of a queue that it doesn't watch any more.
+        // The PHP client throws on a job from a queue that it has stopped watching.
         let Some(watched) = self.watched.get_mut(&queue).filter(|_| !reservation.is_cancelled())
         else {
             self.pending.push(ack_or_requeue(self.store, job, false).boxed());
@@ -117,7 +119,7 @@ impl<'a> QueueWorker<'a> {
         Some(frame)
     }
 
-    /// Removes the jobs that were handed out from their queues, or else gives them back.
+    /// Acknowledges the jobs that were handed to the connection if they were written. Otherwise requeues them.
     pub(super) fn ack_or_requeue_jobs(&mut self, are_written: bool) {
         let store = self.store;
         self.pending.extend(
@@ -125,13 +127,13 @@ impl<'a> QueueWorker<'a> {
         );
     }
 
-    /// Leaves all lines.
+    /// Cancels all current and future reservations.
     pub(super) fn cancel_reservations(&self) {
         self.active.cancel();
     }
 }
 
-/// Waits in line and borrows a job. Only the waiting can be cancelled, so that no job stays borrowed by nobody.
+/// Waits for the worker's turn and leases a job. Only the wait can be cancelled, so that no lease is orphaned.
 async fn fetch(
     store: &Store,
     entry: &ConnectionEntry,
@@ -149,7 +151,7 @@ async fn fetch(
             Err(error) => {
                 entry.record_refusal(
                     super::error_label(error),
-                    format_args!("a worker waits longer: {error}"),
+                    format_args!("failed to fetch a job, retrying: {error}"),
                 );
                 sleep(RETRY_BACKOFF).await;
             }
@@ -158,13 +160,14 @@ async fn fetch(
     None
 }
 
-/// Confirms a job or gives it back. If the store doesn't hear of it in time, the job is given out again.
+/// Acknowledges or requeues a job. If the request doesn't reach the store before the lease expires, the job is
+/// redelivered.
 async fn ack_or_requeue(store: &Store, job: LeasedJob, is_written: bool) -> Option<FetchedJob> {
     let request = async {
         loop {
             let request = if is_written { store.ack_job(&job) } else { store.requeue_job(&job) };
             match request.await {
-                // A second return could take the job from its next worker.
+                // A second requeue could take the job away from its next worker.
                 Err(StoreError::OutcomeUnknown) if !is_written => return,
                 Err(error) if error.is_temporary() => sleep(RETRY_BACKOFF).await,
                 _ => return,

@@ -1,17 +1,17 @@
-//! Measures what deltas save and cost, on updates as applications send them. Run by
-//! `cargo bench -p orbweb-cores --bench delta`.
+//! Measures the bytes that delta compression saves and the time that it costs, on typical application updates. Run it
+//! with `cargo bench -p orbweb-cores --bench delta`.
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a bench prints and may panic")]
 use std::time::Instant;
 
 use orbweb_cores::protocol::client::compute_delta;
 use serde_json::{Value, json};
 
-/// Updates of each kind.
+/// The number of updates per payload type.
 const UPDATES: u64 = 2000;
 
 fn main() {
     println!(
-        "| payload | bytes | bytes of the changes | saved | time for one |\n|{}",
+        "| payload | bytes | delta bytes | saved | time per update |\n|{}",
         " --- |".repeat(5)
     );
     print("prices of 20 shares, one changes", prices);
@@ -38,7 +38,7 @@ fn print(name: &str, update: impl Fn(u64) -> Value) {
     );
 }
 
-/// A number that looks random, and is the same each time.
+/// A deterministic pseudo-random number.
 fn pseudo_random(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29) % 100_000
 }

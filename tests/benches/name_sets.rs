@@ -1,9 +1,9 @@
-//! Names of nodes for the figures of the ring: used by its bench and by the tests of placements.
+//! Sets of node names, shared by the ring benchmark and the placement tests.
 
-/// Sets of names.
+/// The number of name sets.
 pub(crate) const SETS: usize = 20;
 
-/// Names as operators choose them, and some that they don't.
+/// Returns a node's name in a set. The sets cover common naming schemes and some unusual ones.
 pub(crate) fn name(set: usize, node: usize) -> String {
     match set {
         0 => format!("node-{node}"),

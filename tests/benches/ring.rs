@@ -1,5 +1,5 @@
-//! The ring's figures: balance, slots moved by a join, and the time to compute it. Run by
-//! `cargo bench --bench ring`; it prints, and measures nothing but the placement.
+//! Measures slot placement on the ring: balance, slots moved by a join, and computation time. Run it with `cargo bench
+//! --bench ring`. It prints the results and measures nothing else.
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a bench prints and may panic")]
 mod name_sets;
 

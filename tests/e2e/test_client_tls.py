@@ -111,7 +111,7 @@ async def test_clients_stay_while_the_certificate_is_replaced(tmp_path: pathlib.
 
             pathlib.Path(files["key"]).write_text("nonsense")
             await node.reload("config.not_reloaded")
-            assert f"{files['key']}: no key is in the file" in node.log
+            assert f"{files['key']}: the file contains no key" in node.log
             await (await Raw.dial(node.ws, ssl=trusting(files))).socket.close()
         left = await node.counter("orbweb_gateway_certificate_seconds_left", certificate="node")
         assert 86_400 < left <= 2 * 86_400
@@ -125,7 +125,7 @@ async def test_clients_of_the_wrong_port_are_told(tmp_path: pathlib.Path) -> Non
         await node.start()
         said = await answer(node.port, b"GET /connection/websocket HTTP/1.1\r\nhost: n1\r\n\r\n")
         assert said.startswith(b"HTTP/1.1 400 ") and b"https:// or wss://" in said
-        await eventually(lambda: "a request without TLS" in node.log, what="a line about it")
+        await eventually(lambda: "a plaintext request" in node.log, what="a line about it")
         with pytest.raises((ssl.SSLError, ConnectionError)):
             await asyncio.to_thread(knock, node.admin_port, ssl.create_default_context())
 

@@ -132,8 +132,8 @@ async def test_a_command_at_the_wrong_address_of_a_node_says_so(tmp_path):
     apart = ["--set", f"admin_listen=127.0.0.1:{admin}"]
     async with cluster(0) as c:
         for arguments, said in (
-            (apart, "is the address for clients of an Orbweb node"),
-            (tls, "speaks TLS: ask https://"),
+            (apart, "is the client listener of an Orbweb node"),
+            (tls, "requires TLS: use https://"),
         ):
             node = c.node(mesh=False, args=arguments).launch()
 

@@ -44,7 +44,7 @@ async def test_a_node_with_published_secrets_runs_and_says_so() -> None:
         assert len(warnings) == 2, c[0].log
         assert "`token.hmac_secret` is the example" in warnings[0], warnings
         checked = orbweb("config", "check", str(c[0].config_path), check=False)
-        assert checked.returncode != 0 and "everybody knows" in checked.stderr, checked
+        assert checked.returncode != 0 and "publicly known secrets" in checked.stderr, checked
 
 
 def test_a_node_whose_address_cannot_be_right_ends_as_wrongly_configured() -> None:
@@ -54,4 +54,4 @@ def test_a_node_whose_address_cannot_be_right_ends_as_wrongly_configured() -> No
     for command in (["serve"], ["config", "check"]):
         done = orbweb(*command, *ports, "--join", "198.51.100.2", env=env, check=False)
         assert done.returncode == 2, done
-        assert "which only this machine reaches" in done.stderr, done
+        assert "which only this machine can reach" in done.stderr, done

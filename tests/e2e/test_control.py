@@ -61,7 +61,7 @@ async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: 
 
 async def test_a_call_that_names_no_token_is_refused() -> None:
     async with cluster(1) as c:
-        with pytest.raises(SdkError, match="`expire_at` is over"):
+        with pytest.raises(SdkError, match="`expire_at` is in the past"):
             await call(c[0], "revoke_token", user="alice", uid="t", expire_at=1_000)
         for body, word in [
             ({"uid": "t"}, "missing field `user`"),

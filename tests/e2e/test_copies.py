@@ -123,7 +123,7 @@ async def test_a_node_alone_says_that_it_is():
         status = await asyncio.to_thread(
             orbweb, "status", "--node", c[0].http, "--api-key", API_KEY
         )
-        assert "warning: n1 is standalone: it acknowledges with fewer copies" in status.stdout
+        assert "warning: n1 is standalone: it acknowledges with fewer replicas" in status.stdout
 
 
 @pytest.mark.has_timing
@@ -149,8 +149,8 @@ async def test_a_degraded_node_says_so_until_it_has_company_again():
         status = await asyncio.to_thread(
             orbweb, "status", "--node", c[0].http, "--api-key", API_KEY
         )
-        assert "warning: n1 is degraded: it acknowledges with fewer copies" in status.stdout
-        assert "warning: n1 has too few copies of 1 slot: add nodes" in status.stdout
+        assert "warning: n1 is degraded: it acknowledges with fewer replicas" in status.stdout
+        assert "warning: n1 has too few replicas of 1 slot: add nodes" in status.stdout
         await eventually(lambda: "slots.under_replicated" in c[0].log, what="the log tells of it")
         assert time.monotonic() - killed >= UNDER_REPLICATED_S, "a short time is nobody's concern"
         await c[1].start()

@@ -37,7 +37,7 @@ async def line_with(words, process):
 async def killed_and_back(process):
     """Waits until a node was killed, and the same one is started again and ready."""
     name = (await line_with("killed", process)).split()[0]
-    assert (await line_with("started again", process)).split()[0] == name
+    assert (await line_with("restarted", process)).split()[0] == name
     assert (await line_with("ready again", process)).split()[0] == name
 
 

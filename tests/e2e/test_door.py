@@ -42,7 +42,7 @@ async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others(
         assert len(refused) == 250 - reached
         for answer in refused:
             assert answer and answer.status == 503 and int(answer.headers["retry-after"]) > 0
-            assert "open files" in answer.text
+            assert "open file limit" in answer.text
         # Connections that say nothing take no place from others either.
         silent = [await asyncio.open_connection(c[0].host, c[0].port) for _ in range(60)]
         await eventually(healthy_again(healthy))

@@ -68,5 +68,5 @@ async def test_an_overview_waits_for_news_and_hears_them_at_once():
         # On a slow machine, the call may have ended before the node noticed the death.
         while not any("n3 died" in event["text"] for event in news.get("events", [])):
             news = await c[0].call("overview", mark=news["mark"])
-        assert "n3 died: its process has ended." in [event["text"] for event in news["events"]]
+        assert "n3 died: its process has exited." in [event["text"] for event in news["events"]]
         assert {node["name"] for node in news["nodes"]} == {"n1", "n2"}

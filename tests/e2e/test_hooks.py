@@ -336,9 +336,9 @@ async def test_clients_without_websocket_are_decided_about_in_the_same_way() -> 
     ("answer", "why"),
     [
         (web.Response(status=302, headers={"Location": "/other"}), "status 302"),
-        (web.Response(text="<html>"), "can't be used"),
-        (web.Response(body=b" " * (2 << 20)), "has more than"),
-        (None, "didn't answer within 500ms"),
+        (web.Response(text="<html>"), "invalid response"),
+        (web.Response(body=b" " * (2 << 20)), "larger than"),
+        (None, "didn't respond within 500ms"),
     ],
 )
 async def test_without_a_sound_answer_clients_are_refused(answer: web.Response | None, why: str) -> None:

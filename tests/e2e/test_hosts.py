@@ -204,5 +204,5 @@ async def test_the_doctor_finds_a_firewall_that_takes_only_answers():
         said = await told()
         one = c[0].name
         for other in (c[1].name, c[2].name):
-            assert f"FAULT  ports: {other} can't begin a connection to {one} by UDP" in said, said
-        assert "ok     links: " in said and f"let the firewall of {one} take new UDP packets" in said, said
+            assert f"FAIL   ports: {other} can't open a UDP connection to {one}" in said, said
+        assert "ok     links: " in said and f"let the firewall of {one} accept new UDP packets" in said, said

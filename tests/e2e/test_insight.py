@@ -27,7 +27,7 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
 
         told = await eventually(all_is_well)
         assert "ok     links: every node reaches every other" in told, told
-        assert told.endswith("no faults found\n"), told
+        assert told.endswith("no problems found\n"), told
         # A token that this node takes would be refused by the others.
         path = c[2].config_path
         path.write_text(path.read_text().replace("hmac_secret = \"t-", "hmac_secret = \"u-"))
@@ -39,11 +39,11 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
             return said.stdout if "`token` differs between nodes: " in said.stdout else None
 
         told = await eventually(differs)
-        assert "1 fault found" in told, told
+        assert "1 problem found" in told, told
         c[1].pause()
         try:
             told = (await run("doctor", *asks(c[0]), check=False)).stdout
-            assert f"{c[1].name} doesn't answer {c[0].name}" in told or "sees too few" in told, told
+            assert f"{c[1].name} doesn't respond to {c[0].name}" in told or "sees too few" in told, told
         finally:
             c[1].resume()
 
@@ -71,7 +71,7 @@ async def test_tail_shows_what_any_node_publishes_and_ends_with_its_node():
                 assert (await c[0].call("presence", channel="chat:room"))["presence"] == {}
                 c[1].terminate()
                 assert await reader.wait() == 1
-                assert b"has ended the stream" in await reader.stderr.read()
+                assert b"has closed the stream" in await reader.stderr.read()
         finally:
             if reader.returncode is None:
                 reader.kill()

@@ -129,7 +129,7 @@ async def test_a_node_is_drained_by_a_command_from_elsewhere():
         with time_limit(1):
             assert await c[1].exit_code() == 0
         again = await drain(c[1])
-        assert again.returncode == 1 and "does not answer" in again.stderr, again
+        assert again.returncode == 1 and "does not respond" in again.stderr, again
         # Its ports are free, and what it owned is in good hands.
         await c[1].start()
         await c.settled()
@@ -150,7 +150,7 @@ async def test_a_script_waits_until_a_node_is_ready():
     async with cluster(1, start=False) as c:
         words = ("status", "--wait", "ready", "--node", c[0].http)
         none = await asyncio.to_thread(orbweb, *words, "--timeout", "300ms", check=False)
-        assert none.returncode == 1 and "does not answer" in none.stderr, none
+        assert none.returncode == 1 and "does not respond" in none.stderr, none
         waiting = asyncio.ensure_future(asyncio.to_thread(orbweb, *words))
         c[0].launch()
         assert "is ready" in (await waiting).stdout

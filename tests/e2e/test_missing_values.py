@@ -36,7 +36,7 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up(
             slots = sum([int(await node.counter("orbweb_slot_values_waiting")) for node in rest])
             for command in ("status", "doctor"):
                 said = await run(asked, command)
-                assert f"the values of {slots} slots are refused and wait for n4, n5" in said and COMMAND in said, said
+                assert f"the values of {slots} slots are unavailable and waiting for n4, n5" in said and COMMAND in said, said
             return any("values.waiting" in line and "n4, n5" in line and COMMAND in line for line in logs(rest))
 
         await eventually(reported, what="metrics, status, doctor and log report the slots")

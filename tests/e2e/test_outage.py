@@ -124,7 +124,7 @@ async def test_a_node_whose_last_write_fails_says_so_when_it_ends() -> None:
         await eventually(lambda: "data.failed" in c[0].log, what="the disk is full")
         c[0].terminate()
         assert await c[0].exit_code() == 1
-        assert f"`data_dir` {c.folder}/n1 lacks what came last" in c[0].log
+        assert f"`data_dir` {c.folder}/n1 is missing the latest changes" in c[0].log
 
 
 @pytest.mark.hosts  # needs root

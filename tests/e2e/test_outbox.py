@@ -137,7 +137,7 @@ async def test_a_row_that_the_database_cannot_send_holds_up_nothing() -> None:
         url = f"postgres://orbweb@127.0.0.1:{database.port}/mixed"
         async with cluster(1, args=("--set", f"outbox.database={url}")) as c:
             left = "SELECT id, error FROM orbweb_outbox"
-            unsent = "1|the database can't turn the text of this row into UTF-8"
+            unsent = "1|the database can't convert the text of this row to UTF-8"
             await eventually(lambda: database.sql(left, "mixed") == unsent, what="all but one are published")
             assert await published(c[0], "long:a") == list(range(150))
 

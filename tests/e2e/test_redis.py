@@ -125,7 +125,7 @@ async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_goes_on
         queued = await client.pipeline([["MULTI"], *[["SET", "a", largest]] * 7, ["EXEC"]])
         assert is_error(queued[-2], "of a transaction may have") and is_error(queued[-1], "EXECABORT")
         *_, answers = await client.pipeline([["MULTI"], *[["ECHO", largest]] * 4, ["INCR", "n"], ["EXEC"]])
-        assert answers[0] == largest and is_error(answers[3], "ask for less") and answers[4] == 1
+        assert answers[0] == largest and is_error(answers[3], "request less data") and answers[4] == 1
         *_, answers = await client.pipeline([["MULTI"], *[["SETRANGE", "a", 10 * MIB - 1, "v"]] * 60, ["EXEC"]])
         assert all(is_error(answer, "copy more than") for answer in answers)
         assert await client("EXISTS", "a", "b") == 0

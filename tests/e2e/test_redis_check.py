@@ -19,8 +19,8 @@ async def test_the_check_says_what_nodes_lack() -> None:
         client.config_set("requirepass", "top/secret")
         url = f"redis://:top%2Fsecret@{address}/0"
         for wrong, words in [
-            (url, "has counted no command of an application"),
-            (f"redis://{address}", "wants a password"),
+            (url, "has recorded no application commands"),
+            (f"redis://{address}", "requires a password"),
             (f"redis://default:wrong-secret@{address}", "WRONGPASS"),
             (f"redis://:top/secret@{address}", "the URL must be"),
             (f"redis://:secret@127.0.0.1:{free_port()}", "can't connect to 127.0.0.1"),
@@ -32,12 +32,12 @@ async def test_the_check_says_what_nodes_lack() -> None:
         client.eval("return redis.call('incr', 'k')", 0)
         client.slowlog_get()
         said = orbweb("redis-check", env={"REDIS_URL": url}).stdout
-        assert "clients  shop\nserved   eval incr set\n" in said and "Orbweb serves all" in said, said
+        assert "clients  shop\nserved   eval incr set\n" in said and "Orbweb supports all" in said, said
 
         client.eval("return redis.call('zadd', 'delayed', 1, 'job')", 0)
         client.rpush("jobs", "job")
         client.blpop("jobs")
         done = check(url)
         assert done.returncode == 3, done
-        for words in ["LACKING  lists: blpop (1), rpush (1)\n", "Sidekiq", "sorted sets: zadd (1)", "lacks 3 of"]:
+        for words in ["MISSING  lists: blpop (1), rpush (1)\n", "Sidekiq", "sorted sets: zadd (1)", "doesn't support 3 of"]:
             assert words in done.stdout, done.stdout

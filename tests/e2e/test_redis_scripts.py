@@ -144,7 +144,7 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         with ThreadPoolExecutor(9) as pool:
             assert sorted(n for numbers in pool.map(count, range(9)) for n in numbers) == list(range(1, 91))
         assert sorted(int(listener.get_message(timeout=DEADLINE_S)["data"]) for _ in range(90)) == list(range(1, 91))
-        with pytest.raises(redis.ResponseError, match="it has changed nothing"):
+        with pytest.raises(redis.ResponseError, match="nothing was written"):
             clients[1].eval("redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up")
         clients[1].publish("counted", "end")
         assert listener.get_message(timeout=DEADLINE_S)["data"] == b"end"
@@ -213,7 +213,7 @@ async def test_a_script_reads_no_more_at_once_than_a_client() -> None:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
             assert await client("SET", "k", b"v" * (3 << 20)) == "OK"
             assert await client("EVAL", values, 2, "k", "k") == 2
-            assert "the answer would have more than" in (await client("EVAL", values, 11, *["k"] * 11)).text
+            assert "the reply would exceed" in (await client("EVAL", values, 11, *["k"] * 11)).text
 
 
 async def test_a_script_has_the_rights_of_its_key() -> None:

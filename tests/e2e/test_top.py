@@ -23,7 +23,7 @@ async def test_top_shows_scripts_and_people_the_same() -> None:
         assert any("n2 is up." in event["text"] for event in whole["events"])
         text = (await asyncio.to_thread(orbweb, *words, env={"ORBWEB_API_KEY": API_KEY})).stdout
         assert "chat:lobby" in text and "\x1b" not in text, text
-        assert text.startswith("all is well: ") and "n2 is up." in text, text
+        assert text.startswith("healthy: ") and "n2 is up." in text, text
 
 
 async def test_a_terminal_is_refreshed_and_comes_back_as_it_was() -> None:
@@ -50,7 +50,7 @@ async def test_a_terminal_is_refreshed_and_comes_back_as_it_was() -> None:
 
         try:
             await eventually(lambda: shows(b"sorted by name"), what="the first screen")
-            assert b"all is well: one node serves alone" in shown, shown
+            assert b"healthy: one standalone node" in shown, shown
             await eventually(lambda: shows(b"n1 took over 16384 slots"), what="the latest events")
             os.write(keyboard, b"s")
             await eventually(lambda: shows(b"sorted by clients"), what="the other order")

@@ -1,10 +1,10 @@
-//! The work for which the shipped binary is optimised: users of two nodes connect, and publish to each other
-//! and to rooms, with and without history, PHP to browsers, and clients of Redis keep values.
-//! `.ci/dist` runs `exercise BINARY FOLDER ROUNDS` with a `BINARY` that counts what it does. In each round, each user
+//! The training workload for profile-guided optimisation (PGO) of the release binary. Users on two nodes connect and
+//! publish to each other and to rooms, with and without history. PHP workers send to browsers, and Redis clients store
+//! values. `.ci/dist` runs `exercise BINARY DIRECTORY ROUNDS` with an instrumented `BINARY`. In each round, each user
 //! publishes once to each kind of channel.
 //!
 //! It needs nothing but the standard library, and waits for every delivery.
-#![expect(clippy::print_stdout, reason = "what was done is what it tells")]
+#![expect(clippy::print_stdout, reason = "it prints a summary of its work")]
 #[path = "exercise/php.rs"]
 mod php;
 #[path = "exercise/redis.rs"]
@@ -20,16 +20,16 @@ use std::time::{Duration, Instant};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// All users; half of them are on each node.
+/// The number of users; half of them are on each node.
 const USERS: usize = 40;
-/// The members of each room; half of them are on each node.
+/// The number of members per room; half of them are on each node.
 const ROOM_SIZE: usize = 10;
-/// The rounds of users for each round of PHP, and of Redis.
+/// The number of user rounds per PHP round, and per Redis round.
 const USER_ROUNDS_PER_BACKEND_ROUND: usize = 3;
-/// How long to wait for a node that starts, and for an answer.
+/// How long to wait for a node to start, and for a response.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const TEXT: &str = "a line of what people say to each other, neither short nor long";
-/// The frames of a client are masked by this.
+/// The mask of client frames.
 const MASK: [u8; 4] = [7, 1, 4, 2];
 const CONFIG: &str = r#"
 [client]
@@ -55,7 +55,7 @@ fn main() -> Result<()> {
     let mut args = std::env::args_os().skip(1);
     let (Some(binary), Some(directory), Some(rounds)) = (args.next(), args.next(), args.next())
     else {
-        return Err("usage: exercise BINARY FOLDER ROUNDS".into());
+        return Err("usage: exercise BINARY DIRECTORY ROUNDS".into());
     };
     let rounds: usize = rounds.to_string_lossy().parse()?;
     let (binary, directory) = (Path::new(&binary), Path::new(&directory));
@@ -90,10 +90,10 @@ fn main() -> Result<()> {
     println!("{publications} publications in {:.1} s", started_at.elapsed().as_secs_f64());
     let started_at = Instant::now();
     let messages = php::exercise([&first, &second], rounds / USER_ROUNDS_PER_BACKEND_ROUND)?;
-    println!("{messages} messages of PHP in {:.1} s", started_at.elapsed().as_secs_f64());
+    println!("{messages} PHP messages in {:.1} s", started_at.elapsed().as_secs_f64());
     let started_at = Instant::now();
     let commands = redis::exercise([&first, &second], rounds / USER_ROUNDS_PER_BACKEND_ROUND)?;
-    println!("{commands} commands of Redis in {:.1} s", started_at.elapsed().as_secs_f64());
+    println!("{commands} Redis commands in {:.1} s", started_at.elapsed().as_secs_f64());
     second.stop()?;
     first.stop()
 }
@@ -109,27 +109,27 @@ fn stdout_of(command: &mut Command) -> Result<String> {
     let output = command.output()?;
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{command:?} ended with {}: {stderr}", output.status).into());
+        return Err(format!("{command:?} exited with {}: {stderr}", output.status).into());
     }
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// A node that ends when its standard input does.
+/// A node process that exits when its standard input is closed.
 struct Node {
     process: Child,
     clients: SocketAddr,
     mesh: SocketAddr,
-    /// For clients of GatewayWorker.
+    /// The address for GatewayWorker clients.
     browsers: SocketAddr,
-    /// For its workers.
+    /// The address for GatewayWorker workers.
     workers: SocketAddr,
     redis: SocketAddr,
 }
 
-/// Different addresses at which nobody listens.
+/// Returns distinct free addresses.
 fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
     let mut addresses = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); N];
-    // Each is held until all are found, or the system might name it again.
+    // Keep each listener open until all are bound, or the kernel might assign its port again.
     let mut listeners = Vec::new();
     for address in &mut addresses {
         let listener = TcpListener::bind(*address)?;
@@ -183,15 +183,15 @@ impl Node {
     fn stop(mut self) -> Result<()> {
         drop(self.process.stdin.take());
         let status = self.process.wait()?;
-        if status.success() { Ok(()) } else { Err(format!("a node ended with {status}").into()) }
+        if status.success() { Ok(()) } else { Err(format!("a node exited with {status}").into()) }
     }
 }
 
-/// A user on a node, in a room without history and in one with.
+/// A user on a node, subscribed to one room without history and one with history.
 struct Client {
     socket: WebSocket,
     id: usize,
-    /// Publications that came and weren't waited for yet.
+    /// Publications that have arrived but that no call has waited for yet.
     received: usize,
     replies: usize,
 }
@@ -218,14 +218,14 @@ impl Client {
         self.socket.write(&format!(r#"{{"id":{},{command}}}"#, self.id))
     }
 
-    /// Waits for so many publications, and for the answers to all that was said.
+    /// Waits for this many publications, and for the replies to all commands.
     fn receive(&mut self, publications: usize) -> Result<()> {
         while self.received < publications || self.replies < self.id {
             let frame = self.socket.read_frame()?;
             for message in frame.split(|byte| *byte == b'\n') {
                 let message = std::str::from_utf8(message)?;
                 if message.contains(r#""error":"#) {
-                    return Err(format!("a node said {message}").into());
+                    return Err(format!("a node returned {message}").into());
                 }
                 self.received += usize::from(message.contains(r#""pub":"#));
                 self.replies += usize::from(message.starts_with(r#"{"id":"#));
@@ -236,10 +236,10 @@ impl Client {
     }
 }
 
-/// A WebSocket.
+/// A minimal WebSocket client.
 struct WebSocket {
     socket: TcpStream,
-    /// Bytes that were read after the last whole frame.
+    /// Bytes that were read after the last complete frame.
     buffer: Vec<u8>,
 }
 
@@ -275,7 +275,7 @@ impl WebSocket {
         Ok(self.socket.write_all(&frame)?)
     }
 
-    /// The payload of the next frame.
+    /// Reads the next frame and returns its payload.
     fn read_frame(&mut self) -> Result<Vec<u8>> {
         loop {
             let (header_len, length) = match self.buffer[..] {

@@ -1,10 +1,10 @@
-//! Measures publish → deliver and publish → acknowledge over two running nodes. `tests/measure` runs it by
-//! `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE LATENCY_BUCKETS`. Three threads and blocking sockets, so that the
-//! client costs little beside what it measures. Prints one JSON object.
+//! Measures publish → deliver and publish → acknowledge latency across two running nodes. `tests/measure` runs it as
+//! `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE LATENCY_BUCKETS`. It uses three threads and blocking sockets, to keep the
+//! client's overhead small. It prints one JSON object.
 //!
-//! Tokens come in `PUBLISH_TOKEN` and `SUBSCRIBE_TOKEN`. A message is due at a fixed time, and its latency
-//! counts from then, so that a publisher that was held up hides nothing.
-#![expect(clippy::print_stdout, reason = "the result is what it is for")]
+//! `PUBLISH_TOKEN` and `SUBSCRIBE_TOKEN` provide the tokens. Latency counts from a message's scheduled send time, which
+//! avoids coordinated omission when the publisher stalls.
+#![expect(clippy::print_stdout, reason = "it prints its result")]
 
 use std::net::TcpStream;
 use std::sync::mpsc;
@@ -25,7 +25,7 @@ fn main() -> Result<()> {
     let [publish_url, subscribe_url, channel, rate, seconds] = &arguments[..] else {
         bail!("usage: latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE SECONDS");
     };
-    let rate: u64 = rate.parse().context("RATE: messages a second")?;
+    let rate: u64 = rate.parse().context("RATE: messages per second")?;
     let seconds: u64 = seconds.parse().context("SECONDS: a whole number")?;
     ensure!(rate > 0 && seconds > 0, "RATE and SECONDS must be above 0");
     let total = WARM_UP + rate * seconds;
@@ -53,7 +53,8 @@ fn main() -> Result<()> {
         publisher.publish(channel, number)?;
     }
     let timeout = DRAIN_TIMEOUT + interval * 2;
-    let acks = acks.recv_timeout(timeout).context("publishes were not all answered in time")??;
+    let acks =
+        acks.recv_timeout(timeout).context("publishes were not all acknowledged in time")??;
     let latencies = deliveries.recv_timeout(timeout).context("deliveries are missing")??;
     let first_measured = usize::try_from(WARM_UP)?;
     println!(
@@ -70,7 +71,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// One WebSocket that speaks the client protocol, as little of it as is needed.
+/// A minimal WebSocket client for the client protocol.
 struct Client {
     socket: WebSocket<TcpStream>,
     id: u64,
@@ -88,7 +89,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Sends a command and waits for its reply; what comes before is dropped.
+    /// Sends a command and waits for its reply. Discards the messages before it.
     fn call(&mut self, command: &Value) -> Result<()> {
         self.id += 1;
         let mut command = command.clone();
@@ -98,7 +99,7 @@ impl Client {
             for line in self.socket.read()?.to_text()?.lines() {
                 let reply: Value = serde_json::from_str(line)?;
                 if reply["id"] == self.id {
-                    ensure!(reply.get("error").is_none(), "{command} was answered {reply}");
+                    ensure!(reply.get("error").is_none(), "{command} failed: {reply}");
                     return Ok(());
                 }
             }
@@ -122,8 +123,8 @@ impl Client {
     }
 }
 
-/// Reads replies and pushes until `each` says that it has had enough; answers pings. `each` is told
-/// when the frame came.
+/// Reads replies and pushes until `each` returns true, and responds to pings. `each` also gets the frame's arrival
+/// time.
 fn read_messages(
     socket: &mut WebSocket<TcpStream>,
     mut on_message: impl FnMut(Instant, &Value) -> Result<bool>,
@@ -141,8 +142,7 @@ fn read_messages(
     }
 }
 
-/// Waits until every publish is answered without an error; returns how long after its due time each
-/// was.
+/// Waits until every publish is acknowledged without an error. Returns each latency, from the scheduled send time.
 fn receive_acks(
     mut socket: WebSocket<TcpStream>,
     first_id: u64,
@@ -152,10 +152,11 @@ fn receive_acks(
     let mut latencies = vec![Duration::ZERO; usize::try_from(total)?];
     let mut acknowledged = 0;
     read_messages(&mut socket, |received_at, message| {
-        ensure!(message.get("error").is_none(), "a publish was answered {message}");
+        ensure!(message.get("error").is_none(), "a publish failed: {message}");
         let Some(id) = message["id"].as_u64() else { return Ok(false) };
-        let number = id.checked_sub(first_id).context("an answer to nothing that was published")?;
-        let latency = latencies.get_mut(usize::try_from(number)?).context("an unknown answer")?;
+        let number = id.checked_sub(first_id).context("a reply matches no publish")?;
+        let latency =
+            latencies.get_mut(usize::try_from(number)?).context("a reply has an unknown ID")?;
         *latency = received_at.saturating_duration_since(due(number));
         acknowledged += 1;
         Ok(acknowledged == total)
@@ -163,13 +164,13 @@ fn receive_acks(
     Ok(latencies)
 }
 
-/// Receives all messages, in order, each once; returns how long after its due time each came.
+/// Receives all messages, in order and once each. Returns each latency, from the scheduled send time.
 fn receive(mut client: Client, total: u64, due: impl Fn(u64) -> Instant) -> Result<Vec<Duration>> {
     let mut latencies = Vec::new();
     read_messages(&mut client.socket, |received_at, message| {
         let Some(number) = message["push"]["pub"]["data"]["n"].as_u64() else { return Ok(false) };
         let expected = latencies.len() as u64;
-        ensure!(number == expected, "message {number} came where {expected} was due");
+        ensure!(number == expected, "received message {number}, expected {expected}");
         latencies.push(received_at.saturating_duration_since(due(number)));
         Ok(number + 1 == total)
     })?;

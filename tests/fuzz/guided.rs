@@ -1,7 +1,7 @@
-//! The fuzz targets, guided by coverage. `.ci/fuzz` builds it with `--cfg fuzzing` and runs it; built
-//! in another way, it does nothing.
+//! Coverage-guided fuzzing of the targets with libFuzzer. `.ci/fuzz` builds it with `--cfg fuzzing` and runs it.
+//! Without that flag, it does nothing.
 //!
-//! `ORBWEB_FUZZ_TARGET` names the target. Its seeds are written to the folder `ORBWEB_FUZZ_SEEDS`.
+//! `ORBWEB_FUZZ_TARGET` names the target. Its seeds are written to the directory `ORBWEB_FUZZ_SEEDS`.
 #![cfg_attr(fuzzing, no_main)]
 
 #[cfg(fuzzing)]
@@ -29,7 +29,7 @@ mod guided {
     fn write_seeds() {
         let Ok(folder) = env::var("ORBWEB_FUZZ_SEEDS") else { return };
         for (number, seed) in SEEDS.iter().enumerate() {
-            fs::write(format!("{folder}/seed-{number}"), seed).expect("a folder for seeds");
+            fs::write(format!("{folder}/seed-{number}"), seed).expect("a writable seed directory");
         }
     }
 
@@ -37,7 +37,7 @@ mod guided {
         TARGET.run(input);
     });
 
-    // Half of the changes are the fuzzer's own, which know what comparisons looked for.
+    // Half of the mutations come from libFuzzer, which knows the operands of traced comparisons.
     fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
         let mut rng = StdRng::seed_from_u64(seed.into());
         if rng.random() {

@@ -1,10 +1,10 @@
-//! Runs a target on inputs that are made from its seeds, the same ones for the same seed on any
-//! machine. An input on which it panics is shrunk and printed.
+//! Runs a target on mutations of its seeds. The same random seed gives the same inputs on any machine. An input that
+//! causes a panic is shrunk and printed.
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `ORBWEB_FUZZ_SCALE` | multiplies the number of inputs of each target; 1 unless given |
-//! | `ORBWEB_FUZZ_SEED` | which inputs are made; 1 unless given |
+//! | `ORBWEB_FUZZ_SCALE` | multiplies the number of inputs per target; default 1 |
+//! | `ORBWEB_FUZZ_SEED` | the random seed; default 1 |
 //! | `ORBWEB_FUZZ_INPUT` | one input to run instead: its bytes in hexadecimal, or `@` and a file |
 //! | `ORBWEB_TIMING` | with 1, an input also fails if it takes too much CPU time |
 use std::cell::RefCell;
@@ -25,16 +25,16 @@ use rand::seq::IndexedRandom as _;
 use crate::mutate::mutate;
 use crate::targets::Target;
 
-/// An input that still runs after this long never ends.
+/// An input that still runs after this long counts as a hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
-/// How many bytes of inputs are kept because they led to something new.
+/// The maximum size of the corpus: the inputs that are kept because they had a new outcome.
 const CORPUS_BYTES_MAX: usize = 64 << 20;
-/// How many runs may be spent on making a failing input smaller, and for how long.
+/// The limits on runs and time for shrinking a failing input.
 const SHRINK_RUNS_MAX: u32 = 5_000;
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many letters of an input are shown as text.
+/// How many characters of an input are shown as text.
 const SHOWN_CHARS_MAX: usize = 300;
-/// Longest input that is printed in hexadecimal; longer ones are in their file alone.
+/// The longest input that is printed in hexadecimal. Longer ones are only saved to a file.
 const PRINTED_BYTES_MAX: usize = 2_048;
 
 thread_local! {
@@ -43,7 +43,7 @@ thread_local! {
     static CAPTURE_PANICS: RefCell<bool> = const { RefCell::new(false) };
 }
 
-/// Runs a target as the environment says.
+/// Runs a target, configured by the environment variables.
 pub(crate) fn run(target: &'static Target) {
     install_panic_hook();
     if let Some(input) = from_env("ORBWEB_FUZZ_INPUT", read_input) {
@@ -56,7 +56,7 @@ pub(crate) fn run(target: &'static Target) {
     let seed = from_env("ORBWEB_FUZZ_SEED", |text| text.parse().ok()).unwrap_or(1);
     println!("{}: {iterations} inputs with ORBWEB_FUZZ_SEED={seed}", target.name);
     let added = fuzz(target, seed, iterations);
-    println!("{}: {added} inputs did something new", target.name);
+    println!("{}: {added} inputs had a new outcome", target.name);
 }
 
 /// How many mutated inputs `cargo test` tries: about a second of work without optimisation.
@@ -73,7 +73,7 @@ fn default_iterations(target: &Target) -> usize {
 
 fn from_env<T>(name: &str, read: impl Fn(&str) -> Option<T>) -> Option<T> {
     let text = env::var(name).ok()?;
-    Some(read(&text).unwrap_or_else(|| panic!("{name} can't be read: {text:?}")))
+    Some(read(&text).unwrap_or_else(|| panic!("{name} is invalid: {text:?}")))
 }
 
 fn read_input(text: &str) -> Option<Vec<u8>> {
@@ -84,7 +84,7 @@ fn read_input(text: &str) -> Option<Vec<u8>> {
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-/// Runs the target's seeds, and then `inputs` mutations. Returns how many inputs had a new outcome.
+/// Runs the target on its seeds, then on `inputs` mutations. Returns how many inputs had a new outcome.
 fn fuzz(target: &'static Target, seed: u64, iterations: usize) -> usize {
     let current_input = Arc::new(Mutex::new((Instant::now(), Vec::new())));
     spawn_watchdog(target, &current_input);
@@ -103,7 +103,8 @@ fn fuzz(target: &'static Target, seed: u64, iterations: usize) -> usize {
                 mutate(one, other, target.form, &mut rng)
             }
         };
-        *current_input.lock().expect("the watch doesn't panic") = (Instant::now(), input.clone());
+        *current_input.lock().expect("the watchdog doesn't panic") =
+            (Instant::now(), input.clone());
         match try_run(target, &input) {
             Ok(outcome) if seen.insert(outcome) && input.len() <= bytes_left => {
                 bytes_left -= input.len();
@@ -113,18 +114,18 @@ fn fuzz(target: &'static Target, seed: u64, iterations: usize) -> usize {
             Err(failure) => report(target, &input, &failure),
         }
     }
-    current_input.lock().expect("the watch doesn't panic").1.clear();
+    current_input.lock().expect("the watchdog doesn't panic").1.clear();
     corpus.len() - seeds
 }
 
-/// Ends the process when an input never ends.
+/// Aborts the process if an input hangs.
 fn spawn_watchdog(target: &'static Target, current_input: &Arc<Mutex<(Instant, Vec<u8>)>>) {
     let current_input = Arc::downgrade(current_input);
     thread::spawn(move || {
         while let Some(current) = current_input.upgrade() {
-            let (since, input) = current.lock().expect("nothing panics with it").clone();
+            let (since, input) = current.lock().expect("the lock isn't poisoned").clone();
             if !input.is_empty() && since.elapsed() > HANG_TIMEOUT {
-                eprintln!("{}", describe(target, &input, "this input never ends"));
+                eprintln!("{}", describe(target, &input, "this input hangs"));
                 std::process::abort();
             }
             drop(current);
@@ -133,7 +134,7 @@ fn spawn_watchdog(target: &'static Target, current_input: &Arc<Mutex<(Instant, V
     });
 }
 
-/// The outcome of an input, or its failure.
+/// Returns the outcome of an input, or its panic message.
 fn try_run(target: &Target, input: &[u8]) -> Result<u64, String> {
     CAPTURE_PANICS.set(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| target.run(input)));
@@ -141,7 +142,7 @@ fn try_run(target: &Target, input: &[u8]) -> Result<u64, String> {
     outcome.map_err(|_| PANIC.take().unwrap_or_default())
 }
 
-/// Panics of targets are reported once, when their input has been shrunk.
+/// Captures the panics of targets, so that each is reported only once, after its input is shrunk.
 fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -159,13 +160,13 @@ fn report(target: &Target, input: &[u8], failure: &str) {
     let shrunk = shrink(target, input);
     let shrunk_error = try_run(target, &shrunk).err().unwrap_or_default();
     panic!(
-        "{}\nas first found, in {} bytes: {failure}",
+        "{}\nbefore shrinking, with {} bytes: {failure}",
         describe(target, &shrunk, &shrunk_error),
         input.len()
     );
 }
 
-/// Says what is wrong with an input, keeps it in a file, and says how to run it again.
+/// Saves a failing input to a file, and returns a report with the command that reproduces the failure.
 fn describe(target: &Target, input: &[u8], failure: &str) -> String {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("fuzz");
     let path =
@@ -178,16 +179,16 @@ fn describe(target: &Target, input: &[u8], failure: &str) -> String {
     let argument = match (input.len() <= PRINTED_BYTES_MAX, saved) {
         (true, _) => hex.clone(),
         (false, Ok(())) => format!("@{}", path.display()),
-        (false, Err(error)) => format!("(not kept: {error})"),
+        (false, Err(error)) => format!("(not saved: {error})"),
     };
     let name = target.name;
     format!(
-        "{name}: {failure}\nthe input: {}\nagain by: ORBWEB_FUZZ_INPUT={argument} cargo test --test fuzz {name} -- --exact",
+        "{name}: {failure}\nthe input: {}\nreproduce with: ORBWEB_FUZZ_INPUT={argument} cargo test --test fuzz {name} -- --exact",
         input.escape_ascii().to_string().chars().take(SHOWN_CHARS_MAX).collect::<String>(),
     )
 }
 
-/// The smallest input found that still fails: parts are left out, the large ones first.
+/// Returns the smallest input found that still fails. It removes chunks, the largest first.
 fn shrink(target: &Target, input: &[u8]) -> Vec<u8> {
     let (started_at, mut runs) = (Instant::now(), 0);
     let mut shrunk = input.to_vec();
@@ -206,7 +207,7 @@ fn shrink(target: &Target, input: &[u8]) -> Vec<u8> {
                 Err(_) => shrunk = candidate,
             }
         }
-        // A part that was needed before may not be now.
+        // A chunk that was needed in an earlier pass may have become removable.
         if length > 1 || shrunk.len() == before {
             length /= 2;
         }

@@ -1,7 +1,11 @@
-//! Runs every reader of data from outside on inputs that nobody would write. Each target is a plain test
-//! here, with the same inputs for the same seed. [`harness`] says how to run it longer, or on one input
-//! again. `.ci/fuzz` runs the same targets guided by coverage.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "people read what it says")]
+//! Fuzzes every parser of external input. Each target runs here as an ordinary test, with the same inputs for the same
+//! seed. [`harness`] explains how to run it longer or to replay one input. `.ci/fuzz` runs the same targets with
+//! coverage guidance.
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "the fuzzer prints its progress and failures"
+)]
 
 mod harness;
 mod mutate;

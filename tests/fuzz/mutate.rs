@@ -1,15 +1,15 @@
-//! Changes inputs at random. The kind of an input decides which changes leave it readable.
+//! Mutates inputs at random. The input format determines which mutations keep an input parseable.
 use std::ops::Range;
 
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-/// Longest input: more than any message of a client.
+/// The maximum input size, which is larger than any client message.
 pub(crate) const INPUT_BYTES_MAX: usize = 160 << 10;
-/// Most changes to one input.
+/// The maximum number of mutations per input.
 const MUTATIONS_MAX: u32 = 6;
-/// Numbers at whose edges readers go wrong, as texts and as bytes.
+/// Boundary values at which parsers tend to fail. They are inserted as text or as bytes.
 const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
@@ -29,18 +29,18 @@ const BOUNDARY_VALUES: [u64; 16] = [
     u64::MAX,
 ];
 
-/// The kind of a target's inputs.
+/// The format of a target's inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InputFormat {
-    /// Bytes with lengths among them.
+    /// Binary data with length fields.
     Bytes,
     /// Text.
     Text,
-    /// MessagePack, one value after the other.
+    /// A sequence of MessagePack values.
     MessagePack,
 }
 
-/// An input like `input`, with parts of `other` in it perhaps.
+/// Returns a mutation of `input`, which may contain parts of `other`.
 pub(crate) fn mutate(input: &[u8], other: &[u8], form: InputFormat, rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = input.to_vec();
     for _ in 0..rng.random_range(1..=MUTATIONS_MAX) {
@@ -76,7 +76,7 @@ fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], form: InputFormat, rng: &mut 
     }
 }
 
-/// Part of the bytes, short as a rule.
+/// Picks a random range of the bytes, usually a short one.
 fn random_range(bytes: &[u8], rng: &mut StdRng) -> Range<usize> {
     let start = rng.random_range(0..=bytes.len());
     let max_len = if rng.random_ratio(3, 4) { 16 } else { bytes.len() };
@@ -98,14 +98,14 @@ fn boundary_value(form: InputFormat, rng: &mut StdRng) -> Vec<u8> {
     bytes
 }
 
-/// Replaces, repeats or removes whole values, so that what comes out can be read again. False if
-/// there is no value.
+/// Replaces, repeats or removes whole MessagePack values, so that the result still parses. Returns false if there is no
+/// suitable value.
 fn mutate_value(bytes: &mut Vec<u8>, other: &[u8], rng: &mut StdRng) -> bool {
     let values = value_ranges(bytes);
     let Some(value) = values.choose(rng).cloned() else { return false };
     let marker = bytes[value.start];
     match rng.random_range(0..4) {
-        // A number becomes another one. Any value becomes one of the same class from elsewhere.
+        // Replace a number with a boundary value, or any value with another one of the same type.
         0 | 1 if is_number(marker) => {
             let mut number = vec![0xcf];
             number.extend(BOUNDARY_VALUES.choose(rng).copied().unwrap_or_default().to_be_bytes());
@@ -125,7 +125,7 @@ fn mutate_value(bytes: &mut Vec<u8>, other: &[u8], rng: &mut StdRng) -> bool {
     true
 }
 
-/// Repeats or drops an element of a list.
+/// Repeats or removes an element of an array.
 fn resize_array(bytes: &mut Vec<u8>, array: Range<usize>, rng: &mut StdRng) -> bool {
     let Some((Header { items, length: header_len, .. }, b'[')) =
         parse_header(&bytes[array.start..])
@@ -157,13 +157,13 @@ fn resize_array(bytes: &mut Vec<u8>, array: Range<usize>, rng: &mut StdRng) -> b
     true
 }
 
-/// The beginning of a value.
+/// The header of a MessagePack value.
 struct Header {
-    /// How many bytes it has, without its content.
+    /// The size of the header in bytes, without the content.
     length: usize,
     /// How many bytes of content follow.
     content: usize,
-    /// How many values follow that belong to it.
+    /// How many nested values follow.
     items: usize,
 }
 
@@ -171,7 +171,7 @@ fn is_number(marker: u8) -> bool {
     type_class(marker) == b'0'
 }
 
-/// The class of a kind. Kinds of one class can stand for each other.
+/// Maps a MessagePack marker byte to its type. Values of the same type can replace each other.
 fn type_class(marker: u8) -> u8 {
     match marker {
         0x00..=0x7f | 0xcc..=0xd3 | 0xe0..=0xff => b'0',
@@ -209,7 +209,7 @@ fn parse_header(bytes: &[u8]) -> Option<Header> {
     Some(Header { length, content, items })
 }
 
-/// Bytes of the value at the start, with all that it contains.
+/// The size in bytes of the first value, including its nested values.
 fn value_len(bytes: &[u8]) -> Option<usize> {
     let (mut at, mut remaining) = (0, 1_usize);
     while remaining > 0 {
@@ -220,7 +220,7 @@ fn value_len(bytes: &[u8]) -> Option<usize> {
     (at <= bytes.len()).then_some(at)
 }
 
-/// All values, also those within others.
+/// The byte ranges of all values, including nested ones.
 fn value_ranges(bytes: &[u8]) -> Vec<Range<usize>> {
     let (mut at, mut found) = (0, Vec::new());
     while let Some(header) = bytes.get(at..).and_then(parse_header) {

@@ -1,5 +1,5 @@
-//! `orbweb config check` and `orbweb doctor` bind none of the configured addresses and contact no backend. They
-//! still find the addresses with which a node can't start.
+//! `orbweb config check` and `orbweb doctor` bind none of the configured addresses and contact no backend. They still
+//! detect addresses that would prevent a node from starting.
 use std::fs;
 use std::os::unix::net::UnixListener;
 
@@ -22,7 +22,7 @@ fn check_and_doctor_pass_beside_a_running_node_and_contact_no_backend() -> Resul
     let settings = [shared, mesh, bound_addresses(&node)?, backends.settings.clone()].concat();
 
     run("config check orbweb.toml", &settings)?;
-    // The doctor rightly reports a starved node that answers late.
+    // Retry, because `doctor` correctly reports a CPU-starved node that responds late.
     let findings = eventually(|| run("doctor --config orbweb.toml", &settings))?;
     assert!(findings.contains("ok     configuration"), "{findings}");
     assert_eq!(backends.contacted(), [""; 0]);
@@ -78,12 +78,18 @@ fn the_check_finds_unusable_tcp_addresses() -> Result<()> {
         ),
         (
             format!("{gateway}gatewayworker.workers_listen = '0.0.0.0:1236'"),
-            "`gatewayworker.workers_advertise` is needed",
+            "`gatewayworker.workers_advertise` is required",
         ),
-        (format!("{gateway}redis.listen = 8282"), "another address than `gatewayworker.listen`"),
+        (
+            format!("{gateway}redis.listen = 8282"),
+            "a different address than `gatewayworker.listen`",
+        ),
         (format!("{gateway}redis.listen = 1236"), "than `gatewayworker.workers_listen`"),
-        (format!("{gateway}admin_listen = '127.0.0.1:8282'"), "another port than `admin_listen`"),
-        (format!("{gateway}listen = '127.0.0.1:1236'"), "another port than `listen`"),
+        (
+            format!("{gateway}admin_listen = '127.0.0.1:8282'"),
+            "a different port than `admin_listen`",
+        ),
+        (format!("{gateway}listen = '127.0.0.1:1236'"), "a different port than `listen`"),
     ] {
         ensure_refused(&settings, expected)?;
     }
@@ -92,10 +98,10 @@ fn the_check_finds_unusable_tcp_addresses() -> Result<()> {
 
 #[test]
 fn the_check_finds_invalid_outbox_settings() -> Result<()> {
-    ensure_refused("outbox.database = 'postgres:///shop'", "it names no host")
+    ensure_refused("outbox.database = 'postgres:///shop'", "the URL has no host")
 }
 
-/// The settings that name the ports which a running node holds.
+/// The settings for the addresses that a running node has bound.
 fn bound_addresses(node: &Node) -> Result<String> {
     let addresses = [
         ("listen", node.address),
@@ -116,7 +122,7 @@ fn bound_addresses(node: &Node) -> Result<String> {
 fn run(command_line: &str, settings: &str) -> Result<String> {
     let process = Process::spawn(command_line, &Node::config(settings))?;
     let (status, output) = (process.wait()?, process.output()?);
-    ensure!(status.success(), "`orbweb {command_line}` ended with {status}: {output}");
+    ensure!(status.success(), "`orbweb {command_line}` exited with {status}: {output}");
     Ok(output)
 }
 

@@ -10,9 +10,9 @@ use crate::harness::{Process, eventually};
 
 #[test]
 fn the_demo_passes_a_message_between_two_nodes() -> Result<()> {
-    // The demo picks its own ports and has its own startup timeout. On a busy machine, either may fail it.
+    // The demo picks its own ports and has its own startup timeout. On a busy machine, either can make it fail.
     let (demo, [first, second]) = eventually(|| {
-        // `--for` ends the demo if the test process is killed.
+        // `--for` stops the demo even if the test process is killed.
         let demo = Process::spawn("demo --for 10m", "")?;
         let addresses = [page_address(&demo, "demo-1")?, page_address(&demo, "demo-2")?];
         Ok((demo, addresses))
@@ -30,7 +30,7 @@ fn the_demo_passes_a_message_between_two_nodes() -> Result<()> {
     assert_eq!(received, data);
 
     let status = demo.stop_with(Signal::INT)?;
-    ensure!(status.success(), "after Ctrl-C, the demo ended with {status}");
+    ensure!(status.success(), "after Ctrl-C, the demo exited with {status}");
     Ok(())
 }
 

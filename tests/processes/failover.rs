@@ -1,5 +1,5 @@
-//! The main job: three nodes with a client on each. One node is killed while all clients publish. Every client
-//! receives every acknowledged publication, once and in order.
+//! The main failover test: three nodes with a client on each. One node is killed while all clients publish. Every
+//! client receives every acknowledged publication, once and in order.
 mod client;
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ const ROUNDS: usize = 10;
 
 #[test]
 fn a_killed_node_loses_no_acknowledged_publication() -> Result<()> {
-    // With "refuse", a starved node never acknowledges a publication with only one copy.
+    // With "refuse", a CPU-starved node never acknowledges a publication that has only one replica.
     let nodes: [Node; 3] = cluster("degraded = 'refuse'")?;
     let [n1, n2, victim] = &nodes;
     let channels = eventually(|| channel_of_each_owner(n1))?;
@@ -46,7 +46,7 @@ fn a_killed_node_loses_no_acknowledged_publication() -> Result<()> {
     n2.process.ensure_running()
 }
 
-/// One channel that `n1` owns, one of `n2`, and one of `n3`.
+/// Finds one channel owned by each of `n1`, `n2` and `n3`.
 fn channel_of_each_owner(node: &Node) -> Result<Vec<String>> {
     let owned_by = |name: &&str| {
         let mut candidates = (0..100).map(|number| format!("chat:{number}"));
@@ -84,7 +84,7 @@ fn verify_channel(node: &Node, channel: &str, clients: &mut [Client]) -> Result<
     let stream = &streams[0];
     ensure!(streams.iter().all(|it| it == stream), "the clients disagree: {streams:?}");
     let distinct: BTreeSet<_> = stream.iter().collect();
-    ensure!(distinct.len() == stream.len(), "a publication came twice: {stream:?}");
+    ensure!(distinct.len() == stream.len(), "a publication was delivered twice: {stream:?}");
     for client in clients {
         // A publication without an acknowledgement may be in the stream or not.
         let acknowledged = client.acknowledged(channel);

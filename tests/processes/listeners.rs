@@ -60,7 +60,7 @@ fn every_listener_works_in_a_cluster() -> Result<()> {
     first.stop()
 }
 
-/// A node exits when one of its tasks ends, so no optional task may depend on a cluster.
+/// A node exits when one of its tasks stops, so no optional task may depend on a cluster.
 #[test]
 fn every_optional_feature_runs_without_a_cluster() -> Result<()> {
     let backends = MockBackends::bind()?;
@@ -93,7 +93,7 @@ fn settings() -> String {
     [LISTENERS, pusher::SETTINGS].concat()
 }
 
-/// A starved node may answer with a temporary error, so a probe is repeated while both nodes run.
+/// A CPU-starved node may return a temporary error, so a probe is retried while both nodes run.
 fn probe_all(from: &Node, to: &Node) -> Result<()> {
     let both_run = || from.process.ensure_running().and_then(|()| to.process.ensure_running());
     let mut attempts = 0;
@@ -107,7 +107,7 @@ fn probe_all(from: &Node, to: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The way of one message.
+/// The route of one probe message.
 struct Route<'a> {
     from: &'a Node,
     to: &'a Node,
@@ -206,7 +206,7 @@ fn channel(Route { from, to, name }: &Route<'_>) -> Result<()> {
     let mut subscriber = Workerman::connect(to.port("channel")?)?;
     subscriber.send(&[("type", &string("subscribe")), ("channels", &channels)])?;
     let mut publisher = Workerman::connect(from.port("channel")?)?;
-    // The protocol doesn't acknowledge a subscription, so the first events may come too early.
+    // The protocol doesn't acknowledge a subscription, so the first events may be published too early.
     eventually(|| {
         publisher.send(&[
             ("type", &string("publish")),

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Subscriber};
 
-/// While a process has only one subscriber, `tracing` asks the thread that first reaches an event whether the event is
-/// enabled, and caches the answer for all threads. With a second one, it asks all subscribers.
+/// While a process has only one subscriber, `tracing` decides whether an event is enabled on the thread that first
+/// reaches it, and caches the result for all threads. With a second subscriber, it consults all of them.
 static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::default()));
 
 /// Sends the events of this thread to `subscriber` until the guard is dropped.

@@ -1,6 +1,6 @@
-//! A clock for tests with real sockets on one thread. It counts the idle turns of the runtime, not real time, so no
-//! timeout fires because the test waited for a CPU. Tokio's paused clock alone won't do: it jumps to the next timeout
-//! while the answer is still in a socket.
+//! A clock for tests with real sockets on one thread. It counts the idle iterations of the runtime, not real time, so
+//! no timeout fires because the test waited for a CPU. Tokio's paused clock alone isn't enough: it jumps to the next
+//! timeout while the response is still in a socket.
 use std::time::{Duration, Instant};
 
 /// How far the clock advances each time the runtime polls its sockets with nothing else to do.
@@ -8,7 +8,7 @@ const STEP: Duration = Duration::from_millis(1);
 /// After this many steps the thread lets real time catch up, because the kernel needs real time to deliver packets.
 const STEPS_PER_SLEEP: u32 = 10;
 
-/// Makes the clock of a `#[tokio::test(start_paused = true)]` advance in steps. More calls change nothing.
+/// Makes the clock of a `#[tokio::test(start_paused = true)]` advance in steps. Further calls change nothing.
 pub(crate) fn start() {
     tokio::spawn(async {
         loop {

@@ -1,4 +1,4 @@
-//! Speed limits in real time. They hold only on a quiet machine, so they are checked only with `ORBWEB_TIMING=1`.
+//! Time limits for tests. They hold only on an idle machine, so they are checked only with `ORBWEB_TIMING=1`.
 use std::fmt::Display;
 use std::sync::LazyLock;
 use std::time::Duration;

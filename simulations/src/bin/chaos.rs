@@ -1,4 +1,4 @@
-//! The `chaos` program: arguments in, exit code out.
+//! Entry point of the `chaos` binary.
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

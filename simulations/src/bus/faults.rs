@@ -1,4 +1,4 @@
-//! Nodes join and die, and the ways between them fail.
+//! Fault injection for the bus: nodes join and crash, and links fail.
 use orbweb::protocol::ids::Incarnation;
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -7,9 +7,9 @@ use super::network::{CATCH_UP_MS, DELAY_MS_MAX};
 use super::processes::BusNode;
 use super::{BusEvent, BusWorld};
 
-/// Membership tells a node of another one within this time.
+/// Membership reports a new node within this time.
 const DISCOVERY_MS: u64 = 500;
-/// Most nodes at one time.
+/// Maximum number of nodes at a time.
 const NODES_MAX: usize = 5;
 
 impl BusWorld {
@@ -27,7 +27,7 @@ impl BusWorld {
 
     pub(super) fn join(&mut self) {
         let id = Incarnation(self.rng.random());
-        // A node without seeds takes itself for the whole cluster, until the others dial it.
+        // A node without seeds assumes that it is the whole cluster until the others dial it.
         let has_seeds = self.rng.random_bool(0.5);
         self.log(format_args!("{id:?} starts, has seeds: {has_seeds}"));
         self.outcome.mark("join", 1);
@@ -43,7 +43,7 @@ impl BusWorld {
     }
 
     fn kill(&mut self, id: Incarnation) {
-        self.log(format_args!("{id:?} dies"));
+        self.log(format_args!("{id:?} crashes"));
         self.outcome.mark("crash", 1);
         self.nodes.remove(&id);
         self.checker.kill(id, self.now);
@@ -55,26 +55,26 @@ impl BusWorld {
 
     fn degrade_link(&mut self, one: Incarnation, other: Incarnation) {
         let until = self.now + self.rng.random_range(500..6_000);
-        self.log(format_args!("a storm between {one:?} and {other:?} until {until}"));
+        self.log(format_args!("the link between {one:?} and {other:?} is lossy until {until}"));
         self.network.link(one, other).lossy_until = until;
         self.network.link(other, one).lossy_until = until;
         self.record_fault(one, other, until + DELAY_MS_MAX);
     }
 
-    /// Breaks a link, both ways or one. None, one or both of the nodes take the other for dead meanwhile.
+    /// Cuts a link in one or both directions. Meanwhile each of the two nodes may declare the other dead.
     fn cut_link(&mut self, one: Incarnation, other: Incarnation) {
         let is_long = self.config.has_long_faults && self.rng.random_bool(0.5);
         let duration_ms = if is_long { 32_000..36_000 } else { 2 * DISCOVERY_MS..12_000 };
         let until = self.now + self.rng.random_range(duration_ms);
-        self.log(format_args!("the link of {one:?} and {other:?} is cut until {until}"));
-        self.outcome.mark("cut", 1);
+        self.log(format_args!("the link between {one:?} and {other:?} is cut until {until}"));
+        self.outcome.mark("link cut", 1);
         for [from, to] in [[one, other], [other, one]] {
             if from == one || self.rng.random_bool(0.7) {
                 let link = self.network.link(from, to);
                 link.cut_until = link.cut_until.max(until);
             }
             if self.rng.random_bool(0.5) {
-                self.outcome.mark("taken for dead", 1);
+                self.outcome.mark("falsely declared dead", 1);
                 self.schedule(
                     self.now + DISCOVERY_MS,
                     BusEvent::MembershipChange { at: to, peer: from, is_alive: false },
@@ -90,7 +90,7 @@ impl BusWorld {
 
     fn record_fault(&mut self, one: Incarnation, other: Incarnation, until: u64) {
         self.network.record_fault(one, other, until);
-        // Processes go on a little longer, to see that the two nodes work together again.
+        // Processes keep working a little longer, to verify that the two nodes recover.
         self.busy_until = self.busy_until.max(until + CATCH_UP_MS + 2_000);
     }
 }

@@ -1,4 +1,4 @@
-//! The way between each two nodes: what becomes of a letter, and whether the bus can be expected to get through.
+//! The simulated links between bus nodes: what happens to each packet, and whether a link counts as healthy.
 use std::collections::BTreeMap;
 
 use orbweb::protocol::ids::Incarnation;
@@ -7,24 +7,24 @@ use rand::rngs::StdRng;
 
 /// After a fault, two nodes have caught up within this time.
 pub(super) const CATCH_UP_MS: u64 = 6_000;
-/// Even a calm way loses a letter, but not more often than this.
+/// Even a healthy link loses packets, but at most one in this interval.
 const BACKGROUND_LOSS_INTERVAL_MS: u64 = 3_000;
-/// The longest delay of a letter in a storm.
+/// Maximum packet delay on a lossy link.
 pub(super) const DELAY_MS_MAX: u64 = 2_000;
 
-/// What is wrong with the way from one node to another.
+/// The faults of one direction of a link.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LinkFaults {
-    /// All letters get lost.
+    /// All packets are lost until this time.
     pub(super) cut_until: u64,
-    /// Letters get lost, are late, and come twice.
+    /// Packets are lost, delayed and duplicated until this time.
     pub(super) lossy_until: u64,
     /// The end of the last fault, in either direction.
     faulty_until: Option<u64>,
     last_loss_at: u64,
 }
 
-/// See the module.
+/// All links, by sender and receiver.
 #[derive(Debug, Default)]
 pub(super) struct BusNetwork(BTreeMap<[Incarnation; 2], LinkFaults>);
 
@@ -33,7 +33,7 @@ impl BusNetwork {
         self.0.entry([from, to]).or_default()
     }
 
-    /// Notes that a fault between two nodes lasts until then.
+    /// Records that a fault between two nodes lasts until `until`.
     pub(super) fn record_fault(&mut self, one: Incarnation, other: Incarnation, until: u64) {
         for [from, to] in [[one, other], [other, one]] {
             let link = self.link(from, to);
@@ -41,13 +41,13 @@ impl BusNetwork {
         }
     }
 
-    /// Whether two nodes had caught up at that time, and have had no fault since.
+    /// Whether two nodes had caught up at `since`, and have had no fault afterwards.
     pub(super) fn is_healthy(&self, one: Incarnation, other: Incarnation, since: u64) -> bool {
         let faulty_until = self.0.get(&[one, other]).and_then(|link| link.faulty_until);
         faulty_until.is_none_or(|until| until + CATCH_UP_MS <= since)
     }
 
-    /// When a letter arrives that would do so `at` that time without faults.
+    /// Returns the arrival times of a packet that would arrive at `at` without faults: none, one or two.
     pub(super) fn arrivals(
         &mut self,
         from: Incarnation,

@@ -1,4 +1,5 @@
-//! A node with its switchboard, and what its processes do: they subscribe, publish and count as the doors let them.
+//! A simulated node with its bus router, and the workload of its processes: they subscribe, publish and count
+//! subscribers, as the frontends allow.
 use std::collections::BTreeSet;
 
 use orbweb::bus::router::{BusMembers, Router, SubscriberKey};
@@ -13,42 +14,43 @@ use super::BusWorld;
 use super::network::CATCH_UP_MS;
 use crate::checkers::bus_messages::{self, CountResult};
 
-/// Only young nodes get subscribers of this name, and they stay through all faults. So no later change repairs what a node
-/// has forgotten of them.
+/// Only recently started nodes get subscribers of this topic, and these stay through all faults. So if a node forgets
+/// such a subscription, no later change repairs it.
 const STABLE_TOPIC: &[u8] = b"quiet";
 const STARTUP_MS: u64 = 5_000;
 const NAMES: [&[u8]; 4] = [b"a1", b"a2", b"b", STABLE_TOPIC];
 const SPACES: [BusSpace; 2] = [BusSpace::Redis, BusSpace::Workerman];
-/// A node is short of memory with a megabyte of messages.
+/// With this limit, one megabyte of queued messages puts a node under memory pressure.
 const MEMORY_BYTES: u64 = 8 << 20;
-/// The length and number of the messages of a flood.
+/// The size and number of the messages of a flood.
 const FLOOD_BYTES: usize = 300 << 10;
 const FLOOD_MESSAGES: u32 = 6;
-/// Only a node of this age floods: one that is short of memory keeps no messages for nodes that it doesn't know yet.
+/// Minimum node age for a flood. Under memory pressure, a node buffers no messages for nodes that it has not discovered
+/// yet.
 const FLOOD_AGE_MS: u64 = 2_000;
 
-/// A process that waits for a round.
+/// A process that waits for a round to complete.
 #[derive(Clone, Copy, Debug)]
 struct RoundWait {
     round: u64,
     since: u64,
     topic: BusTopic<'static>,
-    /// The subscriber that waits for its answer; `None` if the process counts the topic's subscribers.
+    /// The subscriber that waits for its confirmation; `None` if the process counts the topic's subscribers.
     subscriber: Option<SubscriberKey>,
 }
 
-/// See the module.
+/// A simulated node: the production router and the state of its processes.
 pub(super) struct BusNode {
     pub(super) router: Router,
     memory: MemoryBudget,
     started_at: u64,
     peers: BTreeSet<Incarnation>,
-    /// The nodes that it has heard of through its seeds, and doesn't know yet.
+    /// Nodes that its seeds have announced and that it has not discovered yet.
     expected: BTreeSet<Incarnation>,
     waits: Vec<RoundWait>,
-    /// Since when a publisher waits for room.
+    /// When a publisher started to wait for capacity.
     blocked_since: Option<u64>,
-    /// The long messages that it still wants to publish.
+    /// The number of large messages that remain to be published.
     flood_remaining: u32,
 }
 
@@ -89,7 +91,7 @@ impl BusNode {
 }
 
 impl BusWorld {
-    /// Lets the processes of a node do something, now and then.
+    /// Runs a random operation for the processes of a node, at random intervals.
     pub(super) fn run_workload(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let space = SPACES[usize::from(self.rng.random_bool(0.2))];
         let topic = BusTopic::name(space, NAMES[self.rng.random_range(0..NAMES.len())]);
@@ -121,7 +123,7 @@ impl BusWorld {
         Ok(())
     }
 
-    /// Answers the processes whose round has ended.
+    /// Responds to the processes whose round has completed.
     pub(super) fn complete_waits(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let (now, node) = (self.now, self.node(id));
         let settled = node.router.synced_round();
@@ -139,7 +141,7 @@ impl BusWorld {
             let reached: BTreeSet<Incarnation> =
                 self.node_ids().into_iter().filter(is_reached).collect();
             if let Some(key) = subscriber {
-                self.log(format_args!("subscriber {} is answered", key.0));
+                self.log(format_args!("subscriber {} is confirmed", key.0));
                 self.checker.confirm(key, reached);
             } else {
                 let subscribers = self.nodes[&id].router.subscriber_count(topic);
@@ -160,7 +162,7 @@ impl BusWorld {
 
     fn subscribe(&mut self, id: Incarnation, topic: BusTopic<'static>) -> anyhow::Result<()> {
         let (key, now) = (SubscriberKey(self.next_id() as usize), self.instant());
-        self.log(format_args!("subscriber {} at {id:?} begins: {topic:?}", key.0));
+        self.log(format_args!("subscriber {} at {id:?} subscribes: {topic:?}", key.0));
         self.node(id).router.subscribe(key, topic, now)?;
         self.checker.subscribe(key, id, topic, self.now);
         self.start_wait(id, topic, Some(key));
@@ -171,10 +173,10 @@ impl BusWorld {
         let removable =
             self.checker.subscribers_at(id).filter(|(_, topic)| topic.name != STABLE_TOPIC);
         let Some((key, topic)) = removable.choose(&mut self.rng) else { return };
-        self.log(format_args!("subscriber {} ends", key.0));
+        self.log(format_args!("subscriber {} unsubscribes", key.0));
         self.node(id).router.unsubscribe(key, topic);
         let was_cut_off = self.checker.unsubscribe(key, self.now);
-        self.outcome.mark("subscriber told of a gap", u64::from(was_cut_off));
+        self.outcome.mark("subscriber notified of a gap", u64::from(was_cut_off));
     }
 
     fn start_wait(
@@ -201,9 +203,9 @@ impl BusWorld {
         node.flood_remaining = node.flood_remaining.saturating_sub(1);
         let payload = bus_messages::payload(id, number, is_unicast, length);
         let message = BusMessage::new(topic.space, topic.name, &payload, &node.memory)?;
-        self.log(format_args!("{id:?} publishes {number}, for one: {is_unicast}"));
+        self.log(format_args!("{id:?} publishes {number}, to one subscriber: {is_unicast}"));
         let caught_up = self.caught_up_with(id);
-        let router = &mut self.nodes.get_mut(&id).expect("a node that lives").router;
+        let router = &mut self.nodes.get_mut(&id).expect("the node is alive").router;
         if is_unicast {
             router.publish_to_one(&message, &mut self.checker);
             return self.checker.take_violation();
@@ -214,7 +216,7 @@ impl BusWorld {
         bus_messages::check_receivers(number, receivers, min)
     }
 
-    /// The nodes that have known this one for long, without a fault between them.
+    /// The nodes that have known this one long enough, with no fault between them.
     fn caught_up_with(&self, id: Incarnation) -> BTreeSet<Incarnation> {
         let is_old = |node: &Incarnation| self.nodes[node].started_at + CATCH_UP_MS <= self.now;
         let is_caught_up =
@@ -223,6 +225,6 @@ impl BusWorld {
     }
 
     pub(super) fn node(&mut self, id: Incarnation) -> &mut BusNode {
-        self.nodes.get_mut(&id).expect("a node that lives")
+        self.nodes.get_mut(&id).expect("the node is alive")
     }
 }

@@ -1,5 +1,5 @@
-//! The one address that real SDKs are given. Each connection goes to some running node, as behind any load
-//! balancer that isn't sticky.
+//! A TCP load balancer without session affinity, for the real SDKs. It forwards each connection to a random running
+//! node.
 use std::net::SocketAddr;
 
 use anyhow::Context as _;
@@ -14,7 +14,8 @@ use crate::cluster::endpoints::Endpoints as _;
 
 /// Binds a port, and accepts connections until the run ends.
 pub(super) async fn start(endpoints: TcpEndpoints, rng: StdRng) -> anyhow::Result<SocketAddr> {
-    let listener = TcpListener::bind((own_address(), 0)).await.context("the balancer")?;
+    let listener =
+        TcpListener::bind((own_address(), 0)).await.context("failed to bind the load balancer")?;
     let address = listener.local_addr()?;
     spawn_local(accept(listener, endpoints, rng));
     Ok(address)
@@ -28,7 +29,7 @@ async fn accept(listener: TcpListener, endpoints: TcpEndpoints, mut rng: StdRng)
     }
 }
 
-/// Carries data until one side ends the connection or it is cut. Neither side is told why.
+/// Forwards data until one side closes the connection or it is severed. Neither side learns the reason.
 async fn forward(mut client: TcpStream, endpoints: TcpEndpoints, node: usize, from: SocketAddr) {
     let Ok((mut server, severed)) = endpoints.dial(node, from).await else { return };
     let transfer = copy_bidirectional(&mut client, &mut server);

@@ -1,5 +1,5 @@
-//! Waits until all is well: every node is ready, all agree, and everything is delivered. Each wait has an
-//! end, and what is still missing then is the failure.
+//! Waits until the cluster has converged: all nodes are ready and agree, and all publications are delivered. Each wait
+//! has a deadline, and fails with the condition that is still unmet.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -10,29 +10,28 @@ use crate::checkers::{agreement, delivery, presence_queries};
 use crate::cluster::client::Activity;
 use crate::cluster::setup::node_name;
 
-/// How long nodes may take to start and join, or to come back to the view. A node that has left the view
-/// before within a minute must first be stable for up to a minute.
+/// How long nodes may take to start and join, or to return to the view. A node that already dropped out of the view
+/// within the last minute must first be stable for up to a minute.
 const START_TIMEOUT: Duration = Duration::from_secs(66);
-/// Ten gossip intervals and 5 s: I8.
+/// The bound of I8: ten gossip intervals plus 5 s.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(6);
-/// The age that a node's report of its slots can have.
+/// How stale the slot counts in a node's report can be.
 const STATUS_LAG: Duration = Duration::from_millis(250);
-/// How long it may take until everything has reached the clients. Their last attempt to connect or subscribe
-/// may fail late and be repeated. A client leaves a silent connection only when a ping is missing.
+/// How long it may take until all publications have reached the clients. A client's last attempt to connect or
+/// subscribe may fail late and need a retry. A client abandons an unresponsive connection only when a ping is overdue.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this time, a publication is answered or stays unknown. SDKs wait for 5 s, and nodes give up what
-/// they keep for a dead or moved owner after the same time.
+/// After this time, a publication has either got a reply, or its outcome stays unknown. SDKs time out after 5 s, and so
+/// do the operations that nodes queue for a dead or moved owner.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long presence may show a client that is gone: until the ping after its last sign of life is
-/// unanswered. Also how long it may miss a client that is there.
+/// How long presence may list a disconnected client: until the first ping after its last activity times out. Presence
+/// may also omit a connected client for this long.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long clients take to ask for presence and get the answer.
+/// The time that clients get to query presence and receive the reply.
 const QUERY_DELAY: Duration = Duration::from_millis(700);
-/// The time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl ProcessCluster {
-    /// Waits until every running node says that it is ready for clients, and all agree.
+    /// Waits until all running nodes report that they are ready, and agree.
     pub(super) async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         for node in self.running() {
@@ -46,14 +45,14 @@ impl ProcessCluster {
         self.wait_for_agreement(false).await
     }
 
-    /// Waits until all running nodes agree. Clients may go on publishing, unless it must be `quiescent`.
+    /// Waits until all running nodes agree. Clients may keep publishing, unless `quiescent` is set.
     pub(super) async fn wait_for_agreement(&mut self, quiescent: bool) -> anyhow::Result<()> {
         let deadline = Instant::now() + AGREEMENT_TIMEOUT;
         let mut last_logged = String::new();
         loop {
             self.check_alive().await?;
             let Err(disagreement) = self.check_agreement(quiescent).await else {
-                self.trace.log("all agree");
+                self.trace.log("all nodes agree");
                 return Ok(());
             };
             let reason = format!("{disagreement:#}");
@@ -68,8 +67,7 @@ impl ProcessCluster {
         }
     }
 
-    /// Asks the nodes twice, because what they report of their slots may be older than what they report of
-    /// their views.
+    /// Checks twice, because the slot counts in a node's report may lag behind its view.
     async fn check_agreement(&self, quiescent: bool) -> anyhow::Result<()> {
         self.check_agreement_once(quiescent).await?;
         sleep(STATUS_LAG).await;
@@ -84,12 +82,15 @@ impl ProcessCluster {
             agreement::check_reports(&node_name(node), &names, &reports, quiescent)?;
             let owned: u32 = reports.iter().map(|report| report.slots_owned).sum();
             let slots = self.setup.slots;
-            ensure!(owned == u32::from(slots), "I8: of {slots} slots {owned} are owned");
+            ensure!(
+                owned == u32::from(slots),
+                "I8: the cluster has {slots} slots, but {owned} are owned"
+            );
         }
         Ok(())
     }
 
-    /// Stops the clients from publishing, and waits until all have what they were promised.
+    /// Stops publishing, and waits until the clients have received everything that is guaranteed.
     pub(super) async fn quiesce(&mut self) -> anyhow::Result<()> {
         self.set_client_activity(Activity::Idle);
         let operations_deadline = Instant::now() + OPERATION_TIMEOUT;
@@ -103,14 +104,14 @@ impl ProcessCluster {
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
-        // Until then, publications whose result is unknown may still come.
+        // Publications with an unknown outcome may arrive until then.
         sleep_until(operations_deadline).await;
         self.wait_for_agreement(true).await?;
         delivery::check(&self.history.borrow())?;
         self.wait_for_presence().await
     }
 
-    /// Waits until presence shows every client where it is, and no other.
+    /// Waits until presence lists exactly the subscribed clients.
     async fn wait_for_presence(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + PRESENCE_TIMEOUT;
         loop {

@@ -1,5 +1,5 @@
-//! The TCP ports at which clients find the nodes. No client is sent to a node that was killed; of other
-//! faults clients are told nothing.
+//! The TCP endpoints at which clients reach the nodes. Clients are never sent to a killed node, but get no warning of
+//! other faults.
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
@@ -15,21 +15,21 @@ use super::hosts::client_address;
 use crate::cluster::endpoints::{Endpoints, choose_node};
 use crate::cluster::websocket::WebSocketClient;
 
-/// How long SDKs wait for a connection.
+/// The connect timeout of the SDKs.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The doors by number of the node. All clients share them.
+/// TCP endpoints, by node number. All clients share them.
 #[derive(Clone)]
 pub(super) struct TcpEndpoints(Rc<Shared>);
 
 struct Shared {
     open: Vec<Cell<bool>>,
-    /// Cuts the connections that were made so far.
+    /// Severs the connections that were made so far.
     severed: RefCell<CancellationToken>,
 }
 
 impl TcpEndpoints {
-    /// Doors for so many nodes, none of which runs yet.
+    /// Creates closed endpoints for this many nodes.
     pub(super) fn new(nodes: usize) -> Self {
         let open = (0..nodes).map(|_| Cell::new(false)).collect();
         Self(Rc::new(Shared { open, severed: RefCell::default() }))
@@ -43,7 +43,7 @@ impl TcpEndpoints {
         self.0.open[node].set(false);
     }
 
-    /// Cuts all connections; the doors stay open.
+    /// Severs all connections. The endpoints stay open.
     pub(super) fn sever_connections(&self) {
         self.0.severed.take().cancel();
     }

@@ -1,32 +1,32 @@
-//! The faults of processes and their network, and what is still promised during each.
+//! Process and network faults, and the guarantees that hold during each.
 use std::fmt;
 
 use clap::ValueEnum;
 
 use crate::cluster::conditions::Direction;
 
-/// Up to this percentage of lost datagrams, no node is taken for dead.
+/// Up to this percentage of packet loss, no node is declared dead.
 pub(super) const TOLERATED_LOSS_PERCENT: u64 = 3;
 
-/// Kinds of faults, as the summary counts them.
+/// The classes of faults, as the summary counts them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(super) enum FaultClass {
-    /// `kill -9` of fewer nodes than there are copies.
+    /// `kill -9` of fewer nodes than the replication factor.
     Kill,
-    /// SIGSTOP, and SIGCONT later.
+    /// SIGSTOP, and later SIGCONT.
     Pause,
-    /// One or two nodes and the others can't reach each other.
+    /// One or two nodes are partitioned from the others.
     FullCut,
-    /// Two nodes can't reach each other; all others can.
+    /// Two nodes can't reach each other; all other links work.
     PartialCut,
-    /// One node hears nothing of the others, or the others nothing of it.
+    /// One node's inbound or outbound traffic is dropped.
     OneWayCut,
-    /// Packets between nodes get lost at random.
+    /// Random packet loss between nodes.
     Loss,
-    /// A node gets little of the CPU.
+    /// A node gets little CPU time.
     Starvation,
-    /// A node can open no more files and connections, and clients come.
+    /// A node runs out of file descriptors while clients connect.
     Files,
     /// All clients lose their connections at once.
     Reconnects,
@@ -39,12 +39,12 @@ impl fmt::Display for FaultClass {
     }
 }
 
-/// A fault, the nodes that it hits, and how long it lasts. All of it is drawn from the seed.
+/// A fault with its target nodes and duration, all generated from the seed.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     Kill {
         nodes: Vec<usize>,
-        /// Whether they start again before any node can have noticed, rather than after repair.
+        /// Whether the nodes restart before any peer can detect the failure, instead of after re-replication.
         restart_immediately: bool,
     },
     Pause {
@@ -71,7 +71,7 @@ pub(super) enum Fault {
     },
     Starvation {
         node: usize,
-        /// How much of the time it may run.
+        /// The share of the time in which the node may run.
         percent: u64,
         duration_ms: u64,
     },
@@ -82,10 +82,10 @@ pub(super) enum Fault {
     Reconnects,
 }
 
-/// A second fault while another one lasts.
+/// A second fault that is injected while another one is active.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ConcurrentFault {
-    /// `kill -9` of a node; it is started again once the other fault is over.
+    /// `kill -9` of a node. It restarts after the other fault.
     Kill { node: usize },
     /// All clients lose their connections at once.
     Reconnects,
@@ -100,7 +100,7 @@ impl ConcurrentFault {
     }
 }
 
-/// A fault, and what happens when it has lasted for some time.
+/// The faults of a round: the main fault, and an optional concurrent one with its delay in milliseconds.
 #[derive(Clone, Debug)]
 pub(super) struct RoundFaults {
     pub(super) fault: Fault,
@@ -108,13 +108,13 @@ pub(super) struct RoundFaults {
 }
 
 impl RoundFaults {
-    /// [`Fault::may_split_brain`] of both together. The heir of a killed node may not reach the nodes that hold what
-    /// that one held, and then serves without it.
+    /// [`Fault::may_split_brain`] for both faults combined. The successor of a killed node may be unable to reach that node's
+    /// other replicas, and then serves without their data.
     pub(super) fn may_split_brain(&self) -> bool {
         self.fault.may_split_brain() || self.kills_during_partition()
     }
 
-    /// [`Fault::may_lose_positions`] of both together.
+    /// [`Fault::may_lose_positions`] for both faults combined.
     pub(super) fn may_lose_positions(&self) -> bool {
         self.fault.may_lose_positions() || self.kills_during_partition()
     }
@@ -126,7 +126,7 @@ impl RoundFaults {
 }
 
 impl Fault {
-    /// How long it lasts, if it does, in milliseconds.
+    /// The duration in milliseconds, or `None` for an instantaneous fault.
     pub(super) fn duration_ms(&self) -> Option<u64> {
         match self {
             Self::Pause { duration_ms, .. }
@@ -140,7 +140,7 @@ impl Fault {
         }
     }
 
-    /// The nodes to which it happens.
+    /// The target nodes.
     pub(super) fn nodes(&self) -> Vec<usize> {
         match self {
             Self::Kill { nodes, .. } => nodes.clone(),
@@ -154,7 +154,7 @@ impl Fault {
         }
     }
 
-    /// Whether two living nodes may be unable to hear each other.
+    /// Whether two live nodes may be unable to reach each other.
     fn may_break_links(&self) -> bool {
         self.may_split_brain() || matches!(self, Self::PartialPartition { .. })
     }
@@ -173,8 +173,8 @@ impl Fault {
         }
     }
 
-    /// Whether a living node may be taken for dead, so that two nodes serve a slot without knowing of each
-    /// other. Publications that both accepted may come again and in another order, and none is lost.
+    /// Whether a live node may be declared dead, so that two nodes serve a slot independently. The publications that
+    /// they accept may then be duplicated and reordered, but not lost.
     pub(super) fn may_split_brain(&self) -> bool {
         match self {
             Self::Pause { .. }
@@ -189,8 +189,8 @@ impl Fault {
         }
     }
 
-    /// Whether a client may be told that its position is lost: a client that moves from one part to the other
-    /// has a position that no node there can know.
+    /// Whether a client's recovery may fail. A client that moves to the other side of a partition has a position that
+    /// no node on that side knows.
     pub(super) fn may_lose_positions(&self) -> bool {
         match self {
             Self::FullPartition { side, .. } => side.len() > 1,

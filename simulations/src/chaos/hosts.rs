@@ -1,6 +1,6 @@
-//! One host for each node: a network namespace with one address, on a switch that this process is on, too.
-//! `nft` drops what goes from one node to another where it arrives. Clients run in this process and reach
-//! every node all the time.
+//! One host for each node: a network namespace with one address, attached to a bridge that this process is on, too.
+//! `nft` drops traffic between nodes on the receiving host. Clients run in this process, and can always reach every
+//! node.
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
@@ -16,10 +16,10 @@ use crate::cluster::conditions::{Conditions, Direction};
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
 pub(super) const REDIS_PORT: u16 = 6_379;
-/// The last byte of this process's address.
+/// The last octet of this process's address.
 const OWN_LAST_OCTET: u8 = 254;
 
-/// See the module.
+/// The hosts of all nodes, and the network conditions between them.
 pub(super) struct Hosts {
     count: usize,
     conditions: Conditions,
@@ -27,12 +27,12 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// Makes the hosts. This process must be in a network of its own that is still empty.
+    /// Creates the hosts. This process must be in its own, still empty network namespace.
     pub(super) async fn create(
         count: usize,
         observer: Rc<RefCell<FaultObserver>>,
     ) -> anyhow::Result<Self> {
-        // Names of namespaces are files; with this mount, only this run sees them.
+        // Namespace names are files. This mount makes them private to the run.
         run("mkdir -p /run/netns").await?;
         run("mount -t tmpfs chaos /run/netns").await?;
         run("ip link set lo up").await?;
@@ -51,7 +51,7 @@ impl Hosts {
         Ok(Self { count, conditions: Conditions::default(), observer })
     }
 
-    /// Cuts a part off from the rest.
+    /// Partitions a set of nodes from the rest.
     pub(super) async fn partition(
         &mut self,
         side: &[usize],
@@ -61,19 +61,19 @@ impl Hosts {
         self.apply().await
     }
 
-    /// Cuts the link between two nodes.
+    /// Blocks the link between two nodes.
     pub(super) async fn block_link(&mut self, one: usize, other: usize) -> anyhow::Result<()> {
         self.conditions.block_link(one, other);
         self.apply().await
     }
 
-    /// Loses this percentage of the packets between nodes.
+    /// Drops this percentage of the packets between nodes.
     pub(super) async fn set_packet_loss(&mut self, percent: u64) -> anyhow::Result<()> {
         self.conditions.quality.loss = 100 * percent as u32;
         self.apply().await
     }
 
-    /// Ends all cuts and losses.
+    /// Clears all partitions and packet loss.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.conditions = Conditions::default();
         self.apply().await
@@ -90,17 +90,17 @@ impl Hosts {
                 .stderr(Stdio::piped())
                 .kill_on_drop(true)
                 .spawn()?;
-            let mut stdin = nft.stdin.take().context("a pipe to nft")?;
+            let mut stdin = nft.stdin.take().context("nft has no stdin pipe")?;
             stdin.write_all(rules.as_bytes()).await?;
             drop(stdin);
             let output = nft.wait_with_output().await?;
             let stderr = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.success(), "nft: {stderr} of\n{rules}");
+            ensure!(output.status.success(), "nft failed: {stderr} with these rules:\n{rules}");
         }
         Ok(())
     }
 
-    /// The rules for what a host lets in. They replace the earlier ones in one step.
+    /// The nftables input rules of a host. They replace the previous rules atomically.
     fn rules(&self, node: usize) -> String {
         let others = (0..self.count).filter(|other| *other != node);
         let mut lines: Vec<String> = others
@@ -127,7 +127,7 @@ fn name(node: usize) -> String {
     crate::cluster::setup::node_name(node)
 }
 
-/// The beginning of a command that runs on the host of a node.
+/// A command prefix that runs a program on a node's host.
 pub(super) fn command_on(node: usize) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &name(node)]);
@@ -138,7 +138,7 @@ fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, node as u8 + 1)
 }
 
-/// The address of this process on the switch.
+/// The address of this process on the bridge.
 pub(super) fn own_address() -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, OWN_LAST_OCTET)
 }
@@ -155,7 +155,7 @@ pub(super) fn redis_address(node: usize) -> SocketAddr {
     (address(node), REDIS_PORT).into()
 }
 
-/// Runs a command of words without spaces, which must succeed.
+/// Runs a command line that is split at spaces. Fails if the command does.
 async fn run(command_line: &str) -> anyhow::Result<()> {
     let mut command = command_line.split(' ');
     let program = command.next().unwrap_or_default();
@@ -164,7 +164,7 @@ async fn run(command_line: &str) -> anyhow::Result<()> {
         .stdin(Stdio::null())
         .output()
         .await
-        .with_context(|| format!("{command_line}: {program} doesn't start"))?;
+        .with_context(|| format!("{command_line}: failed to start {program}"))?;
     ensure!(output.status.success(), "{command_line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

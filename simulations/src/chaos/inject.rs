@@ -1,4 +1,4 @@
-//! Carries out one fault, and waits until the nodes have recovered from it.
+//! Injects the faults of one round, and waits until the nodes have recovered.
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -7,12 +7,12 @@ use super::fault::{ConcurrentFault, Fault, RoundFaults};
 use super::processes::ProcessCluster;
 use crate::cluster::conditions::Direction;
 
-/// How often a starving node is stopped and goes on. The scheduler of an overloaded machine would do it more
-/// often. This is often enough that the node is never taken for dead by that alone.
+/// The period of a starved node's pause and resume cycle. The scheduler of an overloaded machine would switch more
+/// often. This period is short enough that the pauses alone never get the node declared dead.
 const STARVATION_PERIOD: Duration = Duration::from_millis(100);
 
 impl ProcessCluster {
-    /// Returns how long it took from the end of the fault until all nodes agreed.
+    /// Injects the faults. Returns the time from the end of the fault until all nodes agreed.
     pub(super) async fn inject(&mut self, faults: &RoundFaults) -> anyhow::Result<Duration> {
         let concurrent = faults.concurrent;
         match &faults.fault {
@@ -58,14 +58,14 @@ impl ProcessCluster {
         if let Some((_, ConcurrentFault::Kill { node })) = concurrent {
             self.start_node(node, true)?;
         }
-        // Wait for nodes that were away. Otherwise the next fault could hit a cluster that is smaller than it
+        // Wait for the nodes that were down. Otherwise the next fault could hit a cluster that is smaller than it
         // seems.
         self.wait_until_ready().await?;
         Ok(recovery_time)
     }
 
-    /// Returns how long it took from the death of the nodes until the others had repaired what they held. If
-    /// the nodes are started again at once: until all agree with them.
+    /// Returns the time from the kill until the other nodes had re-replicated the data. With an immediate restart,
+    /// returns the time until all nodes agreed, including the restarted ones.
     async fn kill_and_restart(
         &mut self,
         nodes: &[usize],
@@ -112,7 +112,7 @@ impl ProcessCluster {
         }
     }
 
-    /// Keeps a node from opening more files and connections, and lets all clients connect again.
+    /// Keeps a node from opening more file descriptors, and makes all clients reconnect.
     async fn exhaust_file_descriptors(
         &mut self,
         node: usize,
@@ -125,7 +125,8 @@ impl ProcessCluster {
         self.node(node)?.set_file_limit(previous_limit)
     }
 
-    /// Waits for as long as a fault lasts. The seed gives this time; no event ends it.
+    /// Waits for the duration of a fault, injecting the concurrent fault if there is one. The duration depends only on
+    /// the seed.
     async fn hold_fault(
         &mut self,
         duration_ms: u64,

@@ -1,13 +1,12 @@
-//! Real processes: five nodes of the shipped binary, each on a host of its own made of network
-//! namespaces, under faults of processes, of the network and of resources. The clients are those of
-//! whole nodes, over TCP, and the real SDK; the checkers are the same.
+//! Chaos tests with real processes. Five nodes of the production binary each run in their own network namespace, under
+//! process, network and resource faults. The clients are the virtual clients of the whole-node simulation, over TCP,
+//! and the real SDK. The checkers are the same, too.
 //!
-//! In reading order: `options` is the command line, `unshare` gives the run processes and a network of its own,
-//! `schedule` draws `fault`s from the seed, and `setup` the sizes. `hosts` is the network, `node` is a
-//! process, and `status_client` asks it. `endpoints` and `balancer` lead clients to nodes, and `sdk` is a real
-//! client. `values` uses and checks values, through the client in `redis`. `processes` holds all of them
-//! together, `inject` carries out faults, and `rest` waits until all is well.
-//! `run` plays the schedule, and `summary` reports the result.
+//! In reading order: `options` is the command line, and `unshare` isolates the run in its own namespaces. `schedule`
+//! generates `fault`s from the seed, and `setup` the parameters. `hosts` is the network, `node` is a process, and
+//! `status_client` queries it. `endpoints` and `balancer` route clients to nodes, and `sdk` is a real client. `values`
+//! exercises and checks values through the client in `redis`. `processes` ties all of these together, `inject` injects
+//! faults, and `convergence` waits for recovery. `run` executes the schedule, and `summary` reports the result.
 mod balancer;
 mod convergence;
 mod endpoints;
@@ -33,7 +32,7 @@ use clap::Parser as _;
 
 use options::Arguments;
 
-/// The program `chaos`.
+/// The entry point of the `chaos` binary.
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.inside {

@@ -1,4 +1,4 @@
-//! A node: a process of the shipped binary on a host of its own, and what can be done to it.
+//! A node process of the production binary on its own host, and the faults that can be injected into it.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -11,7 +11,7 @@ use super::hosts::{self, client_address, mesh_address};
 use super::setup;
 use crate::cluster::setup::{SECRET, Setup, node_name};
 
-/// Open files that any process has: input, output and errors.
+/// The file descriptors that every process has: stdin, stdout and stderr.
 const STDIO_FILES: u64 = 3;
 
 /// The binary and the files that nodes are started with.
@@ -22,7 +22,7 @@ pub(super) struct Installation {
 }
 
 impl Installation {
-    /// Writes configuration and secret into a folder. The logs go there, too.
+    /// Recreates the directory, and writes the configuration and the secret into it. The logs go there, too.
     pub(super) fn new(binary: PathBuf, directory: &Path, setup: &Setup) -> anyhow::Result<Self> {
         if directory.exists() {
             fs::remove_dir_all(directory).with_context(|| format!("{}", directory.display()))?;
@@ -33,8 +33,7 @@ impl Installation {
         Ok(Self { binary, directory: directory.to_owned(), nodes: setup.nodes })
     }
 
-    /// Starts a node. With `join`, it gets the addresses of all others. Its log is appended to that of
-    /// earlier starts.
+    /// Starts a node. With `join`, all other nodes are its seeds. Its log is appended to that of earlier starts.
     pub(super) fn start(&self, node: usize, join: bool) -> anyhow::Result<Node> {
         let log = self.directory.join(format!("{}.log", node_name(node)));
         let log = File::options().create(true).append(true).open(log)?;
@@ -58,40 +57,39 @@ impl Installation {
             .env("RUST_BACKTRACE", "1")
             .kill_on_drop(true)
             .spawn()
-            .context("ip (of iproute2) doesn't start")?;
+            .context("failed to start ip (from iproute2)")?;
         let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let pid = pid.context("a node that ends at once")?;
+        let pid = pid.context("the node exited immediately")?;
         let stdin = process.stdin.take();
         Ok(Node { process, pid, _stdin: stdin })
     }
 }
 
-/// See the module.
+/// A running node process.
 pub(super) struct Node {
     process: Child,
     pid: Pid,
-    /// The process ends when this is closed.
+    /// The process exits when this pipe is closed.
     _stdin: Option<ChildStdin>,
 }
 
 impl Node {
-    /// SIGKILL: the process can't react to it.
+    /// Sends SIGKILL, which the process can't handle.
     pub(super) async fn kill(mut self) -> anyhow::Result<()> {
-        self.process.kill().await.context("a node that can't be killed")
+        self.process.kill().await.context("failed to kill the node")
     }
 
-    /// SIGSTOP: the process stands still, but its kernel goes on answering for it.
+    /// Sends SIGSTOP. The process is paused, but the kernel keeps answering on its sockets.
     pub(super) fn pause(&self) -> anyhow::Result<()> {
         Ok(kill_process(self.pid, Signal::STOP)?)
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub(super) fn resume(&self) -> anyhow::Result<()> {
         Ok(kill_process(self.pid, Signal::CONT)?)
     }
 
-    /// Keeps the process from opening more files and connections; it keeps those that it has. Returns the
-    /// limit that it had.
+    /// Keeps the process from opening more file descriptors; the open ones stay open. Returns the previous limit.
     pub(super) fn exhaust_files(&self) -> anyhow::Result<Rlimit> {
         let pid = self.pid.as_raw_nonzero();
         let previous = parse_file_limit(&fs::read_to_string(format!("/proc/{pid}/limits"))?)?;
@@ -99,7 +97,7 @@ impl Node {
         Ok(previous)
     }
 
-    /// Sets how many files and connections the process can open.
+    /// Sets the process's limit of open files.
     #[cfg(target_os = "linux")]
     pub(super) fn set_file_limit(&self, limit: Rlimit) -> anyhow::Result<()> {
         rustix::process::prlimit(Some(self.pid), rustix::process::Resource::Nofile, limit)?;
@@ -111,17 +109,17 @@ impl Node {
         anyhow::bail!("only Linux can set the limits of another process")
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if the process has exited.
     pub(super) fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         Ok(self.process.try_wait()?)
     }
 }
 
-/// The limit of open files among a process's limits, as its kernel lists them.
+/// Parses the limit of open files from the contents of `/proc/PID/limits`.
 fn parse_file_limit(limits: &str) -> anyhow::Result<Rlimit> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let mut values = line.context("no limit of open files")?.split_whitespace();
-    let mut next = || values.next().context("a limit of open files without a number");
+    let mut next = || values.next().context("the limit of open files has no value");
     Ok(Rlimit { current: next()?.parse().ok(), maximum: next()?.parse().ok() })
 }
 

@@ -8,38 +8,38 @@ use orbweb::config::Partition;
 
 use super::fault::FaultClass;
 
-/// Real processes of Orbweb under faults. Needs root.
+/// Runs real Orbweb processes under injected faults. Requires root.
 #[derive(Parser, Debug)]
 #[command(name = "chaos")]
 pub(super) struct Arguments {
-    /// The seed of sizes and schedule; random if not given
+    /// The seed for the setup and the fault schedule; random if not given
     #[arg(long)]
     pub(super) seed: Option<u64>,
-    /// How long to run; the last round is played to its end
+    /// How long to run; the last round always completes
     #[arg(long = "for", value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub(super) lasting: Duration,
-    /// Only these classes of faults, separated by commas; all if not given
+    /// Inject only these fault classes, separated by commas; all if not given
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     pub(super) only: Vec<FaultClass>,
-    /// Kill as many nodes at once as there are copies, which is more than is promised: the run must fail
+    /// Kill as many nodes at once as the replication factor, which the guarantees don't cover: the run must fail
     #[arg(long)]
     pub(super) overkill: bool,
     /// Run the nodes with `partition = "majority"`: values must then be linearizable under all faults
     #[arg(long)]
     pub(super) majority: bool,
-    /// How many clients of npm `centrifuge` to run beside the virtual ones; `.ci/test setup` installs it
+    /// How many npm `centrifuge` clients to run in addition to the virtual ones; `.ci/test setup` installs the package
     #[arg(long, value_name = "CLIENTS", default_value_t = 0)]
     pub(super) sdk: usize,
-    /// The nodes' binary [default: `orbweb` beside this program]
+    /// The node binary [default: `orbweb` next to this program]
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
-    /// Write the summary to this file, too
+    /// Also write the summary to this file
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
-    /// Print what clients see; twice: every publication, too
+    /// Print client events; give it twice to also print every publication
     #[arg(long, action = clap::ArgAction::Count)]
     pub(super) trace: u8,
-    /// This process has a network of its own already, and runs this seed
+    /// Run this seed; this process is already in its own namespaces
     #[arg(long, hide = true)]
     pub(super) inside: Option<u64>,
 }
@@ -53,7 +53,7 @@ impl Arguments {
         };
         ensure!(
             binary.is_file(),
-            "{} isn't there; build it: cargo build --release --workspace",
+            "{} doesn't exist; build it: cargo build --release --workspace",
             binary.display()
         );
         Ok(binary.canonicalize()?)
@@ -64,7 +64,7 @@ impl Arguments {
         if self.majority { Partition::Majority } else { Partition::Serve }
     }
 
-    /// The command that plays the same schedule.
+    /// The command that replays the same schedule.
     pub(super) fn replay_command(&self, seed: u64) -> String {
         let duration = humantime::format_duration(self.lasting).to_string().replace(' ', "");
         let mut command = format!("target/release/chaos --seed {seed} --for {duration}");
@@ -85,23 +85,23 @@ impl Arguments {
     }
 }
 
-/// The folder in which a run keeps the configuration and the logs of its nodes.
+/// The directory for the configuration and the logs of a run's nodes.
 pub(super) fn run_directory() -> anyhow::Result<PathBuf> {
     Ok(target_directory()?.join("chaos"))
 }
 
-/// The folder into which `.ci/test setup` installs npm `centrifuge`.
+/// The directory into which `.ci/test setup` installs npm `centrifuge`.
 pub(super) fn sdk_modules() -> anyhow::Result<PathBuf> {
     Ok(std::env::var_os("ORBWEB_E2E_JS").map_or(target_directory()?.join("e2e/js"), PathBuf::from))
 }
 
-/// The folder that this program was built into.
+/// The Cargo target directory that this program was built in.
 pub(super) fn target_directory() -> anyhow::Result<PathBuf> {
     let exe = current_exe()?;
     let target = exe.ancestors().nth(2).map(Path::to_owned);
-    target.with_context(|| format!("{} is in no target folder", exe.display()))
+    target.with_context(|| format!("{} is not in a target directory", exe.display()))
 }
 
 fn current_exe() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().context("where is this program?")
+    std::env::current_exe().context("failed to locate this program")
 }

@@ -1,4 +1,4 @@
-//! The nodes of a run, with their hosts and clients.
+//! The node processes of a run, with their hosts and clients.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::cluster::history;
 use crate::cluster::setup::{Setup, inbox, node_name};
 use crate::cluster::trace::Trace;
 
-/// See the module.
+/// A cluster of real processes.
 pub(super) struct ProcessCluster {
     pub(super) setup: Setup,
     pub(super) hosts: Hosts,
@@ -32,21 +32,21 @@ pub(super) struct ProcessCluster {
     pub(super) history: history::SharedHistory,
     pub(super) values: ValueTester,
     pub(super) trace: Trace,
-    /// How often clients were told to ask for presence.
+    /// How many rounds of presence queries the clients were asked to run.
     pub(super) query_round: u64,
     installation: Installation,
     nodes: BTreeMap<usize, Node>,
     sdks: Vec<JoinHandle<anyhow::Result<()>>>,
     activity: watch::Sender<Activity>,
-    /// Always empty: no client stands still.
+    /// Always empty, because no client stalls.
     stalled_clients: watch::Sender<BTreeSet<history::ClientId>>,
-    /// Always empty: the kernel of a stopped node decides what its clients see.
+    /// Always empty, because the kernel determines what the clients of a paused node observe.
     paused_nodes: watch::Sender<BTreeSet<usize>>,
     rng: StdRng,
 }
 
 impl ProcessCluster {
-    /// Makes the hosts, on which nothing runs yet.
+    /// Creates the hosts, without starting any node.
     pub(super) async fn new(arguments: &Arguments, seed: u64) -> anyhow::Result<Self> {
         let setup = setup::generate(seed, arguments.partition());
         let values = ValueTester::new(&setup, seed);
@@ -73,8 +73,8 @@ impl ProcessCluster {
         })
     }
 
-    /// Starts all nodes, and the clients when all are ready. The first node starts as a cluster of its own,
-    /// except with `majority`, which needs all nodes in `join`.
+    /// Starts all nodes, and the clients once all nodes are ready. The first node starts without seeds, except with
+    /// `majority`, which needs all nodes in `join`.
     pub(super) async fn start(&mut self, sdks: usize) -> anyhow::Result<()> {
         for node in 0..self.setup.nodes {
             self.start_node(node, node > 0 || self.setup.partition == Partition::Majority)?;
@@ -98,7 +98,7 @@ impl ProcessCluster {
     }
 
     pub(super) async fn kill(&mut self, node: usize) -> anyhow::Result<()> {
-        let killed = self.nodes.remove(&node).context("killed a node that doesn't run")?;
+        let killed = self.nodes.remove(&node).context("cannot kill a node that is not running")?;
         self.endpoints.close(node);
         self.values.observer.borrow_mut().observe_kill(node, now_us());
         killed.kill().await?;
@@ -106,35 +106,35 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// Stops a node by SIGSTOP.
+    /// Pauses a node with SIGSTOP.
     pub(super) fn pause(&self, node: usize) -> anyhow::Result<()> {
         self.values.observer.borrow_mut().observe_pause(node, now_us());
         self.node(node)?.pause()
     }
 
     pub(super) fn node(&self, node: usize) -> anyhow::Result<&Node> {
-        self.nodes.get(&node).context("a node that doesn't run")
+        self.nodes.get(&node).context("the node is not running")
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub(super) fn running(&self) -> Vec<usize> {
         self.nodes.keys().copied().collect()
     }
 
-    /// Fails if a process has ended that wasn't killed.
+    /// Fails if a process has exited without being killed.
     pub(super) async fn check_alive(&mut self) -> anyhow::Result<()> {
         for (node, process) in &mut self.nodes {
             if let Some(status) = process.exit_status()? {
-                bail!("{} ended by itself: {status}; its log says why", node_name(*node));
+                bail!("{} exited unexpectedly: {status}; see its log", node_name(*node));
             }
         }
         for sdk in self.sdks.extract_if(.., |sdk| sdk.is_finished()) {
-            sdk.await?.context("a real SDK")?;
+            sdk.await?.context("an SDK client failed")?;
         }
         Ok(())
     }
 
-    /// Tells clients what to do from now on.
+    /// Sets the activity of all clients.
     pub(super) fn set_client_activity(&self, activity: Activity) {
         self.trace.log(format_args!("clients: {activity:?}"));
         self.activity.send_replace(activity);
@@ -189,8 +189,7 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// Draws the channels of a client. From now on, the client is expected to follow these and its user's
-    /// inbox.
+    /// Picks the channels of a client, and records that it must be subscribed to them and to its user's inbox.
     fn assign_channels(
         &mut self,
         number: history::ClientId,

@@ -1,4 +1,4 @@
-//! A client of a node's Redis port (RESP2). It never repeats a command.
+//! A RESP2 client for a node's Redis port. It never retries a command.
 use anyhow::{Context as _, bail, ensure};
 use bytes::BytesMut;
 use orbweb::redis::resp::{Resp, RespVersion};
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use super::hosts::redis_address;
 use super::setup::REDIS_PASSWORD;
 
-/// A connection that has logged in.
+/// An authenticated connection.
 pub(super) struct RedisClient(BufReader<TcpStream>);
 
 impl RedisClient {
@@ -21,8 +21,8 @@ impl RedisClient {
         Ok(client)
     }
 
-    /// Sends commands as a pipeline, and returns a reply for each. Spaces separate the words of a command. After an
-    /// error or a cancellation, the connection is of no further use.
+    /// Sends commands as a pipeline, and returns one reply for each. Spaces separate the arguments of a command. After
+    /// an error or a cancellation, the connection must be discarded.
     pub(super) async fn call(&mut self, commands: &[String]) -> anyhow::Result<Vec<Resp>> {
         let mut request = BytesMut::new();
         for command in commands {

@@ -1,5 +1,5 @@
-//! Runs the schedule of a seed and gives a verdict. Each round has one fault. After it, clients rest, and
-//! everything that they saw is checked.
+//! Runs the fault schedule of a seed and reports the result. After the fault of each round, the cluster quiesces and
+//! the client history is checked.
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::process::ExitCode;
@@ -22,25 +22,25 @@ use crate::checkers::{contiguous, in_order, no_duplicates};
 use crate::cluster::client::Activity;
 use crate::cluster::clock;
 
-/// A client that is away for too long misses more than one answer carries. The fault must be over so long
-/// before that, so that nodes have agreed by then.
+/// A client that is offline for too long misses more publications than one recovery reply holds. A fault must end this
+/// long before that limit, so that the nodes agree in time.
 const RECOVERY_MS: u64 = 3_000;
 
-/// The counts of a run so far.
+/// The counters of a run so far.
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) rounds: u64,
     pub(super) faults: BTreeMap<FaultClass, u64>,
-    /// The second faults, during those.
+    /// The concurrent faults, by class.
     pub(super) concurrent: BTreeMap<FaultClass, u64>,
-    /// How long it took from the end of each fault until all agreed.
+    /// The time from the end of each fault until all nodes agreed.
     pub(super) recovery_times: BTreeMap<FaultClass, Vec<Duration>>,
     pub(super) duplicates: usize,
     pub(super) values: ValueCounts,
     names: PositionChecker,
 }
 
-/// Plays a seed's schedule in processes and a network of its own, and prints the result.
+/// Runs a seed's schedule inside the run's namespaces, and prints the result.
 pub(super) fn run(arguments: &Arguments, seed: u64) -> anyhow::Result<ExitCode> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, run_and_report(arguments, seed))
@@ -55,12 +55,12 @@ async fn run_and_report(arguments: &Arguments, seed: u64) -> anyhow::Result<Exit
     let mut progress = Progress::default();
     let result = tokio::select! {
         result = run_schedule(arguments, seed, &mut cluster, &mut progress) => result,
-        () = cancelled() => Err(anyhow::anyhow!("called off")),
+        () = cancelled() => Err(anyhow::anyhow!("cancelled")),
     };
     let failure = result.err().map(|error| format!("{error:#}"));
     if let Some(failure) = &failure {
         println!("{}{failure}", cluster.trace.timeline());
-        println!("the same schedule again: {}", arguments.replay_command(seed));
+        println!("replay this schedule with: {}", arguments.replay_command(seed));
     }
     let summary = Summary::new((seed, commit), &cluster, &progress, failure.as_deref());
     let text = serde_json::to_string_pretty(&summary)?;
@@ -71,8 +71,8 @@ async fn run_and_report(arguments: &Arguments, seed: u64) -> anyhow::Result<Exit
     Ok(if failure.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Waits until the process that started this run is gone or wants it to end. A thread of its own waits for
-/// that, so that it blocks nothing else.
+/// Waits until stdin closes, which means that the parent process has exited or cancelled the run. A dedicated thread
+/// does the blocking read.
 async fn cancelled() {
     let (sender, receiver) = oneshot::channel::<()>();
     std::thread::spawn(move || {
@@ -133,7 +133,7 @@ async fn run_round(
     progress.rounds += 1;
     let mut history = cluster.history.borrow_mut();
     println!(
-        "{:>8} ms  well after {} ms; {} duplicates, {} gaps",
+        "{:>8} ms  recovered after {} ms; {} duplicates, {} gaps",
         clock::now_ms(),
         recovery_time.as_millis(),
         history.duplicates(),
@@ -144,7 +144,7 @@ async fn run_round(
     Ok(())
 }
 
-/// Checks all that is promised in spite of the fault. The failure lists all that was broken.
+/// Checks all guarantees that hold despite the faults. The error lists all violations.
 fn check(
     faults: &RoundFaults,
     [quiesced, values]: [anyhow::Result<()>; 2],
@@ -178,17 +178,18 @@ fn check_no_gaps(gaps: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if no round was played, or if nothing was acknowledged, received or resumed, or if no values were checked.
+/// Fails if the run was vacuous: no round was completed, nothing was acknowledged, received or resumed, or no values
+/// were checked.
 fn check_coverage(cluster: &ProcessCluster, progress: &Progress) -> anyhow::Result<()> {
     let history = cluster.history.borrow();
     for (event, count) in [
-        ("round was played", progress.rounds),
+        ("round was completed", progress.rounds),
         ("publication was acknowledged", history.acknowledged() as u64),
         ("publication was received", history.received() as u64),
         ("position was resumed", history.resumed),
     ] {
         if count == 0 {
-            bail!("no {event}: nothing was shown");
+            bail!("vacuous run: no {event}");
         }
     }
     progress.values.check_coverage()

@@ -1,5 +1,4 @@
-//! The order of the faults, drawn from the seed alone, so that one seed gives one schedule. Each class comes
-//! once before any comes again.
+//! The fault schedule, which depends only on the seed. Every class occurs once before any class repeats.
 use clap::ValueEnum as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -10,20 +9,20 @@ use crate::cluster::conditions::Direction;
 
 /// How long clients publish undisturbed before a fault.
 const TRAFFIC_MS: (u64, u64) = (500, 3_000);
-/// The shortest time that a fault lasts.
+/// The minimum duration of a fault.
 const FAULT_MS_MIN: u64 = 300;
-/// The longest time, if clients may be away for so long.
+/// The maximum duration of a fault, if clients may be offline for that long.
 const FAULT_MS_MAX: u64 = 6_000;
-/// Percentage of packets that a bad network loses.
+/// The range of packet loss, in percent.
 const LOSS_PERCENT: (u64, u64) = (1, 20);
-/// Percentage of the time in which a starving node may run.
+/// The share of the time in which a starved node may run, in percent.
 const CPU_SHARE_PERCENT: (u64, u64) = (10, 40);
-/// The share of kills after which the nodes are started again at once.
+/// The fraction of kills after which the nodes restart immediately.
 const IMMEDIATE_RESTART_PROBABILITY: f64 = 0.25;
-/// The share of lasting faults during which something else happens.
+/// The fraction of faults with a duration that get a concurrent fault.
 const CONCURRENT_FAULT_PROBABILITY: f64 = 0.4;
 
-/// One fault, and what comes before it.
+/// One round: a period of undisturbed traffic, then the faults.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     pub(super) traffic_ms: u64,
@@ -33,14 +32,14 @@ pub(super) struct Round {
 /// How many nodes are killed at once.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum KillLimit {
-    /// Fewer than there are copies of anything.
+    /// Fewer than the replication factor.
     FewerThan(usize),
-    /// As many as there are copies. The others may be too few to go on alone, so all are started again at
-    /// once.
+    /// As many as the replication factor. The survivors may be too few to serve, so the killed nodes restart
+    /// immediately.
     TooMany(usize),
 }
 
-/// See the module. Never ends.
+/// An endless sequence of rounds.
 pub(super) struct Schedule {
     rng: StdRng,
     classes: Vec<FaultClass>,
@@ -51,8 +50,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// A schedule of all classes, or only of those in `only`. `kills` says how many nodes are killed at once,
-    /// and clients may be away for `offline_ms_max`.
+    /// Creates a schedule of all classes, or of those in `only`. `kill_limit` limits how many nodes are killed at once,
+    /// and clients may be offline for `offline_ms_max`.
     pub(super) fn new(
         seed: u64,
         only: &[FaultClass],
@@ -75,7 +74,7 @@ impl Schedule {
             self.remaining.clone_from(&self.classes);
             self.remaining.shuffle(&mut self.rng);
         }
-        // The deck has just been filled, unless there is no class at all.
+        // The list is empty only if there are no classes at all.
         let class = self.remaining.pop().unwrap_or(FaultClass::Reconnects);
         let traffic_ms = self.rng.random_range(TRAFFIC_MS.0..=TRAFFIC_MS.1);
         let fault = self.generate_fault(class);
@@ -83,8 +82,8 @@ impl Schedule {
         Round { traffic_ms, faults: RoundFaults { fault, concurrent } }
     }
 
-    /// Draws what happens during a fault, only from the wanted classes. A second node is killed only if fewer
-    /// nodes are killed than there are copies.
+    /// May generate a concurrent fault from the enabled classes. It kills a node only if the number of killed nodes
+    /// stays below the replication factor.
     fn generate_concurrent(&mut self, fault: &Fault) -> Option<(u64, ConcurrentFault)> {
         let duration_ms = fault.duration_ms()?;
         let targets = fault.nodes();

@@ -1,6 +1,6 @@
-//! A real SDK: npm `centrifuge`, unmodified, in a process of its own. It follows its channels, publishes one
-//! by one, and writes the same history as virtual clients do. It tells the epoch of a subscription, but not
-//! that of each publication.
+//! A real SDK client: the unmodified npm `centrifuge` package in its own process. It subscribes to its channels,
+//! publishes one message at a time, and records the same history as the virtual clients. The SDK reports the epoch of a
+//! subscription, but not that of each publication.
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -22,15 +22,14 @@ use crate::cluster::client::Activity;
 use crate::cluster::history::{self, Observation};
 use crate::cluster::trace::Trace;
 
-/// The program that holds one connection of the SDK and speaks JSON lines. The tests on real nodes use it,
-/// too.
+/// The script that runs one SDK connection, controlled by JSON lines. The end-to-end tests use it, too.
 const DRIVER: &str = include_str!("../../../tests/e2e/js/driver.js");
 
-/// See the module.
+/// The parameters of a real SDK client.
 pub(super) struct SdkClient {
     pub(super) number: history::ClientId,
     pub(super) channels: Vec<Channel>,
-    /// The average time between two publications.
+    /// The mean interval between publications.
     pub(super) publish_interval: Duration,
     pub(super) activity: watch::Receiver<Activity>,
     pub(super) history: history::SharedHistory,
@@ -38,7 +37,7 @@ pub(super) struct SdkClient {
     pub(super) rng: StdRng,
 }
 
-/// The purpose of a command that waits for its answer.
+/// A command that is waiting for its reply.
 enum PendingCommand {
     Connect,
     Subscribe(Channel),
@@ -46,7 +45,7 @@ enum PendingCommand {
     Presence(Channel),
 }
 
-/// An answer, or (without an id) an event.
+/// A reply or, without an id, an event.
 #[derive(Deserialize)]
 struct DriverMessage {
     id: Option<u64>,
@@ -92,14 +91,14 @@ impl Driver {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .context("node (of nodejs) doesn't start")?;
-        let stdin = process.stdin.take().context("a pipe to the SDK")?;
-        let stdout = process.stdout.take().context("a pipe from the SDK")?;
+            .context("failed to start node (from nodejs)")?;
+        let stdin = process.stdin.take().context("the SDK process has no stdin pipe")?;
+        let stdout = process.stdout.take().context("the SDK process has no stdout pipe")?;
         Ok(Self { _process: process, stdin, lines: BufReader::new(stdout).lines() })
     }
 }
 
-/// A run of an [`SdkClient`].
+/// The state of a running [`SdkClient`].
 struct Session {
     sdk: SdkClient,
     driver: Driver,
@@ -108,14 +107,15 @@ struct Session {
     positions: BTreeMap<Channel, Position>,
     publish_at: Instant,
     publishing: bool,
-    /// How many publications have failed. Between two failures, each was answered before the next was sent.
+    /// How many publications have failed. The history uses it as the connection number: between two failures, each
+    /// publication was acknowledged before the next was sent.
     failed_publications: u32,
-    /// The number of the last request to ask for presence.
+    /// The number of the last query round that this client has handled.
     last_query_round: u64,
 }
 
 impl SdkClient {
-    /// Runs until the task is dropped. Returns early only if it can't go on, with the reason.
+    /// Runs until the task is dropped. Returns only on a fatal error.
     pub(super) async fn run(self, modules: &Path, url: &str) -> anyhow::Result<()> {
         let mut session = Session {
             driver: Driver::start(modules)?,
@@ -139,7 +139,7 @@ impl SdkClient {
             // Reading lines is cancel-safe.
             tokio::select! {
                 line = session.driver.lines.next_line() => {
-                    let line = line?.context("the SDK's process ended")?;
+                    let line = line?.context("the SDK process exited")?;
                     let message = serde_json::from_str(&line).with_context(|| line.clone())?;
                     session.handle_message(message).with_context(|| line)?;
                 }
@@ -159,7 +159,7 @@ impl Session {
         command["id"] = json!(self.last_command_id);
         self.pending.insert(self.last_command_id, pending);
         let line = format!("{command}\n");
-        self.driver.stdin.write_all(line.as_bytes()).await.context("the SDK's process ended")
+        self.driver.stdin.write_all(line.as_bytes()).await.context("the SDK process exited")
     }
 
     async fn tick(&mut self) -> anyhow::Result<()> {
@@ -196,14 +196,16 @@ impl Session {
 
     fn handle_message(&mut self, message: DriverMessage) -> anyhow::Result<()> {
         if let Some(id) = message.id {
-            let pending = self.pending.remove(&id).context("an answer to nothing")?;
+            let pending = self.pending.remove(&id).context("a reply to an unknown command")?;
             return self.handle_reply(pending, message);
         }
         match message.kind.as_str() {
             "connected" => self.sdk.history.borrow_mut().connections += 1,
             "subscribed" => self.handle_subscribed(message)?,
             "publication" => self.handle_publication(message)?,
-            "disconnected" | "unsubscribed" => anyhow::bail!("the SDK gave up"),
+            "disconnected" | "unsubscribed" => {
+                anyhow::bail!("the SDK disconnected or unsubscribed permanently")
+            }
             _ => {}
         }
         Ok(())
@@ -224,7 +226,7 @@ impl Session {
             (PendingCommand::Publish(publication), Some(error)) => {
                 self.publishing = false;
                 self.failed_publications += 1;
-                self.sdk.trace.log(format_args!("publication {publication}: SDK says {error}"));
+                self.sdk.trace.log(format_args!("publication {publication}: SDK error {error}"));
             }
             (PendingCommand::Presence(channel), None) => {
                 let presence: BTreeMap<String, String> = serde_json::from_value(message.result)?;
@@ -232,14 +234,14 @@ impl Session {
                 users.sort_unstable();
                 self.sdk.history.borrow_mut().presence.insert((number, channel), users);
             }
-            // The run asks again.
+            // The next query round retries.
             (PendingCommand::Presence(_), Some(_)) => {}
             (PendingCommand::Connect | PendingCommand::Subscribe(_), None) => {}
             (PendingCommand::Connect, Some(error)) => {
-                anyhow::bail!("the SDK doesn't connect: {error}")
+                anyhow::bail!("the SDK failed to connect: {error}")
             }
             (PendingCommand::Subscribe(channel), Some(error)) => {
-                anyhow::bail!("the SDK doesn't get into {channel}: {error}")
+                anyhow::bail!("the SDK failed to subscribe to {channel}: {error}")
             }
         }
         Ok(())
@@ -268,7 +270,10 @@ impl Session {
     fn handle_publication(&mut self, message: DriverMessage) -> anyhow::Result<()> {
         let channel = Channel::parse(&message.channel)?;
         let data = message.data.as_u64().context("a publication that isn't a number")?;
-        let position = self.positions.get_mut(&channel).context("before it subscribed")?;
+        let position = self
+            .positions
+            .get_mut(&channel)
+            .context("a publication arrived before the subscription")?;
         position.offset = message.offset.context("no offset")?;
         let observation = Observation::Publication(*position, data);
         self.sdk.history.borrow_mut().observe(self.sdk.number, &channel, observation);

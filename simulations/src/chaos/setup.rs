@@ -1,4 +1,4 @@
-//! The sizes of a run, drawn from the seed, and the configuration file of its nodes.
+//! The parameters of a run, generated from the seed, and the configuration file of its nodes.
 use orbweb::config::Partition;
 use orbweb::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use rand::rngs::StdRng;
@@ -8,13 +8,13 @@ use super::hosts::REDIS_PORT;
 use crate::cluster::conditions::NetworkQuality;
 use crate::cluster::setup::{HISTORY_SIZE, HISTORY_TTL, Setup, TOKEN_KEY};
 
-/// The key of the server API, with which the run asks nodes.
+/// The server API key with which the run queries nodes.
 pub(super) const API_KEY: &str = "all-the-threads-lead-here";
 /// The password of the Redis port.
 pub(super) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
 
-/// The virtual clients publish only as much as a machine with two cores can bear beside five nodes. A client
-/// that was away for the longest fault must still get all that it missed.
+/// Generates the setup. The publish rate is low enough for a two-core machine that also runs five nodes. A client that
+/// was offline for the longest fault must still be able to recover all that it missed.
 pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x5e70);
     let clients = rng.random_range(30..=36);
@@ -41,7 +41,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
     }
 }
 
-/// Pings are frequent, so that a client of a node that stands still soon turns to another.
+/// The configuration file. Pings are frequent, so that the clients of a paused node quickly fail over to another.
 pub(super) fn configuration(setup: &Setup) -> String {
     let Setup { copies, slots, shards, .. } = setup;
     let partition = match setup.partition {

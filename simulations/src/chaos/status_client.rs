@@ -1,4 +1,4 @@
-//! Asks nodes over HTTP, as an operator would.
+//! Queries the readiness and status of nodes over HTTP, as an operator would.
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use ureq::Agent;
 use super::hosts::client_address;
 use super::setup::API_KEY;
 
-/// How long a node may take to answer. It asks all others meanwhile.
+/// How long a node may take to respond. It queries all its peers for the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// An HTTP client for `/readyz` and `/api/status`.
 #[derive(Clone)]
 pub(super) struct StatusClient(Agent);
 
@@ -27,19 +27,19 @@ impl StatusClient {
     pub(super) fn new() -> Self {
         let config = Agent::config_builder()
             .timeout_global(Some(REQUEST_TIMEOUT))
-            // A connection that was kept open to a node that was killed would answer nothing.
+            // A pooled connection to a killed node would never get a response.
             .max_idle_connections(0)
             .build();
         Self(config.new_agent())
     }
 
-    /// Whether clients may be sent to a node.
+    /// Succeeds if the node is ready for clients.
     pub(super) async fn ready(&self, node: usize) -> anyhow::Result<()> {
         let (agent, url) = (self.0.clone(), url(client_address(node), "/readyz"));
         spawn_blocking(move || agent.get(url).call().map(drop)).await?.context("not ready")
     }
 
-    /// A node's reports on itself and on all others that it knows.
+    /// Fetches a node's reports on itself and on all peers that it knows.
     pub(super) async fn status(&self, node: usize) -> anyhow::Result<Vec<NodeReport>> {
         let (agent, url) = (self.0.clone(), url(client_address(node), "/api/status"));
         let request = move || -> anyhow::Result<Reply> {

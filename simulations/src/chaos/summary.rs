@@ -14,12 +14,11 @@ use super::values::ValueCounts;
 use crate::checkers::delivery;
 use crate::cluster::clock;
 
-/// See the module.
+/// The statistics and the outcome of a run.
 #[derive(Serialize)]
 pub(super) struct Summary {
     seed: u64,
-    /// The commit of the checkout that this program was built in. A `+` says that something in it was
-    /// changed.
+    /// The commit of the checkout that this program was built in. A trailing `+` marks uncommitted changes.
     commit: String,
     seconds: u64,
     nodes: usize,
@@ -31,29 +30,29 @@ pub(super) struct Summary {
     real_sdk_clients: usize,
     rounds: u64,
     faults: BTreeMap<String, u64>,
-    /// The second faults, during those.
+    /// The concurrent faults, by class.
     amid: BTreeMap<String, u64>,
     publications_sent: usize,
     publications_acknowledged: usize,
     publications_refused: u64,
-    /// Neither acknowledged nor refused: the connection ended first, or the client gave up.
+    /// Neither acknowledged nor refused: the connection closed first, or the client timed out.
     publications_unknown: usize,
     deliveries: usize,
     connections: u64,
     positions_resumed: u64,
     gaps_announced: usize,
-    /// Acknowledged publications that some client should have seen and hasn't.
+    /// Acknowledged publications that some client should have received but didn't.
     lost: usize,
-    /// Publications that came again, because two parts had served at once.
+    /// Duplicate deliveries, caused by two sides of a partition that served at once.
     duplicates: usize,
-    /// Operations at the Redis port, in the rounds that passed.
+    /// Operations on the Redis port, in the rounds that passed.
     values: ValueCounts,
-    /// The time from the end of a fault (of a kill: from the death) until all agreed.
+    /// The time from the end of a fault (for a kill: from the kill) until all nodes agreed.
     heal_ms: BTreeMap<String, RecoveryTimes>,
     failure: Option<String>,
 }
 
-/// The times of all faults of one class.
+/// Percentiles of the recovery times of one fault class.
 #[derive(Serialize)]
 struct RecoveryTimes {
     p50: u128,
@@ -65,7 +64,7 @@ impl RecoveryTimes {
     fn from_samples(samples: &[Duration]) -> Self {
         let mut sorted_ms: Vec<u128> = samples.iter().map(Duration::as_millis).collect();
         sorted_ms.sort_unstable();
-        // The least value that this percentage of all values doesn't exceed.
+        // The nearest-rank percentile.
         let percentile = |percent: usize| {
             let rank = (sorted_ms.len() * percent).div_ceil(100).max(1);
             sorted_ms.get(rank - 1).copied().unwrap_or_default()
@@ -119,7 +118,7 @@ impl Summary {
     }
 }
 
-/// The commit that is checked out now.
+/// The commit that is currently checked out.
 pub(super) fn commit() -> String {
     let git = |arguments: &[&str]| {
         let target = options::target_directory().ok()?;

@@ -1,5 +1,5 @@
-//! Gives a run processes, a network and mounts of its own. However the run ends, the kernel removes what it
-//! started and made, and the machine's network isn't touched.
+//! Isolates a run in its own PID, network and mount namespaces. However the run exits, the kernel cleans up everything
+//! that it created, and the host's network stays untouched.
 use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context as _, ensure};
@@ -9,13 +9,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::options::Arguments;
 
-/// The arguments of `unshare`.
 const UNSHARE_ARGS: [&str; 6] =
     ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-/// Runs this program again, inside these, and waits for it. It may run for as long as its input is open.
+/// Re-executes this program in new namespaces, and waits for it. The child runs only while its stdin is open.
 pub(super) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    ensure!(rustix::process::geteuid().is_root(), "making network namespaces needs root");
+    ensure!(rustix::process::geteuid().is_root(), "creating network namespaces requires root");
     let seed = arguments.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
     println!("seed {seed}; {}", arguments.replay_command(seed));
     Builder::new_current_thread().enable_all().build()?.block_on(run_in_namespaces(seed))
@@ -32,7 +31,7 @@ async fn run_in_namespaces(seed: u64) -> anyhow::Result<ExitCode> {
         .stdin(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .context("unshare (of util-linux) doesn't start")?;
+        .context("failed to start unshare (from util-linux)")?;
     let stdin = child.stdin.take();
     tokio::select! {
         _ = child.wait() => {}

@@ -1,8 +1,8 @@
-//! I18 for real processes: clients of all nodes use values through the Redis port, and their histories must be
-//! linearizable. Each round has new keys.
+//! Checks I18 with real processes: clients of all nodes use values through the Redis port, and their histories must be
+//! linearizable. Each round uses new keys.
 //!
-//! In reading order: `workload` draws operations, `commands` translates them, and `client` sends them. `record` has the
-//! histories and checks them. `observer` decides how much of them must be linearizable.
+//! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them. `recorder`
+//! stores and checks the histories. `observer` decides which part of them must be linearizable.
 mod client;
 mod commands;
 mod observer;
@@ -27,11 +27,11 @@ use recorder::Recorder;
 pub(super) use recorder::ValueCounts;
 use workload::Workload;
 
-/// How many histories of each workload are written at a time. Each has a tag of its own, so a fault of any node is
+/// How many histories of each workload are written concurrently. Each has its own hash tag, so a fault on any node is
 /// likely to hit the owner of one and a follower of another.
 const SERIES_PER_WORKLOAD: usize = 3;
 
-/// The clients of values, and what they have recorded in this round.
+/// The clients that operate on values, and their histories in the current round.
 pub(super) struct ValueTester {
     pub(super) observer: Rc<RefCell<FaultObserver>>,
     recorder: Rc<RefCell<Recorder>>,
@@ -53,7 +53,7 @@ impl ValueTester {
         }
     }
 
-    /// Starts a client at each node for each lane. So a slot that doesn't answer holds up no other.
+    /// Starts one client for each node and series, so that an unresponsive slot doesn't block the others.
     pub(super) fn start_clients(&mut self) {
         self.stop = CancellationToken::new();
         for workload in Workload::ALL.repeat(SERIES_PER_WORKLOAD) {
@@ -65,7 +65,7 @@ impl ValueTester {
         }
     }
 
-    /// Waits until each client has ended its last operation.
+    /// Stops the clients, and waits until each has finished its last operation.
     pub(super) async fn stop_clients(&mut self) -> anyhow::Result<()> {
         self.stop.cancel();
         while let Some(result) = self.clients.join_next().await {
@@ -74,8 +74,8 @@ impl ValueTester {
         Ok(())
     }
 
-    /// Reads all keys of the round at each node, so that a lost write shows. Then checks the histories, and forgets
-    /// them. All nodes must be ready.
+    /// Reads all keys of the round on each node, to expose lost writes. Then checks and clears the histories. All nodes
+    /// must be ready.
     pub(super) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
         let mut reads = Ok(());
         for node in 0..self.nodes {
@@ -93,7 +93,7 @@ impl ValueTester {
     }
 }
 
-/// The time in histories: microseconds since the run began.
+/// The clock of the histories: microseconds since the start of the run.
 pub(super) fn now_us() -> u64 {
     clock::elapsed().as_micros() as u64
 }

@@ -1,5 +1,5 @@
-//! I8 of whole nodes, by what each node reports of all: all have the same view, no node claims a slot, and
-//! only what is being published at this moment may lack copies. Every slot has one owner.
+//! I8 for whole nodes, based on their status reports: all nodes have the same view, no node is claiming a slot, and
+//! every slot has one owner. Only publications in flight may be under-replicated.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -21,7 +21,7 @@ pub(crate) async fn check(cluster: &Cluster, is_idle: bool) -> anyhow::Result<()
     Ok(())
 }
 
-/// Checks what one node reports of itself and of all others. `names` are the nodes that run.
+/// Checks what one node reports about itself and all others. `names` are the running nodes.
 pub(crate) fn check_reports(
     reporter: &str,
     names: &[String],
@@ -30,17 +30,18 @@ pub(crate) fn check_reports(
 ) -> anyhow::Result<()> {
     let mut known: Vec<&str> = reports.iter().map(|report| report.name.as_str()).collect();
     known.sort_unstable();
-    ensure!(known == names, "I8: {reporter} knows {known:?}, there are {names:?}");
+    ensure!(known == names, "I8: {reporter} knows the nodes {known:?}, expected {names:?}");
     for report in reports {
-        check_healthy(report, is_idle).map_err(|e| e.context(format!("as {reporter} sees it")))?;
+        check_healthy(report, is_idle)
+            .map_err(|e| e.context(format!("as reported by {reporter}")))?;
         let (theirs, ours) = (&report.view_hash, &reports[0].view_hash);
-        ensure!(theirs == ours, "I8: {} has another view than {reporter}", report.name);
+        ensure!(theirs == ours, "I8: the view of {} differs from that of {reporter}", report.name);
     }
     Ok(())
 }
 
-/// Every slot has one owner, by what each node says of itself. If no node has anything to claim either, that
-/// owner is the one that the placement names.
+/// Checks that every slot has one owner, according to each node's own report. If no node has anything to claim either,
+/// that owner is the one that the placement assigns.
 fn check_single_owner(cluster: &Cluster) -> anyhow::Result<()> {
     let mut owners: BTreeMap<Slot, Vec<String>> = BTreeMap::new();
     for node in cluster.running() {
@@ -52,7 +53,7 @@ fn check_single_owner(cluster: &Cluster) -> anyhow::Result<()> {
         let owners = owners.remove(&slot).unwrap_or_default();
         ensure!(owners.len() == 1, "I8: {slot:?} is owned by {owners:?}");
     }
-    ensure!(owners.is_empty(), "I8: owned, but not there: {owners:?}");
+    ensure!(owners.is_empty(), "I8: slots that do not exist are owned: {owners:?}");
     Ok(())
 }
 
@@ -63,16 +64,13 @@ fn check_healthy(report: &NodeReport, is_idle: bool) -> anyhow::Result<()> {
     let claiming = report.slots_claiming;
     ensure!(claiming == 0, "I8: {name} claims {claiming} slots");
     let under_replicated = report.slots_under_replicated;
-    ensure!(under_replicated == 0, "I8: {name} has {under_replicated} slots with too few copies");
+    ensure!(under_replicated == 0, "I8: {name} has {under_replicated} under-replicated slots");
     let orphaned = report.slots_astray;
     ensure!(
         !is_idle || orphaned == 0,
-        "I8: {name} holds what the owners of {orphaned} slots may lack"
+        "I8: {name} has {orphaned} slots that are not yet replicated to their owners"
     );
     let uncommitted = report.changes_uncommitted;
-    ensure!(
-        !is_idle || uncommitted == 0,
-        "I8: {name} has {uncommitted} changes that wait for copies"
-    );
+    ensure!(!is_idle || uncommitted == 0, "I8: {name} has {uncommitted} uncommitted changes");
     Ok(())
 }

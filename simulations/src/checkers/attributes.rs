@@ -1,5 +1,5 @@
-//! I1 of whole nodes for attributes, which outlive connections: each has the value that was acknowledged
-//! last, or one whose result is unknown (I12).
+//! I1 for user attributes on whole nodes. Attributes outlive connections: each has the last acknowledged value, or the
+//! value of a write with an unknown result (I12).
 use anyhow::ensure;
 
 use crate::cluster::history::History;
@@ -7,13 +7,13 @@ use crate::cluster::history::History;
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
     for (client, attribute) in &history.attributes {
         let Some(read) = attribute.last_read else {
-            anyhow::bail!("I1: client {client} is told nothing of its attribute");
+            anyhow::bail!("I1: client {client} got no response for its attribute");
         };
         let (last, unknown) =
             (attribute.last_acknowledged(), read.is_some_and(|value| attribute.is_unknown(value)));
         ensure!(
             read == last || unknown,
-            "I1: client {client} reads {read:?}, {last:?} was acknowledged last"
+            "I1: client {client} read {read:?}, but {last:?} was acknowledged last"
         );
     }
     Ok(())

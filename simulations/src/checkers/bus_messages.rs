@@ -1,5 +1,5 @@
-//! I17: a subscriber that was answered gets each later message once, in the order of its sender, or is told that it
-//! didn't. Counts of subscribers are right, and nobody waits for long.
+//! I17 for the bus: a confirmed subscriber receives each later message once and in its sender's order, or is notified
+//! of the gap. Subscriber counts are correct, and no process blocks for long.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{anyhow, ensure};
@@ -8,15 +8,15 @@ use orbweb::bus::router::{LocalSubscribers, SubscriberKey};
 use orbweb::bus::{BusMessage, BusTopic, TopicKind};
 use orbweb::protocol::ids::Incarnation;
 
-/// The longest wait for a round or for room: a node that starts looks for others, and then has two questions to ask.
+/// The longest wait for a round or for capacity. A starting node first discovers its peers, and then needs two queries.
 const WAIT_MS_MAX: u64 = 8_000;
 
-/// The matcher of the simulation.
+/// The simulation's pattern matcher: a prefix match.
 pub(crate) fn matches_prefix(pattern: &[u8], name: &[u8]) -> bool {
     name.starts_with(pattern)
 }
 
-/// The payload of a message, filled up to `length`. Numbers rise.
+/// Builds the payload of a message, padded to `length`. Message numbers increase.
 pub(crate) fn payload(from: Incarnation, number: u64, is_unicast: bool, length: usize) -> Vec<u8> {
     let mut payload = Vec::new();
     payload.put_u128(from.0);
@@ -26,15 +26,15 @@ pub(crate) fn payload(from: Incarnation, number: u64, is_unicast: bool, length: 
     payload
 }
 
-/// A count of subscribers that a process has got.
+/// A subscriber count that a process received.
 pub(crate) struct CountResult {
     pub(crate) topic: BusTopic<'static>,
-    /// When it asked.
+    /// When the process requested it.
     pub(crate) since: u64,
     pub(crate) subscribers: u64,
-    /// The nodes that its node could ask.
+    /// The nodes that its node could query.
     pub(crate) reached: BTreeSet<Incarnation>,
-    /// Whether no fault lay between its node and any that lived when it asked.
+    /// Whether its node had no fault with any node that was alive at the request.
     pub(crate) is_exact: bool,
 }
 
@@ -45,33 +45,33 @@ struct SubscriberRecord {
     subscribed_at: u64,
     is_confirmed: bool,
     is_cut_off: bool,
-    /// The nodes whose messages it must get, each with the numbers of those that haven't come yet.
+    /// The nodes whose messages it must receive, each with the numbers of the outstanding messages.
     expected: BTreeMap<Incarnation, VecDeque<u64>>,
     /// The last message of each node.
     last: BTreeMap<Incarnation, u64>,
 }
 
-/// A subscriber that has gone.
+/// A former subscriber.
 #[derive(Debug)]
 struct FormerSubscriber {
     topic: BusTopic<'static>,
     unsubscribed_at: u64,
 }
 
-/// See the module.
+/// Tracks which messages each subscriber must receive, and checks every delivery.
 #[derive(Debug, Default)]
 pub(crate) struct MessageChecker {
     /// All nodes, each with the time of its death.
     nodes: BTreeMap<Incarnation, Option<u64>>,
     subscribers: BTreeMap<SubscriberKey, SubscriberRecord>,
     former: Vec<FormerSubscriber>,
-    /// The messages for one subscriber that have arrived.
+    /// The unicast messages that have arrived.
     unicasts: BTreeSet<u64>,
     violation: Option<anyhow::Error>,
 }
 
 impl MessageChecker {
-    /// All that a new node publishes is later than the answers so far.
+    /// Adds a node. All its messages come after the confirmations so far, so confirmed subscribers must receive them.
     pub(crate) fn join(&mut self, node: Incarnation) {
         self.nodes.insert(node, None);
         for subscriber in self.subscribers.values_mut().filter(|it| it.is_confirmed) {
@@ -85,7 +85,7 @@ impl MessageChecker {
         keys.into_iter().for_each(|key| _ = self.unsubscribe(key, now));
     }
 
-    /// The nodes that have lived at some time since then.
+    /// The nodes that were alive at some time after `since`.
     pub(crate) fn nodes_since(&self, since: u64) -> impl Iterator<Item = Incarnation> {
         let alive = self.nodes.iter().filter(move |(_, died)| died.is_none_or(|at| at >= since));
         alive.map(|(node, _)| *node)
@@ -119,7 +119,8 @@ impl MessageChecker {
         self.subscribers.insert(key, record);
     }
 
-    /// The subscriber has got its answer. No fault has kept its node from telling those in `reached`.
+    /// Records that a subscription is confirmed. No fault has kept its node from announcing it to the nodes in
+    /// `reached`.
     pub(crate) fn confirm(&mut self, key: SubscriberKey, reached: BTreeSet<Incarnation>) {
         if let Some(subscriber) = self.subscribers.get_mut(&key) {
             subscriber.is_confirmed = true;
@@ -134,8 +135,8 @@ impl MessageChecker {
         record.is_cut_off
     }
 
-    /// Notes who must get a message, and returns how many receivers its publisher must count at least. The nodes in
-    /// `caught_up` have had the time to tell its node of all subscribers that began before `cutoff`.
+    /// Records who must receive a message, and returns the minimum receiver count that its publisher must get. The
+    /// nodes in `caught_up` have had time to announce all subscriptions from before `cutoff` to the publisher's node.
     pub(crate) fn publish(
         &mut self,
         message: &BusMessage,
@@ -160,12 +161,12 @@ impl MessageChecker {
         min
     }
 
-    /// Fails if a delivery has broken a promise.
+    /// Fails if a delivery has violated the invariant.
     pub(crate) fn take_violation(&mut self) -> anyhow::Result<()> {
         self.violation.take().map_or(Ok(()), Err)
     }
 
-    /// A count has all subscribers that were there all the time, and none that had gone before the question.
+    /// Checks that a count includes all subscribers that existed throughout, and none that had left before the request.
     pub(crate) fn check_count(&self, count: &CountResult) -> anyhow::Result<()> {
         let CountResult { topic, since, subscribers, reached, is_exact } = count;
         let present = self.subscribers.values().filter(|it| it.topic == *topic);
@@ -176,7 +177,7 @@ impl MessageChecker {
         let (min, max) = (min.count() as u64, (present.count() + left.count()) as u64);
         ensure!(
             *subscribers >= min && (*subscribers <= max || !is_exact),
-            "I17: {subscribers} subscribers are counted since {since}, and there are {min} to {max}"
+            "I17: counted {subscribers} subscribers in a request at {since}, expected {min} to {max}"
         );
         Ok(())
     }
@@ -189,7 +190,7 @@ impl MessageChecker {
             {
                 ensure!(
                     expected.is_empty(),
-                    "I17: subscriber {} never got the messages {expected:?}",
+                    "I17: subscriber {} never received the messages {expected:?}",
                     key.0
                 );
             }
@@ -203,12 +204,13 @@ impl MessageChecker {
         let subscriber_id = key.0;
         let subscriber =
             self.subscribers.get_mut(&key).filter(|it| topic_matches(it.topic, message));
-        let subscriber = subscriber
-            .ok_or_else(|| anyhow!("I17: message {number} isn't for subscriber {subscriber_id}"))?;
+        let subscriber = subscriber.ok_or_else(|| {
+            anyhow!("I17: message {number} does not match subscriber {subscriber_id}")
+        })?;
         if payload.get_u8() == 1 {
             ensure!(
                 self.unicasts.insert(number),
-                "I17: message {number} is for one, and came twice"
+                "I17: the unicast message {number} was delivered twice"
             );
             return Ok(());
         }
@@ -221,7 +223,7 @@ impl MessageChecker {
         let next = expected.pop_front_if(|next| *next <= number).unwrap_or(number);
         ensure!(
             next == number,
-            "I17: subscriber {subscriber_id} got message {number}, and not {next} before it"
+            "I17: subscriber {subscriber_id} got message {number} without the earlier message {next}"
         );
         Ok(())
     }
@@ -239,13 +241,16 @@ impl LocalSubscribers for MessageChecker {
     }
 }
 
-/// A publisher counts all subscribers that its node must know of.
+/// Checks that a publisher counts all subscribers that its node must know.
 pub(crate) fn check_receivers(number: u64, receivers: u64, min: u64) -> anyhow::Result<()> {
-    ensure!(receivers >= min, "I17: message {number} has {min} receivers or more, not {receivers}");
+    ensure!(
+        receivers >= min,
+        "I17: message {number} has at least {min} receivers, but {receivers} were counted"
+    );
     Ok(())
 }
 
-/// No process waits long for other nodes.
+/// Checks that no process waits too long for other nodes.
 pub(crate) fn check_wait(node: Incarnation, waited_ms: u64) -> anyhow::Result<()> {
     ensure!(waited_ms <= WAIT_MS_MAX, "I17: a process at {node:?} has waited for {waited_ms} ms");
     Ok(())

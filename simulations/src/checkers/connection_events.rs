@@ -1,5 +1,5 @@
-//! I1, I7 and I9 for the events about connections: the operator's backend is told of each one that lasts, and that each
-//! of these has ended, in this order. It is told of no connection that nobody made.
+//! I1, I7 and I9 for webhook events about connections. For each connection that lasts long enough, the backend receives
+//! a connect event and then a disconnect event. It receives no event for a connection that never existed.
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
@@ -11,7 +11,7 @@ use super::online_status::NOTIFIED_WITHIN_MS;
 #[derive(Default)]
 pub(crate) struct ConnectionEvents {
     by_client: BTreeMap<ClientId, Connection>,
-    /// Whether events were dropped, so that the backend may lack any.
+    /// Whether events were dropped, so that the backend may miss any of them.
     has_gap: bool,
 }
 
@@ -19,7 +19,7 @@ struct Connection {
     attempted_at: u64,
     established_at: Option<u64>,
     closed_at: Option<u64>,
-    /// By the ids of the events: whether it began.
+    /// By event id: whether it is a connect event.
     events: BTreeMap<String, bool>,
 }
 
@@ -46,8 +46,8 @@ impl ConnectionEvents {
         self.has_gap = true;
     }
 
-    /// Checks an event. It happened at `at`. `node_suspected`: others may take the node of the connection for dead. In a
-    /// `strict` run, no living node is taken for dead.
+    /// Checks an event that occurred at `at`. `node_suspected` says that other nodes may consider the connection's node dead. In
+    /// a `strict` run, no live node is declared dead.
     pub(crate) fn check_event(
         &mut self,
         client: ClientId,
@@ -56,7 +56,8 @@ impl ConnectionEvents {
         (node_suspected, strict): (bool, bool),
     ) -> anyhow::Result<()> {
         let known = self.by_client.get_mut(&client);
-        let connection = known.with_context(|| format!("I9: {id} is about an unknown {client}"))?;
+        let connection = known
+            .with_context(|| format!("I9: event {id} is about the unknown client {client}"))?;
         let last =
             connection.events.last_key_value().map(|(id, connected)| (id.clone(), *connected));
         let known = connection.events.insert(id.to_owned(), connected).is_some();
@@ -65,38 +66,35 @@ impl ConnectionEvents {
         }
         ensure!(
             last.as_ref().is_none_or(|(last, _)| **last < *id),
-            "I7: event {id} was told first behind {last:?}"
+            "I7: event {id} was first delivered after {last:?}"
         );
         let was_connected = last.is_some_and(|(_, connected)| connected);
         ensure!(
             self.has_gap || was_connected != connected,
-            "I1: {client} was told twice to be there = {connected}"
+            "I1: two events in a row report {client} as connected = {connected}"
         );
         let Connection { attempted_at, closed_at, .. } = connection;
         let is_correct =
             if connected { *attempted_at <= at } else { closed_at.is_some() || node_suspected };
-        ensure!(
-            is_correct,
-            "I9: event {id} says that {client} is there = {connected}, which is untrue"
-        );
+        ensure!(is_correct, "I9: event {id} wrongly reports {client} as connected = {connected}");
         Ok(())
     }
 
-    /// At the end, the last event about each connection must be true.
+    /// At the end, the last event of each connection must match its state.
     pub(crate) fn check_final(&self, name: &str, strict: bool) -> anyhow::Result<()> {
         for (client, Connection { established_at, closed_at, events, .. }) in &self.by_client {
             let last = events.last_key_value().is_some_and(|(_, connected)| *connected);
             let expected = established_at.is_some() && closed_at.is_none();
             ensure!(
                 self.has_gap || last == expected || established_at.is_none() && closed_at.is_none(),
-                "I1: the last event about {client} of {name} says {last}, but it is {expected}"
+                "I1: the last event for {client} of {name} reports connected = {last}, expected {expected}"
             );
             let lasted = established_at
                 .zip(*closed_at)
                 .is_some_and(|(established_at, end)| end - established_at >= NOTIFIED_WITHIN_MS);
             ensure!(
                 self.has_gap || !strict || !lasted || !events.is_empty(),
-                "I1: {client} of {name} was there from {established_at:?} to {closed_at:?}, and nothing was told"
+                "I1: {client} of {name} was connected from {established_at:?} to {closed_at:?}, but no event was delivered"
             );
         }
         Ok(())

@@ -1,11 +1,9 @@
-//! I3: a client gets a channel without gaps, except those that it is told of, and goes on from the position
-//! that it had.
+//! I3: a client receives a channel without gaps, except announced ones, and resumes from its last position.
 //!
-//! Offsets go on counting when the epoch changes, unless the stream was split. A resumed position may have
-//! another name. After a split, a client isn't shown again what it saw on the other line, so it may skip
-//! offsets. `delivered` checks that it misses nothing else, and checks clients that don't tell which line
-//! they are on. A client that sees nothing between a split and the next rest learns where it stands from what
-//! it sees next.
+//! Offsets continue across epochs, unless the stream diverged. A resumed position may be an alias in another epoch.
+//! After a partition, a client does not receive again what it saw on the other branch, so it may skip offsets.
+//! `delivery.rs` checks that it misses nothing else, and also covers clients that don't report their branch. A client
+//! that receives nothing between a partition and the next checkpoint learns its position from the next event.
 use anyhow::ensure;
 use orbweb::protocol::ids::Position;
 
@@ -20,7 +18,7 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
         let mut current: Option<Position> = None;
         let mut may_skip = history.possibly_ahead.contains(subscription);
         for (index, event) in seen.iter().enumerate() {
-            // The first publication after the rest tells where the client stands.
+            // The first publication after the checkpoint gives the client its position.
             let may_have_diverged = partitioned || may_skip;
             may_skip &= event.number().is_none();
             let before = &seen[index.saturating_sub(3)..index];
@@ -29,12 +27,12 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
                 (Observation::Started { position, .. }, _) => *position,
                 (Observation::Resumed(position), Some(previous)) => {
                     let is_alias = position.epoch != previous.epoch;
-                    // In an inbox the server tells the client where it stands, which may be further than what
-                    // it saw elsewhere.
+                    // In an inbox, the server pushes the position, which may be ahead of what the client saw on the
+                    // other branch.
                     let pushed = may_have_diverged && channel.inbox_user().is_some();
                     let ahead = pushed && position.offset > previous.offset;
-                    // A client that moves to the other part during the split is told the last position of its
-                    // line that this part knows. It may see the rest again.
+                    // A client that moves to the other side of the partition gets the last position of its branch that
+                    // this side knows. It may receive the later publications again.
                     let back = partitioned && position.offset < previous.offset;
                     ensure!(
                         is_alias || ahead || back || *position == previous,
@@ -72,7 +70,7 @@ mod tests {
 
     fn passes(channel: &str, partitioned: bool, continued: u64) -> bool {
         let mut history = History::default();
-        let channel = Channel::parse(channel).expect("a name of a few letters");
+        let channel = Channel::parse(channel).expect("a valid channel name");
         let subscribed = Observation::Started { position: at(4), at_ms: 0, gap: false };
         for seen in
             [subscribed, Observation::Publication(at(5), 9), Observation::Resumed(at(continued))]
@@ -84,7 +82,7 @@ mod tests {
 
     #[test]
     fn after_a_partition_the_next_event_sets_the_position() {
-        let channel = Channel::parse("#u1").expect("a name of a few letters");
+        let channel = Channel::parse("#u1").expect("a valid channel name");
         let run_rounds = |partitioned: bool, offsets: &[u64]| {
             let mut history = History::default();
             history.observe(
@@ -111,7 +109,7 @@ mod tests {
         back.observe(0, &channel, Observation::Resumed(at(3)));
         assert!(
             check(&back, false).is_err(),
-            "once the split is over nobody is told to stand further back"
+            "a position never moves back after the partition has healed"
         );
     }
 

@@ -1,5 +1,5 @@
-//! I8: some time after the faults, every slot has one owner, the one that the placement names. Its followers
-//! hold exactly what it holds, but may not know yet that the last of it is committed. Nothing waits.
+//! I8: some time after the faults, every slot has one owner, the one that the placement assigns. Its followers have
+//! exactly the same data, but may not know yet that the last changes are committed. Nothing is pending.
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
@@ -21,32 +21,40 @@ pub(crate) fn check(
             .map(|(node, _)| *node)
             .collect();
         let expected = placement.preferred_owner(slot).context("the last view is not empty")?;
-        ensure!(owners == [expected], "I8: {slot:?} belongs to {expected:?}, owned by {owners:?}");
+        ensure!(
+            owners == [expected],
+            "I8: {slot:?} is assigned to {expected:?}, but owned by {owners:?}"
+        );
         check_replicas(nodes, placement, slot, copies)?;
     }
     for (node, machine) in nodes {
         let status = machine.status();
-        ensure!(status.parked == 0, "I8: {} frames parked on {node:?}", status.parked);
-        ensure!(status.pending == 0, "I8: {} requests wait on {node:?}", status.pending);
-        ensure!(status.slots_claiming == 0, "I8: {node:?} still claims");
+        ensure!(status.parked == 0, "I8: {} frames are parked on {node:?}", status.parked);
+        ensure!(status.pending == 0, "I8: {} requests are pending on {node:?}", status.pending);
+        ensure!(status.slots_claiming == 0, "I8: {node:?} is still claiming slots");
         let copies = status.replication;
-        ensure!(copies.uncommitted == 0, "I8: {node:?} waits for commits: {copies:?}");
-        ensure!(copies.under_replicated == 0, "I8: {node:?} has too few copies: {copies:?}");
+        ensure!(copies.uncommitted == 0, "I8: {node:?} has uncommitted changes: {copies:?}");
+        ensure!(
+            copies.under_replicated == 0,
+            "I8: {node:?} has under-replicated slots: {copies:?}"
+        );
     }
     Ok(())
 }
 
-/// A little later, no node holds anything that an owner may lack: nodes show such things to the new owner,
-/// and repeat it some times.
+/// Checks, a little later, that no orphaned replicas remain. Nodes report them to the new owner, and retry a few times.
 pub(crate) fn check_no_orphans(nodes: &[(Incarnation, &StateMachine)]) -> anyhow::Result<()> {
     for (node, machine) in nodes {
         let orphaned = machine.status().replication.pending_handoff;
-        ensure!(orphaned == 0, "I8: {node:?} holds what the owners of {orphaned} slots may lack");
+        ensure!(
+            orphaned == 0,
+            "I8: {node:?} has {orphaned} slots that are not yet replicated to their owners"
+        );
     }
     Ok(())
 }
 
-/// All nodes that should hold a slot hold the same.
+/// Checks that all replicas of a slot are equal.
 fn check_replicas(
     nodes: &[(Incarnation, &StateMachine)],
     placement: &Placement,
@@ -65,7 +73,7 @@ fn check_replicas(
         .map(|(node, machine)| {
             let slot_data = machine.ownership().slot_data(slot);
             let streams = slot_data.into_iter().flat_map(|slot_data| slot_data.streams());
-            // Fleeting streams expire on each node at its own time.
+            // The streams of expiring channels expire at a different time on each node.
             let retained = streams.filter(|(channel, _)| !channel.as_str().starts_with('x'));
             let mut entries: Vec<String> = Vec::new();
             for (channel, stream) in retained {
@@ -74,7 +82,9 @@ fn check_replicas(
                     stream.lineage().iter().map(|transition| format!("{channel}: {transition:?}")),
                 );
                 entries.extend(
-                    stream.fork_positions().map(|alias| format!("{channel}: aside {alias:?}")),
+                    stream
+                        .fork_positions()
+                        .map(|alias| format!("{channel}: fork position {alias:?}")),
                 );
                 entries.extend(stream.entries().map(|entry| {
                     let (position, operation) = (entry.publication.position(), entry.operation);
@@ -90,15 +100,15 @@ fn check_replicas(
             let values = slot_data
                 .into_iter()
                 .flat_map(|slot_data| slot_data.values.snapshot_entries(Millis(0)));
-            // Each node notices at its own time that a value has ended, and forgets its tombstone. The fingerprint says
-            // which changes a table has had.
+            // Each node expires values and purges their tombstones at its own time. The fingerprint shows which changes
+            // a table has applied.
             let values = values.filter(|it| live.contains(&it.key));
             let values: BTreeSet<String> =
                 values.map(|it| format!("{:?}: {:?}", it.key, it.stamp)).collect();
             entries.extend(values);
             entries.push(format!("values {:x}", slot_data.map_or(0, |it| it.values.fingerprint())));
             let detached = slot_data.map_or(0, |slot_data| slot_data.detached_count());
-            entries.push(format!("{detached} without a place"));
+            entries.push(format!("{detached} detached publications"));
             (*node, entries)
         })
         .collect();
@@ -110,12 +120,12 @@ fn check_replicas(
             let owner_machine = nodes.iter().find(|(n, _)| n == owner).map(|(_, machine)| machine);
             let replicas = owner_machine.map(|machine| machine.ownership().describe_replicas(slot));
             anyhow::bail!(
-                "I8: {replicas:?}: {node:?} holds of {slot:?}\n{theirs}\nand its owner {owner:?}\n{ours}"
+                "I8: {replicas:?}: {node:?} has in {slot:?}\n{theirs}\nbut its owner {owner:?} has\n{ours}"
             );
         }
         ensure!(
             entries.len() == owner_entries.len(),
-            "I8: {node:?} and {owner:?} differ in how much they hold of {slot:?}"
+            "I8: {node:?} and {owner:?} have different numbers of entries in {slot:?}"
         );
     }
     Ok(())

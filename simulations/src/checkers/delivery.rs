@@ -1,5 +1,5 @@
-//! I1: a client sees every acknowledged publication that was sent since it followed the channel, or since it
-//! was last told of a gap.
+//! I1: a client receives every acknowledged publication that was sent after it subscribed, or after its last announced
+//! gap.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
@@ -12,17 +12,17 @@ pub(crate) fn check(history: &History) -> anyhow::Result<()> {
     for subscription in &history.expected {
         let (client, channel) = subscription;
         let since = subscribed_at(history, subscription);
-        ensure!(since.is_some(), "I1: client {client} never got into {channel}");
+        ensure!(since.is_some(), "I1: client {client} never subscribed to {channel}");
         let missed = acknowledged.missed(history, subscription);
         ensure!(
             missed.is_empty(),
-            "I1: client {client} never saw {missed:?} of {channel}; it began at {since:?} ms"
+            "I1: client {client} never saw {missed:?} of {channel}; it subscribed at {since:?} ms"
         );
     }
     Ok(())
 }
 
-/// How many acknowledged publications some client should have seen and hasn't.
+/// The number of acknowledged publications that some client should have received and did not.
 pub(crate) fn count_lost(history: &History) -> usize {
     let acknowledged = Acknowledged::from_history(history);
     let missed =
@@ -30,7 +30,7 @@ pub(crate) fn count_lost(history: &History) -> usize {
     missed.collect::<BTreeSet<u64>>().len()
 }
 
-/// Publications acknowledged since the last rest, by channel: their numbers, and when they were sent.
+/// The publications acknowledged since the last checkpoint, by channel: their numbers and send times.
 pub(crate) struct Acknowledged<'a>(BTreeMap<&'a Channel, Vec<(u64, u64)>>);
 
 impl<'a> Acknowledged<'a> {
@@ -43,7 +43,7 @@ impl<'a> Acknowledged<'a> {
         Self(acknowledged)
     }
 
-    /// The numbers of the publications that a client should have seen in a channel and hasn't.
+    /// The numbers of the publications that a client should have received in a channel and did not.
     pub(crate) fn missed(&self, history: &History, subscription: &(ClientId, Channel)) -> Vec<u64> {
         let received: BTreeSet<u64> =
             events(history, subscription).filter_map(Observation::number).collect();
@@ -54,7 +54,7 @@ impl<'a> Acknowledged<'a> {
     }
 }
 
-/// Since when the client has followed the channel without a gap.
+/// The time since which the client has been subscribed without a gap.
 fn subscribed_at(history: &History, subscription: &(ClientId, Channel)) -> Option<u64> {
     events(history, subscription).rev().find_map(|event| match event {
         Observation::Started { at_ms, .. } => Some(*at_ms),

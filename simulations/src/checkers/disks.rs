@@ -1,5 +1,5 @@
-//! I14: what a disk has is what its node held when it was last synced. Nothing comes back from it that has expired while
-//! the cluster lived.
+//! I14: a disk contains what its node had at the last sync. Data that expired while the cluster was running is not
+//! restored from it.
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
@@ -16,11 +16,11 @@ use orbweb::protocol::value::ValueKey;
 use super::durability::parse_payload;
 use crate::clients::{Clients, EXPIRING};
 
-/// A publication may be acknowledged, and be written to a disk, so long before its time to live begins there. It begins
-/// anew once if the publication is merged into a stream.
+/// The longest lifetime of an expiring publication. It may be acknowledged and written to disk some time before its TTL
+/// starts there. The TTL restarts once if the publication is merged into a stream.
 const LIFETIME_MS_MAX: u64 = 2 * EXPIRING.history_ttl_ms + 400;
 
-/// A part of a holding that doesn't expire within a run.
+/// An item of slot data that does not expire within a run.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum RetainedItem<'a> {
     Publication(&'a Channel, OperationId),
@@ -39,7 +39,7 @@ fn retained_items(data: &SlotData) -> BTreeSet<RetainedItem<'_>> {
     retained.chain(users).chain(values).collect()
 }
 
-/// Compares a disk, right after a sync, with what its node holds.
+/// Compares a disk, right after a sync, with its node's memory.
 pub(crate) fn check(
     recovered: &RecoveredState,
     machine: &StateMachine,
@@ -51,7 +51,7 @@ pub(crate) fn check(
         let on_disk = on_disk.map(|(_, data)| retained_items(data)).unwrap_or_default();
         ensure!(
             in_memory == on_disk,
-            "I14: the disk lacks {:?} of {slot:?}, and has {:?} instead",
+            "I14: the disk is missing {:?} of {slot:?}, and has {:?} instead",
             in_memory.difference(&on_disk).take(3).collect::<Vec<_>>(),
             on_disk.difference(&in_memory).take(3).collect::<Vec<_>>(),
         );
@@ -59,7 +59,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Checks a node that has just taken back what its disk has. `uptime_ms` says how old the cluster was at some time.
+/// Checks a node that has just restored its data from disk. `uptime_ms` maps a time to the cluster's uptime at that
+/// time.
 pub(crate) fn check_restored(
     machine: &StateMachine,
     clients: &Clients,
@@ -68,7 +69,7 @@ pub(crate) fn check_restored(
     uptime_ms: impl Fn(u64) -> u64,
 ) -> anyhow::Result<()> {
     let replicas = (0..slots).map(Slot).filter_map(|slot| machine.ownership().slot_data(slot));
-    // Nobody is shown what isn't committed. It stays for as long as its sender may send it again.
+    // Clients never see uncommitted publications. These stay for as long as their sender may retry.
     let visible = replicas.flat_map(SlotData::streams).flat_map(|(channel, stream)| {
         let committed = stream.committed().offset;
         let entries = stream.entries().filter(move |it| it.publication.offset <= committed);
@@ -80,7 +81,7 @@ pub(crate) fn check_restored(
         let age_ms = uptime_ms(now) - uptime_ms(*at);
         ensure!(
             !channel.as_str().starts_with('x') || age_ms <= LIFETIME_MS_MAX,
-            "I14: {payload} of {channel} has expired, and is back after {age_ms} ms"
+            "I14: {payload} of {channel} had expired, but was restored at an age of {age_ms} ms"
         );
     }
     Ok(())

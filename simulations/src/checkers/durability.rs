@@ -1,8 +1,11 @@
-//! I1, I3, I7 and I9 of the cores at the end. The owner's stream has every acknowledged publication once, and
-//! nothing that was never sent. Every subscriber has seen the whole stream since it subscribed, once and in
-//! order; if two nodes owned a slot at once, at least what was acknowledged, in any order. In brief channels
-//! it has seen nothing twice. A client that published right after it subscribed has seen its publication, and
-//! what one node sent keeps its order.
+//! I1, I3, I7 and I9 for the state machines, checked at the end of a run:
+//!
+//! - The owner's stream has every acknowledged publication once, and nothing that was never sent.
+//! - Every subscriber has received the whole stream since it subscribed, once and in order. If a slot had two owners at
+//!   once, it has received at least the acknowledged publications, in any order.
+//! - In capped channels, no subscriber has received a duplicate.
+//! - A client that published right after subscribing has received its own publication.
+//! - The publications of one node keep their order.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
@@ -13,7 +16,7 @@ use orbweb::protocol::message::HistoryQuery;
 
 use crate::clients::{Clients, Subscriber};
 
-/// The payloads of a channel's stream, in order, as the owner holds them.
+/// The payloads of a channel's stream on its owner, in order.
 pub(crate) fn stream_payloads(
     nodes: &[(Incarnation, &StateMachine)],
     channel: &Channel,
@@ -21,7 +24,7 @@ pub(crate) fn stream_payloads(
 ) -> anyhow::Result<Vec<u64>> {
     let slot = channel.slot(slots);
     let owner = nodes.iter().find(|(_, machine)| machine.ownership().owns(slot));
-    let (_, machine) = owner.with_context(|| format!("nobody owns {slot:?}"))?;
+    let (_, machine) = owner.with_context(|| format!("{slot:?} has no owner"))?;
     let stream = machine.ownership().slot_data(slot).and_then(|h| h.stream(channel));
     let Some(stream) = stream else { return Ok(vec![]) };
     let mut payloads = Vec::new();
@@ -37,10 +40,10 @@ pub(crate) fn stream_payloads(
 }
 
 pub(crate) fn parse_payload(data: &[u8]) -> anyhow::Result<u64> {
-    std::str::from_utf8(data)?.parse().context("a payload of this run")
+    std::str::from_utf8(data)?.parse().context("the payload is not a number")
 }
 
-/// At least one of these nodes holds each acknowledged publication.
+/// Checks that at least one of these nodes stores each acknowledged publication.
 pub(crate) fn check_stored(
     nodes: &[(Incarnation, &StateMachine)],
     clients: &Clients,
@@ -55,20 +58,19 @@ pub(crate) fn check_stored(
             stored.map(|(.., message)| parse_payload(&message.data)).collect();
         let stored = stored?;
         let lost: Vec<&u64> = acknowledged.iter().filter(|p| !stored.contains(p)).take(5).collect();
-        ensure!(lost.is_empty(), "I1: no living node holds {lost:?} of {channel}");
+        ensure!(lost.is_empty(), "I1: no live node stores {lost:?} of {channel}");
     }
     Ok(())
 }
 
-/// The owner's stream has each acknowledged publication once. Returns the streams.
+/// Checks that the owner's stream has each acknowledged publication once. Returns the streams.
 pub(crate) fn check_streams(
     nodes: &[(Incarnation, &StateMachine)],
     clients: &Clients,
     slots: u16,
 ) -> anyhow::Result<BTreeMap<Channel, Vec<u64>>> {
     let mut streams: BTreeMap<Channel, Vec<u64>> = BTreeMap::new();
-    // Also channels without an acknowledged publication: the publisher's node may have died before the
-    // answer.
+    // Include channels without an acknowledged publication: the publisher's node may have died before the response.
     let subscribed = clients.retained_subscribers().map(|(_, subscriber)| &subscriber.channel);
     let channels: BTreeSet<&Channel> = clients.acknowledged.keys().chain(subscribed).collect();
     for channel in channels {
@@ -76,12 +78,15 @@ pub(crate) fn check_streams(
         let mut sorted = stream.clone();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]);
-        ensure!(duplicate.is_none(), "I9: {channel} has a publication twice: {duplicate:?}");
-        ensure!(sorted.last() <= Some(&clients.sent), "I9: {channel} has what nobody sent");
+        ensure!(duplicate.is_none(), "I9: {channel} has a duplicate publication: {duplicate:?}");
+        ensure!(
+            sorted.last() <= Some(&clients.sent),
+            "I9: {channel} has a publication that was never sent"
+        );
         for payload in clients.acknowledged.get(channel).into_iter().flatten() {
             ensure!(
                 sorted.binary_search(payload).is_ok(),
-                "I1: publication {payload} to {channel} was acknowledged and is gone"
+                "I1: publication {payload} to {channel} was acknowledged and is lost"
             );
         }
         streams.insert(channel.clone(), stream);
@@ -89,7 +94,7 @@ pub(crate) fn check_streams(
     Ok(streams)
 }
 
-/// Every subscriber has seen everything since the first publication that it saw.
+/// Checks that every subscriber has received everything after the first publication that it received.
 pub(crate) fn check_no_gaps(
     streams: &BTreeMap<Channel, Vec<u64>>,
     clients: &Clients,
@@ -115,8 +120,8 @@ pub(crate) fn check_no_gaps(
     Ok(())
 }
 
-/// Every subscriber has seen each acknowledged publication that was sent since it subscribed, or since it was
-/// last told of a gap. The order doesn't matter, because two nodes may have owned a slot at once.
+/// Checks that every subscriber has received each acknowledged publication that was sent after it subscribed, or after
+/// its last announced gap. The order is ignored, because a slot may have had two owners at once.
 pub(crate) fn check_delivered(clients: &Clients) -> anyhow::Result<()> {
     let retained = clients.retained_subscribers().map(|entry| (entry, &clients.acknowledged));
     let capped = clients.capped_subscribers().map(|entry| (entry, &clients.acknowledged_capped));
@@ -128,7 +133,7 @@ pub(crate) fn check_delivered(clients: &Clients) -> anyhow::Result<()> {
         let missed: Vec<&u64> = acknowledged.filter(since).filter(|p| !seen.contains(p)).collect();
         ensure!(
             missed.is_empty(),
-            "I1: {client:?} on {:?} follows {} since {subscribed_at} and never saw {missed:?}",
+            "I1: {client:?} on {:?} is subscribed to {} since {subscribed_at} and never saw {missed:?}",
             subscriber.node,
             subscriber.channel
         );
@@ -136,8 +141,8 @@ pub(crate) fn check_delivered(clients: &Clients) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client that published right after its subscription request has seen its own publication, if the slot had
-/// one owner all the time.
+/// Checks that a client that published right after its subscribe request has received its own publication, if the
+/// slot's owner never changed.
 pub(crate) fn check_own_publications(clients: &Clients) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let seen: BTreeSet<u64> = subscriber.received.iter().copied().collect();
@@ -147,7 +152,7 @@ pub(crate) fn check_own_publications(clients: &Clients) -> anyhow::Result<()> {
         let missed: Vec<&u64> = own.filter(|own| !seen.contains(own)).collect();
         ensure!(
             missed.is_empty(),
-            "I7: {client:?} on {:?} published {missed:?} behind its subscription to {} and never saw it",
+            "I7: {client:?} on {:?} published {missed:?} right after subscribing to {} and never saw it",
             subscriber.node,
             subscriber.channel
         );
@@ -155,7 +160,7 @@ pub(crate) fn check_own_publications(clients: &Clients) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every subscriber has seen the stream since it subscribed, once and in its order.
+/// Checks that every subscriber has received the stream since it subscribed, once and in order.
 pub(crate) fn check_in_order(
     streams: &BTreeMap<Channel, Vec<u64>>,
     clients: &Clients,
@@ -173,7 +178,7 @@ pub(crate) fn check_in_order(
     Ok(())
 }
 
-/// No subscriber has seen twice what was acknowledged and kept.
+/// Checks that no subscriber has received an acknowledged, retained publication twice.
 pub(crate) fn check_no_duplicates(clients: &Clients) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let acknowledged = clients.acknowledged.get(&subscriber.channel);
@@ -190,7 +195,7 @@ pub(crate) fn check_no_duplicates(clients: &Clients) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The streams have all that subscribers have seen since they were last told of a gap.
+/// Checks that the streams contain everything that subscribers received after their last announced gap.
 pub(crate) fn check_loss_announced(
     streams: &BTreeMap<Channel, Vec<u64>>,
     clients: &Clients,
@@ -201,14 +206,14 @@ pub(crate) fn check_loss_announced(
         let lost: Vec<&u64> = seen.iter().filter(|payload| !stream.contains(payload)).collect();
         ensure!(
             lost.is_empty(),
-            "I14: {client:?} on {node:?} resumed behind {lost:?}, lost by {channel}"
+            "I14: {client:?} on {node:?} resumed after {lost:?}, which {channel} has lost"
         );
     }
     Ok(())
 }
 
-/// Every subscriber sees what one node sent to a channel in the order in which it was sent. Leaves out what
-/// was published more than once.
+/// Checks that every subscriber receives the publications of one node to a channel in the order in which they were
+/// sent. Retried publications are skipped.
 pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {
     let is_expiring = |s: &Subscriber| s.channel.as_str().starts_with('x');
     for (client, subscriber) in clients.subscribers.iter().filter(|(_, s)| !is_expiring(s)) {
@@ -218,7 +223,7 @@ pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {
             let before = last.insert(*sender, *payload);
             ensure!(
                 before < Some(*payload),
-                "I7: {client:?} on {:?} saw {payload} of {} behind {before:?}, both sent by {sender:?}",
+                "I7: {client:?} on {:?} saw {payload} of {} after {before:?}, both sent by {sender:?}",
                 subscriber.node,
                 subscriber.channel
             );
@@ -227,7 +232,8 @@ pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// No subscriber has seen a publication of a brief channel twice, even if the channel no longer keeps it.
+/// Checks that no subscriber of a capped channel has received a publication twice, even one that the history has
+/// dropped.
 pub(crate) fn check_capped(clients: &Clients) -> anyhow::Result<()> {
     let capped = clients.subscribers.iter().filter(|(_, s)| s.channel.as_str().starts_with('b'));
     for (client, subscriber) in capped {

@@ -1,5 +1,5 @@
-//! I14: what is published after all nodes were down has a higher epoch than all that was acknowledged before. Otherwise a
-//! client could take the later publication for the earlier one.
+//! I14: a publication after a full outage has a higher epoch than every publication acknowledged before it. Otherwise a
+//! client could mistake the later publication for the earlier one.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -15,7 +15,7 @@ pub(crate) struct EpochChecker {
 }
 
 impl EpochChecker {
-    /// Checks what was published since the last call. All nodes are down now, or the run ends.
+    /// Checks the publications since the last call. Call it when all nodes are down, and at the end of the run.
     pub(crate) fn check(&mut self, clients: &Clients, slots: u16, now: u64) -> anyhow::Result<()> {
         let mut highest = self.highest.clone();
         for (channel, payloads) in &clients.acknowledged {
@@ -27,7 +27,7 @@ impl EpochChecker {
                 let is_new = clients.sent_at[*payload as usize] > self.since;
                 ensure!(
                     !is_new || *epoch > before,
-                    "I14: {payload} of {channel} has the epoch {epoch:?}, and there was {before:?} before"
+                    "I14: {payload} of {channel} has epoch {epoch:?}, expected one above {before:?}"
                 );
                 *slot_highest = (*slot_highest).max(*epoch);
             }

@@ -1,7 +1,8 @@
-//! I1 and I6 for histories that are removed. The owner's stream has every publication that was sent after the last
-//! removal. It has none that was acknowledged before one, unless two parts of the cluster served at once: then the
-//! other part may have had publications that the removing owner didn't know.
-//! It has nothing either that repeats the idempotency key of a publication that was only shown.
+//! I1 and I6 for history removal. The owner's stream has every publication that was sent after the last removal. It has
+//! none that was acknowledged before a removal, unless two sides of a partition served at once: the other side may have
+//! had publications that the removing owner did not know.
+//!
+//! The stream also has no publication that reuses the idempotency key of one that skipped the history.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -11,7 +12,7 @@ use orbweb::protocol::ids::Incarnation;
 
 use super::durability;
 
-/// When something was asked for, and when it was acknowledged, if it was.
+/// When a request started, and when it was acknowledged, if at all.
 struct RequestTimes {
     started_at: u64,
     acknowledged_at: Option<u64>,
@@ -22,7 +23,7 @@ struct RequestTimes {
 pub(crate) struct RemovalChecker {
     published: BTreeMap<(Channel, u64), RequestTimes>,
     removed: BTreeMap<Channel, Vec<RequestTimes>>,
-    /// Publications that were only shown, and when that was acknowledged.
+    /// Publications that skipped the history, and when they were acknowledged.
     skipped_history: BTreeMap<(Channel, u64), u64>,
 }
 
@@ -38,7 +39,7 @@ impl RemovalChecker {
         }
     }
 
-    /// Notes that a history is to be removed. Returns the number of the removal.
+    /// Records the start of a history removal. Returns the removal's index.
     pub(crate) fn begin_removal(&mut self, channel: &Channel, now: u64) -> usize {
         let removals = self.removed.entry(channel.clone()).or_default();
         removals.push(RequestTimes { started_at: now, acknowledged_at: None });
@@ -55,7 +56,7 @@ impl RemovalChecker {
         self.skipped_history.insert((channel.clone(), payload), now);
     }
 
-    /// Counts everything that was acknowledged since `at` as unknown.
+    /// Treats everything that was acknowledged since `at` as unknown.
     pub(crate) fn unacknowledge_since(&mut self, at: u64) {
         self.skipped_history.retain(|_, acknowledged| *acknowledged < at);
         let removals = self.removed.values_mut().flatten();
@@ -74,7 +75,7 @@ impl RemovalChecker {
             let is_stored = durability::stream_payloads(nodes, channel, slots)?.contains(payload);
             ensure!(
                 !is_stored,
-                "I9: {payload} was shown in {channel}, and published again with its key"
+                "I9: {payload} skipped the history of {channel}, but a retry with its key was published"
             );
         }
         for ((channel, payload), publication) in &self.published {
@@ -85,14 +86,14 @@ impl RemovalChecker {
                 |at: u64| removals().any(|it| it.acknowledged_at.is_some() && it.started_at > at);
             ensure!(
                 partitioned || !is_stored || !removed_after(acknowledged),
-                "I1: {payload} was removed from {channel} and is back"
+                "I1: {payload} was removed from {channel} and has reappeared"
             );
-            // The effect of a removal that wasn't acknowledged may come at any time.
+            // An unacknowledged removal may take effect at any time.
             let may_be_removed = removals()
                 .any(|it| it.acknowledged_at.is_none_or(|at| at >= publication.started_at));
             ensure!(
                 is_stored || may_be_removed,
-                "I6: {payload} of {channel} is gone, but was sent after all removals"
+                "I6: {payload} of {channel} is lost, though it was sent after all removals"
             );
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! I7: every subscriber sees what one connection sent to a channel in the order in which it was sent. This
-//! holds in every run without a split or a pause.
+//! I7: every subscriber receives the publications of one connection to a channel in the order in which they were sent.
+//! This holds in every run without a partition or a pause.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;

@@ -1,5 +1,5 @@
-//! I19: jobs. Each job that was acknowledged is given to a worker. Where only one part of the cluster serves (`strict`),
-//! no job is given to a second worker while it is lent.
+//! I19 for job queues: every acknowledged job reaches a worker. While only one side of a partition serves (`strict`), a
+//! leased job is not given to a second worker.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
@@ -7,19 +7,19 @@ use orbweb::protocol::value::{JOB_LEASE_MS, LeasedJob, ValueKey};
 
 use super::durability::parse_payload;
 
-/// All jobs of a run, by their numbers.
+/// All jobs of a run, by number.
 #[derive(Default)]
 pub(crate) struct JobChecker {
-    /// When each was acknowledged.
+    /// When each job was acknowledged.
     pub(crate) acknowledged: BTreeMap<u64, u64>,
     delivered: BTreeSet<u64>,
-    /// When the worker that got a job last had asked for it, and when it got it. An owner that was cut off may bring a job
-    /// back under another key.
+    /// For the last lease of each job: when the worker requested it, and when it received it. An isolated owner may
+    /// bring a job back under another key.
     leases: BTreeMap<ValueKey, (u64, u64)>,
 }
 
 impl JobChecker {
-    /// A worker that asked at `requested_at` gets a job.
+    /// Checks a job that a worker requested at `requested_at` and receives now.
     pub(crate) fn check_lease(
         &mut self,
         lease: &LeasedJob,
@@ -29,22 +29,22 @@ impl JobChecker {
     ) -> anyhow::Result<()> {
         let job = parse_payload(&lease.bytes)?;
         self.delivered.insert(job);
-        // A node that was paused may pass on a job whose loan had ended before the other one began.
+        // A paused node may deliver a job whose lease expired before the other lease began.
         let overlaps = |(other, received_at): &(u64, u64)| {
             now < other + JOB_LEASE_MS && *received_at < requested_at + JOB_LEASE_MS
         };
         let lease = self.leases.insert(lease.key.clone(), (requested_at, now)).filter(overlaps);
         ensure!(
             lease.is_none() || !strict,
-            "I19: job {job} was lent at {lease:?} and is given again"
+            "I19: job {job} was leased at {lease:?} and is leased again"
         );
         Ok(())
     }
 
-    /// Checks that no job is left, after workers have had time for all.
+    /// Checks that no job is left, after the workers have had time to process all.
     pub(crate) fn check_final(&self) -> anyhow::Result<()> {
         let lost = self.acknowledged.keys().find(|job| !self.delivered.contains(job));
-        ensure!(lost.is_none(), "I19: job {lost:?} was acknowledged and never given out");
+        ensure!(lost.is_none(), "I19: job {lost:?} was acknowledged and never delivered");
         Ok(())
     }
 }

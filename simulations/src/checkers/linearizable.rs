@@ -1,8 +1,8 @@
-//! I18: a history of operations on values is linearizable. Each operation takes effect at one moment between its
-//! invocation and its response, and the responses are those of a single copy (Herlihy and Wing, 1990).
+//! I18: a history of operations on values is linearizable. Each operation takes effect at one instant between its
+//! invocation and its response, and the responses are those of a single replica (Herlihy and Wing, 1990).
 //!
-//! The checker knows nothing of nodes, so histories may come from the cores or from real processes. Keys that no
-//! operation uses together can have a history each, which is much faster to check.
+//! The checker knows nothing about nodes, so histories may come from the state machines or from real processes. Keys
+//! that no operation uses together can have separate histories, which are much faster to check.
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -10,7 +10,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-/// The number of a key.
+/// The index of a key.
 pub(crate) type Key = usize;
 /// The keys that have a value.
 type Values = BTreeMap<Key, i64>;
@@ -24,13 +24,13 @@ pub(crate) enum Operation {
     Add(Key, i64),
     /// Responds with `Changed(true)`.
     Set(Key, i64),
-    /// Takes a lock. Responds with whether the key was absent.
+    /// Acquires a lock. Responds with whether the key was absent.
     SetIfAbsent(Key, i64),
     /// Responds with whether the key had a value.
     Delete(Key),
     /// Responds with the new values of `from` and `to`.
     Transfer { from: Key, to: Key, amount: i64 },
-    /// All values are lost. No client asks for this: see [`ValueHistory::lose_all`].
+    /// All values are lost. No client invokes this: see [`ValueHistory::lose_all`].
     LoseAll,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum Response {
 /// The outcome of an operation, as its client knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Completion {
-    /// It ran, and the response came at this time.
+    /// It ran, and the response arrived at this time.
     Ok(u64, Response),
     /// It never runs.
     Refused,
@@ -60,14 +60,14 @@ pub(crate) struct Call {
     pub(crate) completion: Completion,
 }
 
-/// The operations of all clients on some keys, which are absent at first. Times are of one clock, in any unit.
+/// The operations of all clients on a set of initially absent keys. All times come from one clock, in any unit.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct ValueHistory {
     calls: Vec<Call>,
 }
 
 impl ValueHistory {
-    /// Adds an operation that is unknown so far. Returns its number for [`Self::complete`].
+    /// Adds an operation whose outcome is still unknown. Returns its index for [`Self::complete`].
     pub(crate) fn invoke(&mut self, now: u64, operation: Operation) -> usize {
         self.calls.push(Call { invoked: now, operation, completion: Completion::Unknown });
         self.calls.len() - 1
@@ -81,7 +81,7 @@ impl ValueHistory {
         &self.calls
     }
 
-    /// The history as it was before a time: later responses are unknown.
+    /// The history up to `time`. Operations with later responses become unknown.
     pub(crate) fn before(&self, time: u64) -> Self {
         let mut calls = self.calls.clone();
         calls.retain(|call| call.invoked < time);
@@ -93,8 +93,8 @@ impl ValueHistory {
         Self { calls }
     }
 
-    /// Allows that all values are lost at a time or later. A write that is answered after that time may have run
-    /// before it as well, because the memory of its first run is lost, too.
+    /// Allows all values to be lost at `time` or later. A write whose response comes after that time may also have run
+    /// once before it, because the deduplication state is lost, too.
     pub(crate) fn lose_all(&mut self, time: u64) {
         let is_pending = |call: &&Call| {
             call.invoked <= time && call.response().is_some_and(|(returned, _)| returned >= time)
@@ -132,7 +132,7 @@ impl fmt::Display for Call {
 }
 
 impl Operation {
-    /// Runs the operation on a single copy of the values. This is the specification.
+    /// Applies the operation to a single replica. This is the sequential specification.
     fn apply(&self, values: &mut Values) -> Response {
         let mut add = |key: Key, amount: i64| {
             let value = values.entry(key).or_default();

@@ -1,12 +1,12 @@
-//! I1: an owner calls no position lost for good while it may still hear from a node that knows it.
+//! I1: an owner does not declare a position lost while it may still get data from a node that knows the position.
 use anyhow::ensure;
 use orbweb::delivery::state_machine::StateMachine;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::{Incarnation, Position, Slot};
 use orbweb::protocol::time::Millis;
 
-/// Called when a client on `node` is told that its position is lost. Looks only at what that node itself
-/// owns, because another owner may have gone on while its answer was on the way.
+/// Called when a client on `node` is notified that its position is lost. Checks only that node's own slots, because a
+/// remote owner may have moved on while its response was in flight.
 pub(crate) fn check(
     node: Incarnation,
     machine: &StateMachine,
@@ -15,16 +15,16 @@ pub(crate) fn check(
 ) -> anyhow::Result<()> {
     let incomplete = machine.ownership().is_incomplete(slot, Millis(now));
     let stream = machine.ownership().slot_data(slot).and_then(|data| data.stream(channel));
-    // A known position may be too far back for one answer.
+    // A known position may be too old for one response.
     let known = stream.is_some_and(|stream| stream.knows_epoch(position));
     ensure!(
         known || !incomplete,
-        "I1: {node:?} calls a position lost while its {slot:?} is incomplete"
+        "I1: {node:?} declared a position lost while its {slot:?} is incomplete"
     );
     Ok(())
 }
 
-/// As long as no node dies, some node still knows a position that is called lost.
+/// Checks that some node still knows a position that is declared lost. This holds as long as no node dies.
 pub(crate) fn check_known<'a>(
     mut machines: impl Iterator<Item = &'a StateMachine>,
     (channel, position, slot): (&Channel, Position, Slot),
@@ -35,7 +35,7 @@ pub(crate) fn check_known<'a>(
     };
     ensure!(
         machines.any(knows),
-        "I1: {position:?} of {channel} is called lost, and nobody remembers its line"
+        "I1: {position:?} of {channel} was declared lost, and no node knows its branch"
     );
     Ok(())
 }

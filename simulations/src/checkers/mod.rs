@@ -1,4 +1,4 @@
-//! Each file checks one promise. The mutants show that each check can fail.
+//! Invariant checkers, one guarantee per file. The mutants prove that each check can fail.
 pub(crate) mod agreement;
 pub(crate) mod attributes;
 pub(crate) mod bounds;

@@ -1,30 +1,32 @@
-//! I13 for applications of GatewayWorker: when a node has died, workers hear once of each of its clients that it is gone,
-//! and never so of a client that is there. Let off is what a node's keeper couldn't know yet when the node died, and a keeper that
-//! is dead or silent itself.
+//! I13 for GatewayWorker applications: after a node has died, workers get one `onClose` for each of its clients, and
+//! none for a client that is still connected.
+//!
+//! Exempt are changes that had not reached the backup node when the node died, and cases in which the backup node is
+//! itself dead or unreachable.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use orbweb::protocol::ids::Incarnation;
 
-/// The lives of all clients, and what workers heard of their ends.
+/// Tracks the lifetime of every client, and the close events that workers received for it.
 #[derive(Default)]
 pub(crate) struct OnCloseChecker {
     clients: BTreeMap<u32, ClientRecord>,
-    /// How far the keeper of each node knows its clients: the keeper, and the time.
+    /// For each node: its backup node, and the time up to which the backup is complete.
     backups: BTreeMap<Incarnation, (Incarnation, u64)>,
     dead: BTreeSet<Incarnation>,
-    /// Nodes that others can't ask, and until when.
+    /// Unreachable nodes, and until when.
     unreachable: BTreeMap<Incarnation, u64>,
-    /// Nodes that were silent for so long that others may have taken them for dead.
+    /// Nodes that were unreachable for so long that others may have declared them dead.
     suspected: BTreeSet<Incarnation>,
 }
 
 struct ClientRecord {
     node: Incarnation,
     connected_at: u64,
-    /// When the node closed the connection and told a worker so itself.
+    /// When the node closed the connection and notified a worker itself.
     closed_at: Option<u64>,
-    /// The nodes that had a worker told.
+    /// The backup nodes that sent a close event to a worker.
     reported_by: Vec<Incarnation>,
 }
 
@@ -42,12 +44,12 @@ impl OnCloseChecker {
         }
     }
 
-    /// A keeper now knows all clients of a node as they were at that time.
+    /// Records that a backup node has all clients of `node` as they were at time `at`.
     pub(crate) fn record_backup(&mut self, node: Incarnation, backup_node: Incarnation, at: u64) {
         self.backups.insert(node, (backup_node, at));
     }
 
-    /// One node leaves it to another to tell of a dead one.
+    /// Records that `from` lets `to` send the close events for a dead node.
     pub(crate) fn hand_over(&mut self, dead: Incarnation, from: Incarnation, to: Incarnation) {
         if let Some((backup_node, _)) = self.backups.get_mut(&dead).filter(|(it, _)| *it == from) {
             *backup_node = to;
@@ -62,24 +64,24 @@ impl OnCloseChecker {
         self.suspected.insert(node);
     }
 
-    /// A node has ended.
+    /// Records that a node has exited.
     pub(crate) fn mark_dead(&mut self, node: Incarnation) {
         self.dead.insert(node);
         self.mark_unreachable(node, u64::MAX);
     }
 
-    /// The others can't reach a node for a while.
+    /// Records that a node is unreachable for a while.
     pub(crate) fn mark_unreachable(&mut self, node: Incarnation, until: u64) {
         self.unreachable.insert(node, until);
         self.discard_backups(node);
     }
 
-    /// The knowledge of a keeper doesn't count any more.
+    /// Stops relying on the backups that this node stores.
     pub(crate) fn discard_backups(&mut self, backup_node: Incarnation) {
         self.backups.retain(|_, (it, _)| *it != backup_node);
     }
 
-    /// A keeper has a worker told that a client is gone.
+    /// Checks a close event that a backup node sends to a worker.
     pub(crate) fn check_close_event(
         &mut self,
         reporter: Incarnation,
@@ -87,14 +89,14 @@ impl OnCloseChecker {
         now: u64,
     ) -> anyhow::Result<()> {
         let Some(record) = self.clients.get_mut(&client) else {
-            anyhow::bail!("I13: a worker hears of the end of client {client}, which nobody had");
+            anyhow::bail!("I13: a worker got a close event for the unknown client {client}");
         };
         if self.suspected.contains(&record.node) {
             return Ok(());
         }
         ensure!(
             self.dead.contains(&record.node),
-            "I13: a worker hears that client {client} is gone, and its node {:?} lives",
+            "I13: a worker got a close event for client {client}, but its node {:?} is alive",
             record.node
         );
         let earlier = record
@@ -103,7 +105,7 @@ impl OnCloseChecker {
             .find(|it| self.unreachable.get(it).is_none_or(|until| *until < now));
         ensure!(
             earlier.is_none(),
-            "I13: a worker hears by {reporter:?} that client {client} is gone, and heard it by {earlier:?}"
+            "I13: {reporter:?} sent a close event for client {client}, and {earlier:?} had already sent one"
         );
         record.reported_by.push(reporter);
         let backup =
@@ -112,13 +114,13 @@ impl OnCloseChecker {
             record
                 .closed_at
                 .is_none_or(|closed_at| backup.is_none_or(|(_, backup)| closed_at >= *backup)),
-            "I13: a worker hears again that client {client} is gone, which closed at {:?} and which {backup:?} knew",
+            "I13: a worker got a second close event for client {client}, which closed at {:?}; the backup was {backup:?}",
             record.closed_at
         );
         Ok(())
     }
 
-    /// To be called when everything has come to rest.
+    /// Runs the final check. Call it after the cluster has settled.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         for (client, ClientRecord { node, connected_at, closed_at, reported_by }) in &self.clients {
             let backup = self.backups.get(node).filter(|_| self.dead.contains(node));
@@ -128,7 +130,7 @@ impl OnCloseChecker {
             };
             ensure!(
                 closed_at.is_some() || connected_at >= backup || !reported_by.is_empty(),
-                "I13: no worker hears that client {client} of the dead node {node:?} is gone, though {backup_node:?} knew it"
+                "I13: no worker got a close event for client {client} of the dead node {node:?}, though {backup_node:?} had its backup"
             );
         }
         Ok(())

@@ -1,48 +1,48 @@
-//! I1 and I9 for whether users are online. A user is called offline only after being away for as long as the
-//! configuration allows, and online only with a connection. No watcher is told the same twice, and in the end
-//! each has been told the truth.
+//! I1 and I9 for the online status of users. A user is reported offline only after being disconnected for the
+//! configured time, and online only with a connection. No watcher receives the same status twice in a row, and each has
+//! the correct status at the end.
 use anyhow::ensure;
 use orbweb::protocol::ids::{ClientId, Incarnation};
 
 use super::connection_events::ConnectionEvents;
 use super::webhook_events::ReceivedEvents;
 
-/// How long a user may be without a connection and isn't called offline, in runs that check each such
-/// message. Longer than it takes to repeat a lost message.
+/// How long a user stays online without a connection, in runs that check every status notification. It is longer than
+/// the retransmission of a lost message takes.
 pub(crate) const OFFLINE_AFTER_MS: u64 = 6_500;
-/// The same in runs that check only the end: a new owner that comes late begins to wait anew.
+/// The same in runs that check only the final status. A new owner that takes over late restarts the timer.
 pub(crate) const SHORT_OFFLINE_AFTER_MS: u64 = 3_000;
-/// Within this time after a change, each watcher has been told of it or of a later one.
+/// Within this time after a status change, each watcher has been notified of it or of a later one.
 pub(super) const NOTIFIED_WITHIN_MS: u64 = 9_000;
 
-/// A user with one connection at a time, and a client that watches the user.
+/// A user with at most one connection at a time, and a client that watches the user's status.
 #[derive(Default)]
 pub(crate) struct TrackedUser {
-    /// The node and client of the connection that is made, or is being made.
+    /// The node and client of the established or pending connection.
     pub(crate) connection: Option<(Incarnation, ClientId)>,
-    /// Whether the connection is made.
+    /// Whether the connection is established.
     pub(crate) connected: bool,
-    /// While there is no connection: when the user tries again, if at all.
+    /// While disconnected: when the user reconnects, if at all.
     pub(crate) reconnect_at: Option<u64>,
-    /// From when until when at least the node of the connection was paused. Other nodes may have taken it for
-    /// dead, and hear of its connections again only a while after it is back.
+    /// The interval, so far, in which the connection's node was paused. Other nodes may have declared it dead, and
+    /// learn of its connections again only some time after it resumes.
     current_pause: Option<(u64, u64)>,
-    /// From when until when there was a connection, or might have been.
+    /// The intervals in which the user was, or may have been, connected.
     pub(super) connected_intervals: Vec<(u64, Option<u64>)>,
-    /// From when until when there was certainly none.
+    /// The intervals in which the user was certainly disconnected.
     pub(super) disconnected_intervals: Vec<(u64, Option<u64>)>,
-    /// All times for which the node of the connection was paused, with a while behind them.
+    /// All intervals in which the connection's node was paused, each extended by a grace period.
     pub(super) pause_intervals: Vec<(u64, Option<u64>)>,
-    /// The events that the operator's backend was told.
+    /// The webhook events that the backend received.
     pub(crate) webhook_events: ReceivedEvents,
     pub(crate) connections: ConnectionEvents,
-    /// The node and client that watch the user; `told` is what that client was told last.
+    /// The node and client that watch the user. `TrackedUser::last_notified` is the last status that this client received.
     pub(crate) watcher: Option<(Incarnation, ClientId)>,
     pub(crate) last_notified: Option<bool>,
 }
 
 impl TrackedUser {
-    /// The user tries to connect from now on.
+    /// Records the start of a connection attempt.
     pub(crate) fn begin_connect(&mut self, node: Incarnation, client: ClientId, now: u64) {
         self.connection = Some((node, client));
         self.connections.record_attempt(client, now);
@@ -50,7 +50,7 @@ impl TrackedUser {
         self.connected_intervals.push((now, None));
     }
 
-    /// The connection is made.
+    /// Records that the connection is established.
     pub(crate) fn mark_connected(&mut self, now: u64) {
         self.connected = true;
         self.connection
@@ -62,7 +62,7 @@ impl TrackedUser {
             .for_each(|(_, until)| *until = until.or(Some(now)));
     }
 
-    /// Notes whether the node of the connection is paused.
+    /// Records whether the connection's node is paused.
     pub(crate) fn record_pause(&mut self, paused: bool, now: u64) {
         self.current_pause =
             self.current_pause.filter(|(_, until)| now.saturating_sub(*until) < NOTIFIED_WITHIN_MS);
@@ -77,7 +77,7 @@ impl TrackedUser {
         }
     }
 
-    /// The connection is gone, or the attempt to make one has ended.
+    /// Records that the connection has closed, or that the attempt has failed.
     pub(crate) fn mark_disconnected(&mut self, now: u64, reconnect_at: u64) {
         self.connection
             .take()
@@ -91,14 +91,14 @@ impl TrackedUser {
         }
     }
 
-    /// Whether the node of the connection was paused at this time or a while before.
+    /// Whether the connection's node was paused at this time or shortly before.
     pub(crate) fn was_paused(&self, at: u64) -> bool {
         self.pause_intervals
             .iter()
             .any(|(from, until)| *from <= at && until.is_none_or(|until| at <= until))
     }
 
-    /// Checks what the watcher is told.
+    /// Checks a status notification that the watcher receives.
     pub(crate) fn check_notification(
         &mut self,
         online: bool,
@@ -106,28 +106,31 @@ impl TrackedUser {
         strict: bool,
     ) -> anyhow::Result<()> {
         let before = self.last_notified.replace(online);
-        ensure!(before != Some(online), "I9: told twice that online is {online}");
+        ensure!(
+            before != Some(online),
+            "I9: the watcher received online = {online} twice in a row"
+        );
         if !strict {
             return Ok(());
         }
         let recent = now.saturating_sub(NOTIFIED_WITHIN_MS);
         if online {
-            // Each owner in turn may have waited for the user to come back.
+            // Each successive owner may have waited for the user to reconnect.
             let is_change = before.is_some();
             let mut was_connected = self.connected_intervals.iter();
             let was_connected = !is_change
                 || was_connected.any(|(_, until)| until.is_none_or(|until| until >= recent));
             ensure!(
                 was_connected,
-                "I9: called online without a connection: {:?}",
+                "I9: reported online without a connection; connected during {:?}",
                 self.connected_intervals
             );
         } else if before.is_none() {
-            // A new watcher may still be told "offline" of a user who has just come.
+            // A new watcher may still receive "offline" for a user who has just connected.
             let connected_since = self.disconnected_intervals.last().and_then(|(_, until)| *until);
             let settled = self.connected
                 && connected_since.is_some_and(|connected_since| connected_since < recent);
-            ensure!(!settled, "I1: called offline, but there since {connected_since:?}");
+            ensure!(!settled, "I1: reported offline, but connected since {connected_since:?}");
         } else {
             let is_long_enough =
                 |from: u64, until: u64| until.min(now) - from.min(now) >= OFFLINE_AFTER_MS;
@@ -140,24 +143,24 @@ impl TrackedUser {
                 self.disconnected_intervals.iter().chain(&paused).any(justifies_offline);
             ensure!(
                 was_disconnected,
-                "I1: called offline, but was away only {:?}",
+                "I1: reported offline, but disconnected only during {:?}",
                 self.disconnected_intervals
             );
         }
         Ok(())
     }
 
-    /// At the end, the answer to a question and the watcher's last message must be true.
+    /// At the end, the response to a status query and the watcher's last notification must be correct.
     pub(crate) fn check_final(&self, name: &str, online: bool) -> anyhow::Result<()> {
         let expected = self.connected;
         ensure!(
             online == expected,
-            "I1: {name} is told to be online = {online}, but it is {expected}"
+            "I1: {name} is reported as online = {online}, expected {expected}"
         );
         let notified = self.last_notified.filter(|_| self.watcher.is_some());
         ensure!(
             notified.is_none_or(|notified| notified == expected),
-            "I1: who watches {name} was told last that online is {notified:?}, but it is {expected}"
+            "I1: the watcher of {name} last received online = {notified:?}, expected {expected}"
         );
         Ok(())
     }

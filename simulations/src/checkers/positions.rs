@@ -1,5 +1,5 @@
-//! I2: a stream's epoch and offset name one publication for ever, on every node and client. I7: within an
-//! epoch, what one node sent keeps its order.
+//! I2: an epoch and offset of a stream identify one publication forever, on every node and client. I7: within an epoch,
+//! the publications of one node keep their order.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
@@ -8,7 +8,7 @@ use orbweb::protocol::ids::{Incarnation, Position, StreamEpoch};
 
 use crate::cluster::history::{History, Observation};
 
-/// All names that were ever seen, and what they named.
+/// All positions ever observed, and the payload at each.
 #[derive(Default)]
 pub(crate) struct PositionChecker {
     payloads: BTreeMap<Channel, BTreeMap<Position, u64>>,
@@ -25,14 +25,14 @@ impl PositionChecker {
         let before = *entry.or_insert(payload);
         ensure!(
             before == payload,
-            "I2: {position:?} of {channel} named publication {before} and now {payload}"
+            "I2: {position:?} of {channel} was publication {before} and is now {payload}"
         );
         Ok(())
     }
 
-    /// I7: within an epoch, a sender's publications are in the order in which it sent them. Only the first
-    /// name of a publication counts: where lines were merged, it gets a second one behind the rest. `sent_by`
-    /// has the sender of each publication that was sent once.
+    /// I7: within an epoch, a sender's publications are in the order in which it sent them. Only the first position of
+    /// a publication counts: a merge of branches gives it a second one at the end. `sent_by` has the sender of each
+    /// publication that was not retried.
     pub(crate) fn check_order(&self, sent_by: &[Option<Incarnation>]) -> anyhow::Result<()> {
         for (channel, positions) in &self.payloads {
             let mut last: BTreeMap<(StreamEpoch, Incarnation), u64> = BTreeMap::new();
@@ -44,15 +44,15 @@ impl PositionChecker {
                 let before = last.insert((position.epoch, *sender), *payload);
                 ensure!(
                     before < Some(*payload),
-                    "I7: {position:?} of {channel} is {payload} of {sender:?}, behind {before:?}"
+                    "I7: {position:?} of {channel} is {payload} from {sender:?}, but comes after {before:?}"
                 );
             }
         }
         Ok(())
     }
 
-    /// Checks the names of all publications that clients have seen since the last rest, also against earlier
-    /// ones.
+    /// Checks the positions of all publications that clients have received since the last checkpoint, also against
+    /// earlier ones.
     pub(crate) fn check_received(&mut self, history: &History) -> anyhow::Result<()> {
         let positions = history
             .observations
@@ -69,7 +69,7 @@ impl PositionChecker {
     }
 }
 
-/// Checks the names of all publications that clients of whole nodes saw.
+/// Checks the positions of all publications that the clients of whole nodes received.
 pub(crate) fn check_all(history: &History) -> anyhow::Result<()> {
     PositionChecker::default().check_received(history)
 }

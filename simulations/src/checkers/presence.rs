@@ -1,4 +1,4 @@
-//! I8 at the end: presence shows every subscriber and nobody else.
+//! I8 at the end of a run: presence lists every subscriber and nobody else.
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
@@ -15,7 +15,7 @@ pub(crate) fn check(clients: &Clients) -> anyhow::Result<()> {
         let missing: Vec<&ClientId> = subscribed.difference(listed).collect();
         ensure!(
             stale.is_empty() && missing.is_empty(),
-            "I8: presence of {channel}: {stale:?} are shown and gone, {missing:?} are here and not shown"
+            "I8: the presence of {channel} has the stale entries {stale:?} and is missing {missing:?}"
         );
     }
     Ok(())

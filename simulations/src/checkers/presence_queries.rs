@@ -1,5 +1,4 @@
-//! I8 of whole nodes: a client that asks who is in a channel is told the user of every client there, and no
-//! other.
+//! I8 for whole nodes: the response to a presence query lists the user of every client in the channel, and no other.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -22,7 +21,7 @@ pub(crate) fn check(history: &History, setup: &Setup) -> anyhow::Result<()> {
         let expected = expected.get(channel);
         ensure!(
             listed == expected,
-            "I8: client {client} is told that {listed:?} are in {channel}, there are {expected:?}"
+            "I8: client {client} got the presence {listed:?} for {channel}, expected {expected:?}"
         );
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! I5: a node's promise for a slot never decreases, an owner has promised the slot to itself, and only a node
-//! that may serve claims.
+//! I5: a node's promise for a slot never decreases, an owner has promised the slot to itself, and a node claims only
+//! while it may serve.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -7,7 +7,7 @@ use orbweb::ownership::owner::Ownership;
 use orbweb::ownership::serving::Serving;
 use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
 
-/// All promises, read after every event, and since when each was the highest.
+/// The history of all promises, read after every event, each with the time at which it became the highest.
 #[derive(Default)]
 pub(crate) struct PromiseChecker {
     /// By node, then by slot.
@@ -24,7 +24,7 @@ impl PromiseChecker {
     ) -> anyhow::Result<()> {
         ensure!(
             claimed_while.is_none_or(Serving::is_allowed),
-            "I5: {node:?} claims though it may not serve"
+            "I5: {node:?} started a claim though it may not serve"
         );
         let all = self.by_node.entry(node).or_insert_with(|| vec![vec![]; slots.into()]);
         for (slot, history) in (0..slots).map(Slot).zip(all) {
@@ -32,7 +32,7 @@ impl PromiseChecker {
             let before = history.last().map_or(Epoch::NONE, |(_, epoch)| *epoch);
             ensure!(
                 promised >= before,
-                "I5: {node:?} promised {before:?} for {slot:?} and now only {promised:?}"
+                "I5: {node:?} promised {before:?} for {slot:?}, and later the lower {promised:?}"
             );
             ensure!(
                 !ownership.owns(slot) || promised.owner == node,
@@ -45,13 +45,13 @@ impl PromiseChecker {
         Ok(())
     }
 
-    /// The epoch of the last ownership of a slot that a node had.
+    /// The epoch in which a node last owned a slot.
     pub(crate) fn last_owned_epoch(&self, slot: Slot, node: Incarnation) -> Option<Epoch> {
         let own = self.slot_history(slot, node).iter().filter(|(_, epoch)| epoch.owner == node);
         own.map(|(_, epoch)| *epoch).next_back()
     }
 
-    /// The highest promise that a node had given at a time.
+    /// The highest promise that a node had made at `time`.
     pub(crate) fn promised_at(&self, slot: Slot, node: Incarnation, time: u64) -> Epoch {
         let history = self.slot_history(slot, node);
         let until = history.partition_point(|(at, _)| *at <= time);

@@ -1,24 +1,24 @@
-//! I1, I7 and I9 for the events about publications: the operator's backend is told of each that was acknowledged, in the
-//! order of its channel, and of none that nobody sent.
+//! I1, I7 and I9 for webhook events about publications: the backend receives an event for each acknowledged
+//! publication, in channel order, and none for a publication that was never sent.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use orbweb::protocol::channel::Channel;
 
-/// By the end, the backend must know what was acknowledged so long before.
+/// At the end, the backend must have received everything that was acknowledged at least this long before.
 const DELIVERED_WITHIN_MS: u64 = 2_000;
 
-/// The publications to channels of which the backend is told.
+/// The publications to channels that have publication webhooks.
 #[derive(Default)]
 pub(crate) struct PublicationEvents {
     sent: BTreeMap<u64, Channel>,
-    /// When each was acknowledged.
+    /// When each publication was acknowledged.
     acknowledged: BTreeMap<u64, u64>,
-    /// By the ids of the events.
+    /// The received payloads, by event id.
     by_event_id: BTreeMap<String, u64>,
-    /// In the order in which the backend heard of each first.
+    /// The received payloads of each channel, in the order of their first delivery.
     received: BTreeMap<Channel, Vec<u64>>,
-    /// How many events were dropped, by the ids of the events that say so.
+    /// The counts of dropped events, by the id of the event that reports them.
     dropped: BTreeMap<String, u64>,
 }
 
@@ -45,7 +45,7 @@ impl PublicationEvents {
     ) -> anyhow::Result<()> {
         ensure!(
             self.sent.get(&payload) == Some(channel),
-            "I9: event {id} tells of {payload} in {channel}, which nobody published"
+            "I9: event {id} reports {payload} in {channel}, which was never published"
         );
         if self.by_event_id.insert(id.to_owned(), payload).is_some() {
             return Ok(());
@@ -53,13 +53,13 @@ impl PublicationEvents {
         let received = self.received.entry(channel.clone()).or_default();
         ensure!(
             !strict || !received.contains(&payload),
-            "I9: {payload} in {channel} was told again, with the new id {id}"
+            "I9: {payload} in {channel} was delivered again with the new id {id}"
         );
         received.push(payload);
         Ok(())
     }
 
-    /// At the end, each acknowledged publication was told, unless events were dropped.
+    /// At the end, the backend must have received each acknowledged publication, unless events were dropped.
     pub(crate) fn check_all_received(&self, end: u64) -> anyhow::Result<()> {
         let received: BTreeSet<u64> = self.by_event_id.values().copied().collect();
         let due = self.acknowledged.iter().filter(|(_, at)| **at + DELIVERED_WITHIN_MS <= end);
@@ -68,18 +68,18 @@ impl PublicationEvents {
         let dropped: u64 = self.dropped.values().sum();
         ensure!(
             missed.len() as u64 <= dropped,
-            "I1: publications {missed:?} were acknowledged, and the backend was never told; {dropped} dropped"
+            "I1: publications {missed:?} were acknowledged, but never reached the backend; {dropped} events were dropped"
         );
         Ok(())
     }
 
-    /// The channels, with the order in which the backend was told of their publications.
+    /// The channels, each with its payloads in the order in which the backend received them.
     pub(crate) fn received(&self) -> impl Iterator<Item = (&Channel, &Vec<u64>)> {
         self.received.iter()
     }
 }
 
-/// The backend was told in the order of the stream.
+/// Checks that the backend received the publications in stream order.
 pub(crate) fn check_order(
     channel: &Channel,
     received: &[u64],
@@ -89,7 +89,7 @@ pub(crate) fn check_order(
     let indices: Vec<Option<usize>> = received.iter().map(index_of).collect();
     ensure!(
         indices.is_sorted(),
-        "I7: the backend heard {received:?} of {channel}, whose stream is {stream:?}"
+        "I7: the backend received {received:?} of {channel}, whose stream is {stream:?}"
     );
     Ok(())
 }

@@ -1,11 +1,13 @@
-//! Reads are current: an answer has everything that was acknowledged before the question, even while an old
-//! owner doesn't know of the new one.
+//! Reads are never stale: a response contains everything that was acknowledged before the query, even while an old
+//! owner does not know of the new one.
 //!
-//! This always holds if no node is taken for dead before its leases are over. Otherwise a claimant doesn't
-//! wait for leases. It also doesn't ask nodes that it takes for dead by mistake, and these may still confirm
-//! the old owner. Then the old owner may lack what the new one acknowledged, as long as a node confirms it
-//! that promised the slot to no other. The new owner may lack what the old one acknowledged, if it doesn't
-//! reach the nodes that hold it.
+//! This always holds if no node is declared dead before its leases expire. Otherwise a claimant does not wait for
+//! leases. It also does not query nodes that it wrongly considers dead, and these may still confirm the old owner. Two
+//! kinds of stale reads are then allowed:
+//!
+//! - The old owner may miss what the new one acknowledged, as long as it is confirmed by a node that has not promised
+//!   the slot to another.
+//! - The new owner may miss what the old one acknowledged, if it cannot reach those replicas.
 use orbweb::ownership::stream::READ_LEN_MAX;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
@@ -13,12 +15,12 @@ use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
 use super::promises::PromiseChecker;
 use crate::clients::Clients;
 
-/// How many of the last acknowledged publications are looked for: an answer carries no more than 300.
+/// How many of the latest acknowledged publications are checked. A response has at most 300.
 const CHECKED_PUBLICATIONS: usize = 40;
 /// How long an owner relies on a confirmation by another node.
 pub(crate) const LEASE_MS: u64 = 500;
 
-/// A publication that was acknowledged before the question and that the answer lacks.
+/// Finds a publication that was acknowledged before the query and is missing from the response.
 pub(crate) fn find_missing(
     clients: &Clients,
     channel: &Channel,
@@ -26,8 +28,8 @@ pub(crate) fn find_missing(
     response: &[u64],
 ) -> Option<u64> {
     let before = clients.acknowledged.get(channel).map_or(&[][..], |all| &all[..acknowledged]);
-    // The answer has only the end of a long stream. Payloads that were sent again may stand late in it. So
-    // only payloads that are higher than all in its older half must be there.
+    // The response has only the tail of a long stream, and retried payloads may appear late in it. So only payloads
+    // that are higher than all in its older half are required.
     let is_truncated = response.len() == READ_LEN_MAX;
     let oldest = response[response.len() / 2..].iter().max().filter(|_| is_truncated);
     let is_required = |payload: &&u64| oldest.is_none_or(|oldest| *payload > oldest);
@@ -35,8 +37,8 @@ pub(crate) fn find_missing(
     last.find(|payload| !response.contains(payload)).copied()
 }
 
-/// Whether an owner's answer to a question of the time `requested_at` may lack what was acknowledged under another
-/// epoch. `others` are the nodes that lived since then and can have confirmed the owner.
+/// Whether an owner's response to a query sent at `requested_at` may miss what was acknowledged in another epoch.
+/// `others` are the nodes that were alive since then and could have confirmed the owner.
 pub(crate) fn may_be_stale(
     promises: &PromiseChecker,
     (slot, own_epoch, acknowledged_epoch): (Slot, Epoch, Epoch),

@@ -1,6 +1,6 @@
-//! I4: when a change is acknowledged, as many nodes hold it as the acknowledgement says. Nodes that died a
-//! moment ago count. They are as many as the least number that nodes are set to, unless the owner has said that
-//! it serves with fewer.
+//! I4: when a change is acknowledged, it has as many replicas as the acknowledgement states. Nodes that have just died
+//! count. The number is at least the smallest configured replication factor, unless the owner has declared that it
+//! serves with fewer replicas.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -11,26 +11,24 @@ use orbweb::protocol::ids::{Incarnation, Position, Slot};
 use orbweb::protocol::peer::{Change, SlotTail};
 use orbweb::protocol::user::{Stamp, UserChange};
 
-/// Something that is acknowledged.
+/// An acknowledged write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AckedWrite<'a> {
-    /// A publication to a channel. It is found by its data, which no other message has: after a split was
-    /// merged, a node may know it by another position, or even by another operation with the same idempotency
-    /// key.
+    /// A publication to a channel. It is identified by its data, which is unique. After a merge, a node may store it at
+    /// another position, or even under another operation with the same idempotency key.
     Publication(&'a Channel, Position, &'a [u8]),
-    /// A change of the record of the user whose inbox this is, with the stamp of the change if that is known.
-    /// A later change of the same field counts, too. If the change isn't a value, any change of the field
-    /// does.
+    /// A change of the record of the user who owns this inbox, with its stamp if known. A later change of the same
+    /// field also counts. Unless the change sets a value, any change of the field counts.
     Change(&'a Channel, &'a UserChange, Option<Stamp>),
 }
 
-/// The stamps under which values were set, as owners tell their followers. Most values have one. An owner
-/// that was cut off may set again what another owner had set and undone before.
+/// The stamps of attribute writes, as owners replicate them to their followers. Most writes have one stamp. An isolated
+/// owner may reapply a write that another owner had already applied and overwritten.
 #[derive(Default)]
 pub(crate) struct WriteStamps(BTreeMap<(Channel, UserChange), Vec<Stamp>>);
 
 impl WriteStamps {
-    /// Notes the changes that an owner sends.
+    /// Records the changes that an owner replicates.
     pub(crate) fn record(&mut self, tails: &[SlotTail]) {
         for change in tails.iter().flat_map(|tail| &tail.changes) {
             let Change::User { user, stamped, .. } = &**change else { continue };
@@ -43,7 +41,7 @@ impl WriteStamps {
         }
     }
 
-    /// The stamp of a change that this owner acknowledges: its own, or else the first.
+    /// The stamp of a change that this owner acknowledges: its own stamp, or else the earliest.
     pub(crate) fn stamp(
         &self,
         owner: Incarnation,
@@ -55,7 +53,7 @@ impl WriteStamps {
     }
 }
 
-/// The publication at a position, as its owner holds it. None for a channel that isn't checked because its
+/// The publication that the owner stores at a position. `None` for channels that are not checked because their
 /// publications expire.
 pub(crate) fn publication<'a>(
     owner: &'a StateMachine,
@@ -71,7 +69,7 @@ pub(crate) fn publication<'a>(
     })
 }
 
-/// Checks that at least `copies` of these nodes hold something.
+/// Checks that at least `copies` of these nodes store the write.
 pub(crate) fn check(
     nodes: &[(Incarnation, &StateMachine)],
     slot: Slot,
@@ -104,13 +102,13 @@ pub(crate) fn check(
         nodes.iter().filter(|(_, machine)| stores(machine)).map(|(node, _)| *node).collect();
     ensure!(
         replicas.len() >= usize::from(copies),
-        "I4: {copies} nodes are said to hold {write:?}, and {replicas:?} do"
+        "I4: {copies} replicas were acknowledged for {write:?}, but only {replicas:?} store it"
     );
     Ok(())
 }
 
-/// The stamp of a change that was sent to no follower. Only values have one here, because no value is written
-/// twice; and only until later changes have replaced it everywhere.
+/// The stamp of a change that was not sent to any follower. Only attribute writes can be found this way, because their
+/// values are unique, and only until later changes have replaced them on all nodes.
 fn stamp(
     nodes: &[(Incarnation, &StateMachine)],
     slot: Slot,
@@ -123,7 +121,8 @@ fn stamp(
     latest.find(|latest| latest.change == *change).map(|latest| latest.stamp)
 }
 
-/// An owner acknowledges with fewer copies than any node is set to only if it has said that it serves so.
+/// Checks that an owner acknowledges with fewer replicas than any node's replication factor only while it is standalone
+/// or degraded.
 pub(crate) fn check_replica_count(
     owner: Incarnation,
     serving: Option<Serving>,
@@ -132,7 +131,7 @@ pub(crate) fn check_replica_count(
 ) -> anyhow::Result<()> {
     ensure!(
         copies >= required || matches!(serving, Some(Serving::Standalone | Serving::Degraded)),
-        "I4: {owner:?} acknowledges with {copies} of {required} copies while {serving:?}"
+        "I4: {owner:?} acknowledged with {copies} of {required} replicas while {serving:?}"
     );
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! I6: no node drops a copy that is within its time and size. In channels whose streams outlast the run, a
-//! node holds what it once held for as long as it lives. A publication with the same idempotency key is the
-//! same message.
+//! I6: no node drops a publication that is within the history's TTL and size. In channels whose streams outlast the
+//! run, a node keeps everything that it ever stored until it exits. Publications with the same idempotency key count as
+//! one.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
@@ -10,7 +10,7 @@ use orbweb::protocol::ids::{Incarnation, Slot};
 use orbweb::protocol::message::OperationId;
 use orbweb::protocol::time::Millis;
 
-/// The publications that each node held at the last check.
+/// The publications that each node stored at the last check.
 #[derive(Default)]
 pub(crate) struct RetentionChecker {
     stored: BTreeMap<Incarnation, BTreeSet<(Slot, Channel, OperationId)>>,
@@ -43,7 +43,7 @@ impl RetentionChecker {
         };
         let dropped: Vec<_> =
             before.difference(&stored).filter(|one| !has_same_key(one)).take(3).collect();
-        ensure!(dropped.is_empty(), "I6: {node:?} held {dropped:?} and dropped it");
+        ensure!(dropped.is_empty(), "I6: {node:?} stored {dropped:?} and dropped it");
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! I15: with `partition = "majority"`, at most one part of a cluster that was cut apart serves, by what nodes
-//! report of themselves.
+//! I15: with `partition = "majority"`, at most one side of a network partition serves, according to the nodes' own
+//! reports.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
@@ -14,17 +14,17 @@ const DETECTION_MS: u64 = 3_000;
 
 /// The cluster at one moment.
 struct PartitionState {
-    /// For each machine, the least one that it reaches, directly or through others.
+    /// For each machine, the lowest machine that it reaches, directly or through others. This identifies its side.
     sides: Vec<usize>,
-    /// When the parts were last others.
+    /// When the sides last changed.
     since: u64,
     /// The nodes that serve.
     serving: BTreeSet<usize>,
-    /// Nodes whose processes stand still, so that what they report is old.
+    /// Nodes whose processes are paused, so that their reports are stale.
     stopped: BTreeSet<usize>,
 }
 
-/// Goes through what happened to so many machines.
+/// Replays and checks the recorded events of a run with this many machines.
 pub(crate) fn check(marks: &[(u64, RunEvent)], machines: usize) -> anyhow::Result<()> {
     let sides = sides(&Conditions::default(), machines);
     let (serving, stopped) = (BTreeSet::new(), BTreeSet::new());
@@ -45,7 +45,7 @@ impl PartitionState {
         let detected = now > self.since + DETECTION_MS;
         ensure!(
             !detected || serving.len() <= 1,
-            "I15: several parts serve at {now} ms: {serving:?}"
+            "I15: several sides of the partition serve at {now} ms: {serving:?}"
         );
         Ok(())
     }
@@ -115,7 +115,7 @@ mod tests {
             check(&marks, 5).map_err(|error| error.to_string())
         };
         assert_eq!(run(10_000 + DETECTION_MS), Ok(()));
-        let late = run(10_001 + DETECTION_MS).expect_err("two parts serve for too long");
+        let late = run(10_001 + DETECTION_MS).expect_err("two sides serve for too long");
         assert!(late.starts_with("I15: "), "{late}");
     }
 

@@ -1,6 +1,5 @@
-//! I1 for users' records, which outlive connections. The owner's record at the end and every answer to a
-//! later question have each acknowledged change, unless a change that began later undid it. Nothing is there
-//! that nobody asked for.
+//! I1 for user records, which outlive connections. The owner's final record and every later read contain each
+//! acknowledged change, unless a later change overwrote it. They contain nothing that was never written.
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
@@ -9,7 +8,7 @@ use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::user::{RecordField, UserChange};
 
-/// A change: when it was asked for, and when it was acknowledged, if it was.
+/// A change, when it was requested, and when it was acknowledged, if at all.
 #[derive(Clone, Debug)]
 struct Write {
     change: UserChange,
@@ -24,7 +23,7 @@ pub(crate) struct UserWrites {
 }
 
 impl UserWrites {
-    /// Notes that a change is asked for. Returns its number among those of its field.
+    /// Records the start of a write. Returns its index among the writes of its field.
     pub(crate) fn begin(&mut self, user: &Channel, change: UserChange, now: u64) -> usize {
         let writes = self.by_field.entry((user.clone(), change.field())).or_default();
         writes.push(Write { change, started_at: now, acknowledged_at: None });
@@ -43,14 +42,14 @@ impl UserWrites {
         }
     }
 
-    /// Counts everything that was acknowledged since `at` as unknown.
+    /// Treats everything that was acknowledged since `at` as unknown.
     pub(crate) fn unacknowledge_since(&mut self, at: u64) {
         for write in self.by_field.values_mut().flatten() {
             write.acknowledged_at = write.acknowledged_at.filter(|acknowledged| *acknowledged < at);
         }
     }
 
-    /// Checks what a client read of an attribute. It asked at `asked`, and gets the answer now.
+    /// Checks a read of an attribute that was requested at `requested_at` and completes now.
     pub(crate) fn check_read(
         &self,
         user: &Channel,
@@ -60,7 +59,7 @@ impl UserWrites {
     ) -> anyhow::Result<()> {
         let field = RecordField::Attribute(key.into());
         let Some(writes) = self.by_field.get(&(user.clone(), field)) else {
-            ensure!(read.is_none(), "I9: {user} has {key}, which nobody asked for");
+            ensure!(read.is_none(), "I9: {user} has {key}, which was never written");
             return Ok(());
         };
         let before = |write: &&Write| write.acknowledged_at.is_some_and(|at| at < requested_at);
@@ -75,14 +74,13 @@ impl UserWrites {
         let untouched = read.is_none() && !writes.iter().any(|write| before(&write));
         ensure!(
             untouched || writes.iter().filter(matches_read).any(|write| !is_overwritten(write)),
-            "I1: stale read of {key} of {user} asked at {requested_at}: {read:?} of {writes:?}"
+            "I1: stale read of {key} of {user}, requested at {requested_at}: got {read:?} after {writes:?}"
         );
         Ok(())
     }
 
-    /// Checks the owners' records at the end. If two nodes may have owned a slot without knowing of each
-    /// other (`partitioned`), an acknowledged change may have lost to one of the other side, no matter which began
-    /// later.
+    /// Checks the owners' records at the end. If a slot may have had two owners that did not know of each other
+    /// (`partitioned`), an acknowledged change may lose to one from the other side, whichever started later.
     pub(crate) fn check(
         &self,
         nodes: &[(Incarnation, &StateMachine)],
@@ -92,17 +90,17 @@ impl UserWrites {
         for ((user, field), writes) in &self.by_field {
             let slot = user.slot(slots);
             let owner = nodes.iter().find(|(_, machine)| machine.ownership().owns(slot));
-            let (_, machine) = owner.with_context(|| format!("nobody owns {slot:?}"))?;
+            let (_, machine) = owner.with_context(|| format!("{slot:?} has no owner"))?;
             let record = machine.ownership().slot_data(slot).and_then(|data| data.user(user));
             let last = record.and_then(|record| record.last(field)).map(|last| &last.change);
             let acknowledged = writes.iter().filter(|write| write.acknowledged_at.is_some());
             let Some(last) = last else {
                 let lost = acknowledged.last();
-                ensure!(lost.is_none(), "I1: {lost:?} of {user} was acknowledged and is gone");
+                ensure!(lost.is_none(), "I1: {lost:?} of {user} was acknowledged and is lost");
                 continue;
             };
             let candidates: Vec<&Write> = writes.iter().filter(|w| w.change == *last).collect();
-            ensure!(!candidates.is_empty(), "I9: {user} has {last:?}, which nobody asked for");
+            ensure!(!candidates.is_empty(), "I9: {user} has {last:?}, which was never written");
             let is_overwritten = |write: &Write| {
                 let completed_at = write.acknowledged_at.unwrap_or(u64::MAX);
                 acknowledged.clone().any(|later| later.started_at > completed_at)

@@ -1,5 +1,5 @@
-//! I1, I7 and I9 for the events that the operator's backend is told: each at least once, for each user or channel in
-//! order, and none invented. The backend knows an event by its id, and may be told it again.
+//! I1, I7 and I9 for webhook events: the backend receives each event at least once, in order per user or channel, and
+//! no spurious ones. It deduplicates events by id.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -7,28 +7,28 @@ use orbweb::protocol::backend::{BackendEvent, EventKind};
 
 use super::online_status::{NOTIFIED_WITHIN_MS, OFFLINE_AFTER_MS, TrackedUser};
 
-/// All events by their ids.
+/// All events, by id.
 #[derive(Default)]
 pub(crate) struct EventIds(BTreeMap<String, EventKind>);
 
 impl EventIds {
-    /// Checks that no other event has this one's id.
+    /// Checks that no different event has the same id.
     pub(crate) fn check(
         &mut self,
         BackendEvent { id, kind, .. }: &BackendEvent,
     ) -> anyhow::Result<()> {
         let known = self.0.entry(id.clone()).or_insert_with(|| kind.clone());
-        // More may be dropped until it is told again.
+        // The count of dropped events may grow before the event is redelivered.
         let same = known == kind || matches!(kind, EventKind::Dropped { .. });
         ensure!(same, "I2: event {id} is both {known:?} and {kind:?}");
         Ok(())
     }
 }
 
-/// The events that the backend was told of one user or channel.
+/// The events that the backend received for one user or channel.
 #[derive(Default)]
 pub(crate) struct ReceivedEvents {
-    /// By their ids: whether somebody came.
+    /// By event id: whether it reports an arrival (online, occupied) or a departure.
     events: BTreeMap<String, bool>,
     /// Whether earlier events were dropped, so that there may be a gap before the next one.
     has_gap: bool,
@@ -41,8 +41,8 @@ impl ReceivedEvents {
 }
 
 impl TrackedUser {
-    /// Checks an event about this user, or about the channel that only this user visits. It happened at `at`. In a
-    /// `strict` run, no living node is taken for dead.
+    /// Checks an event that occurred at `at`. It is about this user, or about the channel that only this user
+    /// subscribes to. In a `strict` run, no live node is declared dead.
     pub(crate) fn check_event(
         &mut self,
         (id, present): (&str, bool),
@@ -62,11 +62,11 @@ impl TrackedUser {
         }
         ensure!(
             last.as_ref().is_none_or(|(last, _)| **last < *id),
-            "I7: event {id} was told first behind {last:?}"
+            "I7: event {id} was first delivered after {last:?}"
         );
         ensure!(
             has_gap || last.as_ref().is_none_or(|(_, before)| *before != present),
-            "I1: there must be an event between {last:?} and {id}, which say the same"
+            "I1: an event is missing between {last:?} and {id}, which report the same state"
         );
         let is_correct = match present {
             true => self.connected_intervals.iter().any(|(from, until)| {
@@ -79,20 +79,17 @@ impl TrackedUser {
                 },
             ),
         };
-        ensure!(
-            is_correct,
-            "I9: event {id} says that somebody came = {present} at {at}, which is untrue"
-        );
+        ensure!(is_correct, "I9: event {id} wrongly reports present = {present} at {at}");
         Ok(())
     }
 
-    /// At the end, the last event must be true.
+    /// At the end, the last event must match the user's state.
     pub(crate) fn check_last_event(&self, name: &str) -> anyhow::Result<()> {
         let last = self.webhook_events.events.last_key_value().is_some_and(|(_, present)| *present);
         let expected = self.connected;
         ensure!(
             last == expected,
-            "I1: the last event about {name} says {last}, but it is {expected}"
+            "I1: the last event for {name} reports present = {last}, expected {expected}"
         );
         Ok(())
     }

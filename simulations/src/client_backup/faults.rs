@@ -1,4 +1,4 @@
-//! The faults of a run, and what nodes come to see of each other because of them.
+//! Fault injection for the `closings` scenario, and the membership changes that the faults cause.
 use std::net::SocketAddrV4;
 
 use orbweb::gatewayworker::ServingNode;
@@ -8,11 +8,11 @@ use rand::Rng;
 use super::process::Process;
 use super::{BackupWorld, Event, PeerState};
 
-/// A node that stands still for longer is missed by others.
+/// Other nodes mark a node as missing if it pauses for longer than this.
 const MISSING_AFTER_MS: u64 = 900;
-/// Within this time after it goes on, all others can ask it again.
+/// Within this time after a node resumes, all others can reach it again.
 const REDISCOVERY_MS: u64 = 3_000;
-/// A node that others missed for so long may count as dead.
+/// A node that is missing for this long may be declared dead.
 const SUSPECT_AFTER_MS: u64 = 9_000;
 
 impl BackupWorld {
@@ -26,7 +26,7 @@ impl BackupWorld {
         self.schedule((at, peer, true), when, Event::MembershipChange { at, peer, state });
     }
 
-    /// All others come to see something of a node.
+    /// Schedules a membership change about a node on all nodes.
     fn broadcast_peer_state(
         &mut self,
         peer: Incarnation,
@@ -64,7 +64,7 @@ impl BackupWorld {
 
     pub(super) fn kill(&mut self, id: Incarnation) {
         let Some(process) = self.processes.remove(&id) else { return };
-        self.log(format_args!("{id:?} dies"));
+        self.log(format_args!("{id:?} exits"));
         self.checker.mark_dead(id);
         self.outcome.mark("crash", 1);
         let state = if self.rng.random_bool(0.8) { PeerState::Dead } else { PeerState::Missing };
@@ -98,7 +98,7 @@ impl BackupWorld {
         let unreachable_ms = back_at - process.unreachable_since;
         process.paused_until = back_at;
         let node = ServingNode { address: process.address, is_draining: false };
-        self.log(format_args!("{id:?} stands still for {pause_ms} ms"));
+        self.log(format_args!("{id:?} pauses for {pause_ms} ms"));
         self.outcome.mark("pause", 1);
         if pause_ms > MISSING_AFTER_MS {
             self.checker.mark_unreachable(id, back_at + REDISCOVERY_MS);
@@ -117,7 +117,7 @@ impl BackupWorld {
         self.log(format_args!("{id:?} leaves"));
         self.outcome.mark("leave", 1);
         self.broadcast_peer_state(id, self.now, 300, PeerState::Up(node));
-        // It may also die before it has closed all of its clients.
+        // It may also exit before it has closed all of its clients.
         let exit_at = self.now + self.rng.random_range(100..4_000);
         self.schedule((id, id, true), exit_at, Event::Exit(id));
     }

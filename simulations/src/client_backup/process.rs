@@ -1,4 +1,5 @@
-//! A process that serves clients of GatewayWorker: it keeps another one informed, and is the keeper of others.
+//! A simulated process that serves GatewayWorker clients. It reports its clients to a backup node, and is the backup
+//! node of others.
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
@@ -6,49 +7,49 @@ use orbweb::gatewayworker::Cluster;
 use orbweb::gatewayworker::backup::{BackupReport, BackupReporter, BackupStore, ClientBackup};
 use orbweb::protocol::ids::Incarnation;
 
-/// How long a node waits for an answer.
+/// Timeout for a response.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
-/// Pause before a letter that wasn't taken is written anew.
+/// Backoff before a rejected report is sent again.
 const RETRY_BACKOFF_MS: u64 = 100;
 
-/// The content of a letter.
+/// A message between two processes.
 #[derive(Debug, Clone)]
 pub(super) enum Message {
     Report(BackupReport),
-    /// Asks whether the sender may tell of a dead node, with its turn.
+    /// Requests permission to send the close events for a dead node. The number is the sender's turn.
     RequestClose(Incarnation, u64),
-    /// The answer to the letter of that number.
+    /// The response to the packet with this number.
     Response(u64, bool),
 }
 
-/// A report that waits for its answer.
+/// A report that waits for its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PendingReport {
     pub(super) number: u64,
     pub(super) to: Incarnation,
     pub(super) sent_at: u64,
-    /// Whether the receiver then knows all clients.
+    /// Whether the receiver has all clients after this report.
     pub(super) is_complete: bool,
 }
 
-/// See the module.
+/// A process with the production backup reporter and backup store.
 pub(super) struct Process {
     pub(super) id: Incarnation,
     pub(super) address: SocketAddrV4,
     pub(super) clients: BTreeMap<u32, ClientBackup>,
     pub(super) reporter: BackupReporter,
     pub(super) backups: BackupStore,
-    /// The nodes as it sees them.
+    /// Its view of the cluster.
     pub(super) view: Cluster,
-    /// Until then it is paused.
+    /// It is paused until this time.
     pub(super) paused_until: u64,
-    /// When the pause began. Between two pauses, others may not have heard of it.
+    /// When it became unreachable. Other nodes may not have seen it between two consecutive pauses.
     pub(super) unreachable_since: u64,
     pub(super) is_leaving: bool,
-    /// The report that is on its way. There is only one at a time.
+    /// The report in flight. There is at most one.
     pub(super) pending_report: Option<PendingReport>,
     next_report_at: u64,
-    /// Nodes that were asked, each about a dead one, by the number of the letter.
+    /// Pending permission requests by packet number: the queried node and the dead node.
     pub(super) pending_requests: BTreeMap<u64, (Incarnation, Incarnation)>,
 }
 
@@ -70,7 +71,7 @@ impl Process {
         }
     }
 
-    /// The next report, if it is time for one.
+    /// The next report, if one is due.
     pub(super) fn next_report(&mut self, now: u64) -> Option<(Incarnation, BackupReport)> {
         if let Some(timed_out) =
             self.pending_report.take_if(|sent| now >= sent.sent_at + RESPONSE_TIMEOUT_MS)
@@ -90,7 +91,8 @@ impl Process {
         self.next_report_at = now + RETRY_BACKOFF_MS;
     }
 
-    /// Takes an answer. Returns the node that now knows all clients, as they were at that time.
+    /// Handles a response. If it completes a backup, returns the backup node and the time up to which the backup is
+    /// complete.
     pub(super) fn handle_response(
         &mut self,
         number: u64,

@@ -1,5 +1,5 @@
-//! A virtual client. It speaks the client protocol to any node that lets it in, publishes at its pace, keeps
-//! its positions as the SDKs do, and comes back with them when a connection ends.
+//! A virtual client. It connects to any available node and publishes at a steady rate. Like the SDKs, it tracks its
+//! stream positions and recovers from them after a reconnect.
 mod connection;
 mod replies;
 
@@ -20,39 +20,39 @@ use super::trace::Trace;
 use super::websocket::WebSocketClient;
 use connection::Connection;
 
-/// The time between two attempts to connect, as SDKs do at first; also if there is no node to connect to.
+/// The delay between connection attempts, like the initial backoff of the SDKs. It also applies if no node is
+/// available.
 const RECONNECT_MS: (u64, u64) = (100, 1_000);
 
-/// How long SDKs wait for a connection.
+/// The connect timeout of the SDKs.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The work of clients beside listening.
+/// What clients do besides receiving publications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Activity {
     Publish,
     Idle,
-    /// They ask for presence in their channels and for their attributes, once for each number.
+    /// Query the presence of their channels and their attributes, once for each round number.
     Query(u64),
 }
 
-/// The SDK that a client behaves like. JavaScript's learns new epochs from publications; others subscribe
-/// again.
+/// The SDK that a client imitates. The JavaScript SDK learns new epochs from publications; the others resubscribe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sdk {
     JavaScript,
     Other,
 }
 
-/// See the module.
+/// A virtual client that reaches the nodes through `D`.
 pub(crate) struct Client<D> {
     pub(crate) number: history::ClientId,
     pub(crate) sdk: Sdk,
-    /// The token that proves which user it belongs to.
+    /// The connection token that authenticates its user.
     pub(crate) token: Option<String>,
     pub(crate) channels: Vec<Channel>,
     /// The node to which it connects first.
     pub(crate) first_node: Option<usize>,
-    /// The average time between two publications.
+    /// The mean interval between publications.
     pub(crate) publish_interval: Duration,
     /// Bytes added to the payload of each publication.
     pub(crate) padding: usize,
@@ -60,9 +60,9 @@ pub(crate) struct Client<D> {
     pub(crate) sets_attribute: bool,
     pub(crate) endpoints: D,
     pub(crate) activity: watch::Receiver<Activity>,
-    /// The clients that neither read nor send for now.
+    /// The clients that currently neither read nor send.
     pub(crate) stalled_clients: watch::Receiver<BTreeSet<history::ClientId>>,
-    /// The nodes that stand still: nothing comes from them.
+    /// The paused nodes. A client reads nothing from them.
     pub(crate) paused_nodes: watch::Receiver<BTreeSet<usize>>,
     pub(crate) history: history::SharedHistory,
     pub(crate) trace: Trace,
@@ -78,14 +78,17 @@ impl<D: Endpoints> Client<D> {
             let preferred = self.first_node.filter(|_| number == 0);
             if let Some(node) = self.endpoints.choose(preferred, &mut self.rng) {
                 let reason = self.connect(node, number).await;
-                self.trace.log(format_args!("client {} left node {node}: {reason}", self.number));
+                self.trace.log(format_args!(
+                    "client {} disconnected from node {node}: {reason}",
+                    self.number
+                ));
             }
             let (min, max) = RECONNECT_MS;
             sleep(Duration::from_millis(self.rng.random_range(min..=max))).await;
         }
     }
 
-    /// One connection, from its beginning to its end. Returns why it ended.
+    /// Runs one connection until it closes. Returns the close reason.
     async fn connect(&mut self, node: usize, number: u32) -> String {
         let from = SocketAddr::from(([10, 1, 0, self.number as u8], 10_000 + number as u16));
         let (socket, severed) = match self.endpoints.dial(node, from).await {
@@ -94,17 +97,17 @@ impl<D: Endpoints> Client<D> {
         };
         let handshake = tokio::select! {
             biased;
-            () = severed.cancelled() => return "it was cut off".to_owned(),
+            () = severed.cancelled() => return "the connection was severed".to_owned(),
             handshake = timeout(CONNECT_TIMEOUT, Self::handshake(socket, node, self.paused_nodes.clone())) => handshake,
         };
-        let Ok(handshake) = handshake else { return "no handshake in time".to_owned() };
+        let Ok(handshake) = handshake else { return "the handshake timed out".to_owned() };
         match handshake {
             Ok(websocket) => Connection::new(self, websocket, (node, number)).run(severed).await,
             Err(error) => format!("{error:#}"),
         }
     }
 
-    /// The handshake. It waits while the node stands still.
+    /// Performs the WebSocket handshake. Waits while the node is paused.
     async fn handshake(
         socket: D::Socket,
         node: usize,

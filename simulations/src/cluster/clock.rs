@@ -1,5 +1,5 @@
-//! The clocks that nodes are started with. They show the runtime's paused clock, but those of a machine may
-//! run at another rate and be off.
+//! The simulated clocks of nodes. They follow the runtime's paused clock, but each machine can have its own drift and
+//! offset.
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -8,19 +8,19 @@ use orbweb::node::Clocks;
 use orbweb::protocol::time::Millis;
 use tokio::time::Instant;
 
-/// How many clocks there are: fifteen machines have their own, and all others share the last one.
+/// The number of clocks. Fifteen machines have their own, and all others share the last one.
 pub(crate) const MACHINES: usize = 16;
-/// How long the machine has run when a run begins.
+/// The uptime of each machine at the start of a run.
 const UPTIME: Duration = Duration::from_secs(3_600);
-/// When a run begins, since 1970.
+/// The Unix time at the start of a run.
 const START_UNIX_TIME: Duration = Duration::from_secs(1_800_000_000);
 
 static STARTED_AT: OnceLock<Instant> = OnceLock::new();
-/// For each machine: by how many per mille its monotonic clock is fast.
+/// The drift of each machine's monotonic clock, in parts per thousand.
 static DRIFT_PER_MILLE: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
-/// For each machine: how many milliseconds its wall clock is ahead.
+/// The offset of each machine's wall clock, in milliseconds.
 static WALL_OFFSET_MS: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
-/// Clocks are plain functions, so each machine has its own.
+/// Clocks are function pointers and can't capture state, so each machine has its own functions.
 static CLOCKS: [Clocks; MACHINES] = [
     machine_clocks::<0>(),
     machine_clocks::<1>(),
@@ -40,12 +40,12 @@ static CLOCKS: [Clocks; MACHINES] = [
     machine_clocks::<15>(),
 ];
 
-/// Virtual time since the run began. The first call, on the run's runtime, begins it.
+/// The virtual time since the start of the run. The first call marks the start, and must be made on the run's runtime.
 pub(crate) fn elapsed() -> Duration {
     STARTED_AT.get_or_init(Instant::now).elapsed()
 }
 
-/// The same in milliseconds; virtual time is no finer.
+/// [`elapsed`] in milliseconds, the resolution of virtual time.
 pub(crate) fn now_ms() -> u64 {
     elapsed().as_millis() as u64
 }
@@ -55,13 +55,13 @@ pub(crate) fn clocks(machine: usize) -> Clocks {
     CLOCKS[machine.min(MACHINES - 1)]
 }
 
-/// Makes a machine's monotonic clock fast by so many per mille, slow if negative. Only before the machine
-/// runs anything, because such a clock doesn't jump.
+/// Sets the drift of a machine's monotonic clock in parts per thousand; a negative drift makes it slow. Call it before
+/// anything runs on the machine, because a monotonic clock must not jump.
 pub(crate) fn set_drift(machine: usize, drift_per_mille: i64) {
     DRIFT_PER_MILLE[machine].store(drift_per_mille, Ordering::Relaxed);
 }
 
-/// Sets a machine's wall clock so many milliseconds ahead, behind if negative.
+/// Sets the offset of a machine's wall clock; a negative offset puts it behind.
 pub(crate) fn set_wall_offset(machine: usize, offset_ms: i64) {
     WALL_OFFSET_MS[machine].store(offset_ms, Ordering::Relaxed);
 }

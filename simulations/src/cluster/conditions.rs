@@ -1,22 +1,23 @@
-//! The fate of datagrams: the weather, which is the same everywhere, and the faults of single links and
-//! machines. Plain data, which the network follows.
+//! Network conditions: latency, loss, duplication and reordering on all links, plus the faults of single links and
+//! machines. This is plain data that the virtual network applies.
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Faults that may hit any datagram.
+/// Impairments that apply to every datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NetworkQuality {
-    /// The shortest and the longest time on the way, in milliseconds; at least 1.
+    /// The minimum and maximum latency, in milliseconds; at least 1.
     pub(crate) latency_ms: (u64, u64),
-    /// Datagrams lost, in 10,000.
+    /// The loss rate, per 10,000 datagrams.
     pub(crate) loss: u32,
-    /// Datagrams that arrive twice, in 10,000.
+    /// The duplication rate, per 10,000 datagrams.
     pub(crate) duplication: u32,
-    /// Datagrams that don't wait for earlier ones, in 10,000. They take up to three times as long.
+    /// The reordering rate, per 10,000 datagrams. A reordered datagram doesn't wait for earlier ones, and takes up to
+    /// three times as long.
     pub(crate) reordering: u32,
 }
 
 impl NetworkQuality {
-    /// The worse of both, in each respect.
+    /// Combines two qualities, taking the worse value of each field.
     pub(crate) fn worst_of(self, other: Self) -> Self {
         let ((min, max), (other_min, other_max)) = (self.latency_ms, other.latency_ms);
         Self {
@@ -28,35 +29,35 @@ impl NetworkQuality {
     }
 }
 
-/// From one node's machine to another's, by their numbers.
+/// One direction of a link: the numbers of the source and the destination machine.
 pub(crate) type DirectedLink = (usize, usize);
 
-/// See the module.
+/// The current state of the network.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Conditions {
     pub(crate) quality: NetworkQuality,
-    /// The ways on which everything is lost.
+    /// The links that drop all datagrams.
     pub(crate) blocked: BTreeSet<DirectedLink>,
-    /// The ways that take longer, and by how many milliseconds.
+    /// The additional latency of slow links, in milliseconds.
     pub(crate) extra_latency_ms: BTreeMap<DirectedLink, u64>,
-    /// Machines whose sockets stand still. Datagrams to and from them wait, as long as there is room.
+    /// Machines whose sockets are stalled. Datagrams to and from them are queued until the buffer is full.
     pub(crate) stalled: BTreeSet<usize>,
-    /// Machines whose processes are stopped. Datagrams to them wait, as long as there is room.
+    /// Machines whose processes are paused. Datagrams to them are queued until the buffer is full.
     pub(crate) paused: BTreeSet<usize>,
 }
 
 impl Conditions {
-    /// Only the weather, without faults.
+    /// Conditions with the given quality and no faults.
     pub(crate) fn without_faults(quality: NetworkQuality) -> Self {
         Self { quality, ..Self::default() }
     }
 
-    /// Cuts the link between two nodes.
+    /// Blocks the link between two nodes in both directions.
     pub(crate) fn block_link(&mut self, one: usize, other: usize) {
         self.blocked.extend([(one, other), (other, one)]);
     }
 
-    /// Makes datagrams between two nodes take so much longer.
+    /// Adds latency to the link between two nodes in both directions.
     pub(crate) fn slow_link(&mut self, one: usize, other: usize, extra_ms: u64) {
         for link in [(one, other), (other, one)] {
             let current = self.extra_latency_ms.entry(link).or_default();
@@ -64,7 +65,7 @@ impl Conditions {
         }
     }
 
-    /// Cuts a part off from all others.
+    /// Partitions a set of nodes from all others.
     pub(crate) fn partition(&mut self, side: &[usize], machines: usize, direction: Direction) {
         for other in (0..machines).filter(|node| !side.contains(node)) {
             for inside in side.iter().copied() {
@@ -79,14 +80,14 @@ impl Conditions {
     }
 }
 
-/// Which datagrams between a part of the cluster and the rest are lost.
+/// Which traffic between one side of a partition and the other nodes is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Direction {
-    /// All.
+    /// Traffic in both directions.
     Both,
-    /// Those to the part.
+    /// Traffic to that side.
     Inbound,
-    /// Those from it.
+    /// Traffic from that side.
     Outbound,
 }
 

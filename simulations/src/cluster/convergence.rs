@@ -1,5 +1,5 @@
-//! Waits until a cluster is well: all nodes are ready, all agree, and everything is delivered. Each wait has
-//! an end, and what is still missing then is the failure.
+//! Waits until a cluster has converged: all nodes are ready and agree, and all publications are delivered. Each wait
+//! has a deadline, and fails with the condition that is still unmet.
 use std::fmt;
 use std::time::Duration;
 
@@ -14,24 +14,23 @@ use crate::checkers::{agreement, attributes, delivery, presence_queries};
 
 /// How long a cluster may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// Ten gossip intervals and 5 s: I8.
+/// The bound of I8: ten gossip intervals plus 5 s.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long it may take until everything has reached the clients. Their last attempt to connect or subscribe
-/// may fail late and be repeated.
+/// How long it may take until all publications have reached the clients. A client's last attempt to connect or
+/// subscribe may fail late and need a retry.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long presence may show a client that is gone: until the ping after its last sign of life is
-/// unanswered. Also how long it may miss a client that is there.
+/// How long presence may list a disconnected client: until the first ping after its last activity times out. Presence
+/// may also omit a connected client for this long.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long clients take to ask for presence and get the answer.
+/// The time that clients get to query presence and receive the reply.
 const QUERY_DELAY: Duration = Duration::from_millis(500);
-/// The notes for when that is so.
-pub(crate) const READY_NOTE: &str = "all are ready";
-pub(crate) const AGREEMENT_NOTE: &str = "all agree";
-/// The time between two looks.
+/// The notes that are logged when the cluster becomes ready and when it agrees.
+pub(crate) const READY_NOTE: &str = "all nodes are ready";
+pub(crate) const AGREEMENT_NOTE: &str = "all nodes agree";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Waits until every running node says that it is ready for clients, and all agree.
+    /// Waits until all running nodes report that they are ready, and agree.
     pub(crate) async fn wait_until_ready(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
@@ -60,13 +59,12 @@ impl Cluster {
         self.event_log.record(RunEvent::Note(note.to_string()));
     }
 
-    /// Waits until all nodes agree after the faults. Clients may go on publishing.
+    /// Waits until all nodes agree after the faults. Clients may keep publishing.
     pub(crate) async fn wait_for_agreement(&self) -> anyhow::Result<()> {
         self.poll_agreement(false).await
     }
 
-    /// Asks the nodes twice, because what they report of their slots may be older than what they report of
-    /// their views.
+    /// Checks twice, because the slot counts in a node's report may lag behind its view.
     async fn check_agreement(&self, quiescent: bool) -> anyhow::Result<()> {
         agreement::check(self, quiescent).await?;
         sleep(STATUS_LAG).await;
@@ -87,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Stops the clients from publishing, and waits until all have what they were promised.
+    /// Stops publishing, and waits until the clients have received everything that is guaranteed.
     pub(crate) async fn quiesce(&self) -> anyhow::Result<()> {
         self.wait_for_agreement().await?;
         self.set_client_activity(Activity::Idle);
@@ -100,14 +98,13 @@ impl Cluster {
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
-        // Anything that comes now is a repetition.
+        // Anything that arrives during this wait is a duplicate.
         sleep(Duration::from_secs(1)).await;
         self.poll_agreement(true).await?;
         self.wait_for_presence().await
     }
 
-    /// Waits until presence shows every client where it is, and no other, and attributes have their last
-    /// values.
+    /// Waits until presence lists exactly the subscribed clients, and all attributes have their final values.
     async fn wait_for_presence(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + PRESENCE_TIMEOUT;
         for round in 1.. {

@@ -1,5 +1,5 @@
-//! The disks of machines, in memory. A sync takes a while, and a power loss may undo what isn't synced by then. While a
-//! machine is off, its disk may be harmed.
+//! The in-memory disks of the machines. A sync takes time, and a power loss may discard unsynced writes. A disk can be
+//! damaged while its machine is off.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -15,15 +15,15 @@ use tokio::time::sleep;
 
 use crate::disk::{Disk, Fault};
 
-/// How many milliseconds a sync takes.
+/// The duration of a sync, in milliseconds.
 const SYNC_MS: RangeInclusive<u64> = 1..=10;
 
-/// Something that happens to a disk while its machine is off.
+/// Damage to a disk while its machine is off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DiskDamage {
-    /// There is a new disk in its place.
+    /// The disk is replaced with an empty one.
     Lost,
-    /// Some of its bits change.
+    /// Some of its bits flip.
     BitFlips,
     /// It is restored from the last backup.
     StaleBackup,
@@ -37,16 +37,15 @@ impl fmt::Display for DiskDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lost => "loses its disk",
-            Self::BitFlips => "loses bits of its disk",
-            Self::StaleBackup => "gets back an old disk",
+            Self::BitFlips => "has bit flips on its disk",
+            Self::StaleBackup => "has its disk restored from a stale backup",
         })
     }
 }
 
-/// See the module.
+/// The disks of all machines, and their backups.
 #[derive(Debug)]
 pub(super) struct Disks {
-    /// By machine.
     by_machine: BTreeMap<usize, Disk>,
     backups: BTreeMap<usize, Disk>,
     rng: StdRng,
@@ -58,13 +57,13 @@ impl Disks {
         Self { by_machine, backups, rng: StdRng::seed_from_u64(seed ^ 0xd15c) }
     }
 
-    /// The disk of a machine, for a process that starts there.
+    /// Attaches a machine's disk to a process that starts on it.
     pub(super) fn attach(&mut self, machine: usize) -> Arc<dyn Storage> {
         let disk = self.by_machine.entry(machine).or_default().clone();
         Arc::new(AttachedDisk { disk, rng: Mutex::new(StdRng::seed_from_u64(self.rng.random())) })
     }
 
-    /// A machine loses its power. What its process writes from now on goes nowhere.
+    /// Simulates a power loss. Later writes of the machine's old process are discarded.
     pub(super) fn lose_power(&mut self, machine: usize) {
         if let Some(disk) = self.by_machine.get_mut(&machine) {
             *disk = disk.snapshot();
@@ -78,7 +77,7 @@ impl Disks {
             self.by_machine.iter().map(|(machine, disk)| (*machine, disk.snapshot())).collect();
     }
 
-    /// Harms the disk of a machine that is off.
+    /// Damages the disk of a machine that is off.
     pub(super) fn damage(&mut self, machine: usize, damage: DiskDamage) {
         match (damage, self.by_machine.get(&machine), self.backups.get(&machine)) {
             (DiskDamage::BitFlips, Some(disk), _) => disk.flip_bit(&mut self.rng),
@@ -91,13 +90,13 @@ impl Disks {
         }
     }
 
-    /// Gives the disk of a machine a fault, or mends it.
+    /// Sets or clears the fault of a machine's disk.
     pub(super) fn set_fault(&mut self, machine: usize, fault: Option<Fault>) {
         self.by_machine.entry(machine).or_default().set_fault(fault);
     }
 }
 
-/// A disk as a process sees it.
+/// A disk that is attached to a process.
 #[derive(Debug)]
 struct AttachedDisk {
     disk: Disk,

@@ -1,5 +1,5 @@
-//! The doors by which clients reach the nodes, and those of nodes in memory. When one in memory is shut, all
-//! connections through it end without a word, as those of a machine do that loses its power.
+//! The endpoints at which clients reach the nodes, and their in-memory implementation. Closing an in-memory endpoint
+//! drops all its connections without a close frame, as a power loss does.
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
@@ -13,25 +13,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::websocket::WebSocketClient;
 
-/// Bytes that a client's socket holds in each direction, as a kernel would.
+/// The buffer size of a client socket in each direction, similar to a kernel's.
 const SOCKET_BUFFER_BYTES: usize = 256 * 1024;
 
-/// The doors by which clients reach the nodes.
+/// The client endpoints of all nodes.
 pub(crate) trait Endpoints: Clone + 'static {
-    /// The client's end of a connection.
+    /// The client side of a connection.
     type Socket: Socket;
 
-    /// A node with an open door: `preferred` if its door is open, or else any.
+    /// Chooses a node with an open endpoint: `preferred` if possible, otherwise a random one.
     fn choose(&self, preferred: Option<usize>, rng: &mut StdRng) -> Option<usize>;
 
-    /// Connects to a node. The token says when the connection is cut.
+    /// Connects to a node. The token is cancelled when the connection is severed.
     async fn dial(
         &self,
         node: usize,
         from: SocketAddr,
     ) -> io::Result<(Self::Socket, CancellationToken)>;
 
-    /// Called when a client leaves a connection that was cut.
+    /// Takes over a severed connection that the client no longer uses.
     fn abandon(&self, websocket: WebSocketClient<Self::Socket>);
 }
 
@@ -39,25 +39,25 @@ pub(crate) trait Endpoints: Clone + 'static {
 struct Endpoint {
     dialer: MemoryDialer,
     closed: CancellationToken,
-    /// Cuts the connections that came through this door so far.
+    /// Severs the connections that were made through this endpoint so far.
     severed: CancellationToken,
 }
 
-/// The doors by number of the node. All clients share them.
+/// In-memory endpoints, by node number. All clients share them.
 #[derive(Clone, Default)]
 pub(super) struct MemoryEndpoints(Rc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     endpoints: RefCell<Vec<Option<Endpoint>>>,
-    /// Whether nodes aren't told that a connection was cut.
+    /// Whether severed connections stay half-open, so that nodes don't notice.
     half_open: Cell<bool>,
     /// Connections that clients no longer read and haven't closed.
     abandoned: RefCell<Vec<WebSocketClient<MemorySocket>>>,
 }
 
 impl MemoryEndpoints {
-    /// Opens a door. The returned token says when it is shut.
+    /// Opens a node's endpoint. The returned token is cancelled when the endpoint is closed.
     pub(super) fn open(&self, node: usize, dialer: MemoryDialer) -> CancellationToken {
         let mut endpoints = self.0.endpoints.borrow_mut();
         let len = endpoints.len().max(node + 1);
@@ -74,7 +74,7 @@ impl MemoryEndpoints {
         }
     }
 
-    /// Cuts all connections; the doors stay open.
+    /// Severs all connections. The endpoints stay open.
     pub(super) fn sever_connections(&self, half_open: bool) {
         self.0.half_open.set(half_open);
         for endpoint in self.0.endpoints.borrow_mut().iter_mut().flatten() {
@@ -110,7 +110,7 @@ impl Endpoints for MemoryEndpoints {
     }
 }
 
-/// One of the open doors, `preferred` if that is among them.
+/// Chooses one of the `open` nodes: `preferred` if it is among them, otherwise a random one.
 pub(crate) fn choose_node(
     open: &[usize],
     preferred: Option<usize>,

@@ -1,5 +1,5 @@
-//! The story of the nodes of a run. The report is drawn from it. Every run keeps it, so that a
-//! run with a report is the same as one without.
+//! The log of node and network events from which the report is rendered. Every run records it, so that requesting a
+//! report doesn't change the run.
 use std::cell::{Ref, RefCell};
 use std::fmt;
 use std::rc::Rc;
@@ -16,17 +16,17 @@ use super::conditions::Conditions;
 use super::trace::Trace;
 use super::{Nodes, setup};
 
-/// The time between two looks at what a node reports of itself.
+/// How often a node's status is polled.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A node's report on itself, in short.
+/// A summary of a node's status report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Health {
     pub(crate) state: NodeState,
     pub(crate) serving: ServingState,
     /// How many slots it should own and doesn't yet.
     pub(crate) claiming: u32,
-    /// How many slots it owns with too few copies.
+    /// How many of its slots are under-replicated.
     pub(crate) under_replicated: u32,
 }
 
@@ -41,25 +41,25 @@ impl From<&NodeReport> for Health {
     }
 }
 
-/// Something that happened.
+/// An event of a run.
 #[derive(Clone, Debug)]
 pub(crate) enum RunEvent {
     Started(usize),
-    /// Its machine lost its power.
+    /// The node's machine lost power.
     Killed(usize),
     Draining(usize),
     Left(usize),
-    /// The node reports something new of itself.
+    /// The node's status changed.
     Status(usize, Health),
-    /// The node owns other slots than before.
+    /// The node's set of slots changed.
     Owns(usize, Vec<SlotRange>),
-    /// The network changed.
+    /// The network conditions changed.
     Conditions(Conditions),
     ClientsSevered,
-    /// A step of a plan, by number.
+    /// A step of the plan started: its number and description.
     StepStarted(usize, String),
     StepFinished(usize),
-    /// A note for people.
+    /// A free-text note.
     Note(String),
 }
 
@@ -67,15 +67,15 @@ impl fmt::Display for RunEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Started(node) => write!(f, "{} started", setup::node_name(*node)),
-            Self::Killed(node) => write!(f, "{} lost its power", setup::node_name(*node)),
-            Self::Draining(node) => write!(f, "{} leaves", setup::node_name(*node)),
+            Self::Killed(node) => write!(f, "{} lost power", setup::node_name(*node)),
+            Self::Draining(node) => write!(f, "{} is draining", setup::node_name(*node)),
             Self::Left(node) => write!(f, "{} left", setup::node_name(*node)),
             Self::Status(node, health) => {
                 let Health { state, serving, claiming, under_replicated } = health;
                 let node = setup::node_name(*node);
                 write!(
                     f,
-                    "{node} is {state}, serves {serving:?}, claims {claiming}, lacks copies of {under_replicated}"
+                    "{node} is {state}, serving {serving:?}, claiming {claiming}, under-replicated {under_replicated}"
                 )
             }
             Self::Owns(node, ranges) => {
@@ -89,18 +89,21 @@ impl fmt::Display for RunEvent {
                 stalled,
                 paused,
             }) => {
-                write!(f, "{quality:?}, cut: {blocked:?}, slow: {slow:?}, still: {stalled:?}, ")?;
-                write!(f, "stopped: {paused:?}")
+                write!(
+                    f,
+                    "{quality:?}, blocked: {blocked:?}, slow: {slow:?}, stalled: {stalled:?}, "
+                )?;
+                write!(f, "paused: {paused:?}")
             }
-            Self::ClientsSevered => f.write_str("all clients are cut off"),
+            Self::ClientsSevered => f.write_str("all client connections severed"),
             Self::StepStarted(step, description) => write!(f, "step {step}: {description}"),
-            Self::StepFinished(step) => write!(f, "step {step} is over"),
+            Self::StepFinished(step) => write!(f, "step {step} finished"),
             Self::Note(note) => f.write_str(note),
         }
     }
 }
 
-/// Each mark with its millisecond, in order. All parts of a run share it.
+/// The events of a run in order, each with its time in milliseconds. Clones share the log.
 #[derive(Clone, Default)]
 pub(crate) struct EventLog(Rc<RefCell<Vec<(u64, RunEvent)>>>);
 
@@ -114,8 +117,7 @@ impl EventLog {
     }
 }
 
-/// Notes what a node reports of itself, and which slots it owns, whenever that changes, until the node is
-/// gone.
+/// Logs every change of a node's status and owned slots, until the node stops.
 pub(super) async fn watch(
     (node, nodes): (usize, Nodes),
     context: Arc<dyn NodeContext>,
@@ -126,7 +128,7 @@ pub(super) async fn watch(
     while closed.run_until_cancelled(sleep(WATCH_INTERVAL)).await.is_some() {
         let report = context.report();
         let status = format!(
-            "node {} is {}, serves {:?}, owns {}, claims {}, lacks copies of {}, has {} links, view {}",
+            "node {} is {}, serving {:?}, owns {}, claiming {}, under-replicated {}, has {} links, view {}",
             setup::node_name(node),
             report.state,
             report.serving,
@@ -141,7 +143,7 @@ pub(super) async fn watch(
             event_log.record(RunEvent::Status(node, Health::from(&report)));
             last_status = status;
         }
-        // A leaving node is no longer in `nodes`. It owns its slots until others do.
+        // A draining node is no longer in `nodes`. It owns its slots until others take them over.
         let owned = nodes.borrow().get(&node).map(orbweb::node::Node::owned_slots);
         if let Some(owned) = owned.filter(|owned| *owned != last_owned) {
             event_log.record(RunEvent::Owns(node, owned.clone()));

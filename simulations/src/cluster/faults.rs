@@ -1,4 +1,4 @@
-//! The faults that scenarios cause in the network, the clocks and the clients' connections.
+//! Fault injection for scenarios: the network, clocks, disks, processes and client connections.
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -15,35 +15,35 @@ use super::setup::node_name;
 use super::{Cluster, clock};
 use crate::disk::Fault;
 
-/// By how many per mille a machine's monotonic clock may be off.
+/// The maximum drift of a monotonic clock, in parts per thousand.
 const DRIFT_PER_MILLE_MAX: i64 = 100;
-/// Milliseconds by which a wall clock may be off.
+/// The maximum offset of a wall clock, in milliseconds.
 const WALL_OFFSET_MS_MAX: i64 = 3_600_000;
 
 impl Cluster {
-    /// Cuts all connections of clients at once. If they are `half_open`, nodes aren't told.
+    /// Severs all client connections at once. With `half_open`, the nodes don't notice.
     pub(crate) fn sever_clients(&self, half_open: bool) {
         self.endpoints.sever_connections(half_open);
-        self.trace.log(format_args!("all clients are cut off, half open: {half_open}"));
+        self.trace.log(format_args!("all client connections severed, half-open: {half_open}"));
         self.event_log.record(RunEvent::ClientsSevered);
     }
 
-    /// Lets some clients stand still: they neither read nor send any more, and keep their connections.
+    /// Stalls some clients: they stop reading and sending, but keep their connections.
     pub(crate) fn stall_clients(&mut self) {
         let mut clients: Vec<usize> = (0..self.setup.clients).collect();
         clients.shuffle(&mut self.rng);
         clients.truncate(self.rng.random_range(1..=self.setup.clients / 2));
-        self.trace.log(format_args!("{clients:?} stand still"));
+        self.trace.log(format_args!("clients {clients:?} stalled"));
         self.stalled_clients.send_replace(clients.into_iter().collect());
     }
 
-    /// Lets all clients go on.
+    /// Resumes all stalled clients.
     pub(crate) fn resume_clients(&self) {
-        self.trace.log("all clients go on");
+        self.trace.log("all clients resumed");
         self.stalled_clients.send_replace(BTreeSet::new());
     }
 
-    /// Gives each machine clocks of its own, before anything runs on it.
+    /// Gives each machine a random clock drift and offset. Must be called before any node starts.
     pub(super) fn skew_clocks(&mut self) {
         for machine in 0..clock::MACHINES {
             clock::set_drift(
@@ -54,49 +54,54 @@ impl Cluster {
         }
     }
 
-    /// Sets a machine's wall clock anew.
+    /// Gives a machine's wall clock a new random offset.
     pub(crate) fn randomize_wall_clock(&mut self, machine: usize) {
         let offset_ms = self.rng.random_range(-WALL_OFFSET_MS_MAX..=WALL_OFFSET_MS_MAX);
         clock::set_wall_offset(machine, offset_ms);
         self.trace
-            .log(format_args!("by the clock of {} it is {offset_ms} ms later", node_name(machine)));
+            .log(format_args!("the clock of {} is offset by {offset_ms} ms", node_name(machine)));
     }
 
-    /// Stops a node's process.
+    /// Pauses a node's process.
     pub(crate) fn pause(&self, node: usize) {
         self.update_conditions(|conditions| _ = conditions.paused.insert(node));
-        self.trace.log(format_args!("{} is stopped", node_name(node)));
+        self.trace.log(format_args!("{} paused", node_name(node)));
     }
 
-    /// Harms the disk of a machine without power.
+    /// Damages the disk of a machine that is off.
     pub(crate) fn damage_disk(&self, node: usize, damage: DiskDamage) {
         self.disks.borrow_mut().damage(node, damage);
         self.note(format_args!("{} {damage}", node_name(node)));
     }
 
-    /// Makes a backup of all disks, from which one of them may be restored later.
+    /// Backs up all disks, so that one of them can be restored later.
     pub(crate) fn back_up_disks(&self) {
         self.disks.borrow_mut().back_up();
         self.note("all disks are backed up");
     }
 
-    /// Gives the disk of a machine a fault, or mends it.
+    /// Sets or clears the fault of a machine's disk.
     pub(crate) fn set_disk_fault(&self, node: usize, fault: Option<Fault>) {
         self.disks.borrow_mut().set_fault(node, fault);
         self.note(format_args!("the disk of {} has the fault {fault:?}", node_name(node)));
     }
 
-    /// Cuts the link between two nodes.
+    /// Blocks the link between two nodes.
     pub(crate) fn block_link(&self, one: usize, other: usize) {
         self.update_conditions(|conditions| conditions.block_link(one, other));
-        self.trace.log(format_args!("{} and {} are cut off", node_name(one), node_name(other)));
+        self.trace.log(format_args!(
+            "link between {} and {} blocked",
+            node_name(one),
+            node_name(other)
+        ));
     }
 
-    /// Makes datagrams between two nodes take so much longer.
+    /// Adds latency to the link between two nodes.
     pub(crate) fn slow_link(&self, one: usize, other: usize, extra_ms: u64) {
         self.update_conditions(|conditions| conditions.slow_link(one, other, extra_ms));
         let names = (node_name(one), node_name(other));
-        self.trace.log(format_args!("{extra_ms} ms more between {} and {}", names.0, names.1));
+        self.trace
+            .log(format_args!("{extra_ms} ms extra latency between {} and {}", names.0, names.1));
     }
 
     /// The owner of a random channel.
@@ -105,35 +110,35 @@ impl Cluster {
         self.owner_of(self.setup.channel(number).as_str()).await
     }
 
-    /// Two different nodes, at random.
+    /// Two distinct random nodes.
     pub(crate) fn random_pair(&mut self) -> (usize, usize) {
         let mut nodes = self.running();
         nodes.shuffle(&mut self.rng);
         (nodes[0], nodes[1])
     }
 
-    /// Cuts a part of the cluster off from the rest.
+    /// Partitions a set of nodes from the rest of the cluster.
     pub(crate) fn partition(&self, side: &[usize], direction: Direction) {
         self.update_conditions(|conditions| {
             conditions.partition(side, self.setup.machines(), direction)
         });
         let names: Vec<String> = side.iter().map(|node| node_name(*node)).collect();
-        self.trace.log(format_args!("{names:?} are cut off: {direction:?}"));
+        self.trace.log(format_args!("{names:?} partitioned: {direction:?}"));
     }
 
-    /// Leaves things as they are for so many milliseconds, but not for so long that a client could
-    /// miss more than one answer carries.
+    /// Sleeps for a random number of milliseconds. The time is capped so that no client misses more publications than
+    /// one recovery reply holds.
     pub(crate) async fn sleep_random_ms(&mut self, range: RangeInclusive<u64>) {
         let duration_ms = self.rng.random_range(range);
         sleep(Duration::from_millis(duration_ms.min(self.setup.outage_ms_max()))).await;
     }
 
-    /// Ends all faults of the network; only the weather stays.
+    /// Clears all network faults and pauses. The network quality stays as it is.
     pub(crate) fn heal(&self) {
         self.update_conditions(|conditions| {
             *conditions = Conditions::without_faults(conditions.quality)
         });
-        self.trace.log("all is healed");
+        self.trace.log("network healed");
     }
 
     pub(crate) fn set_network_quality(&self, quality: NetworkQuality) {
@@ -141,7 +146,7 @@ impl Cluster {
         self.trace.log(format_args!("{quality:?}"));
     }
 
-    /// Sets what happens to datagrams from now on.
+    /// Replaces the network conditions, and pauses or resumes nodes accordingly.
     pub(crate) fn set_conditions(&self, conditions: Conditions) {
         let before = self.network.conditions();
         if conditions != before {

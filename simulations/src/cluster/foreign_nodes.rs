@@ -1,5 +1,5 @@
-//! Nodes that don't belong to the cluster: some have another configuration, others are those of another
-//! cluster. Clients never find them.
+//! Nodes that don't belong to the cluster: misconfigured nodes, and the nodes of another cluster (foreign nodes).
+//! Clients never connect to them.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -14,22 +14,21 @@ use tokio::time::{Instant, sleep, timeout};
 use super::setup::mesh_address;
 use super::{Cluster, KILL_TIMEOUT};
 
-/// How long a node may take to be told that it can't be part of the cluster.
+/// How long the cluster may take to reject a misconfigured node.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the strangers may take until they are one cluster, also if one was away: I8 of nodes that start.
+/// How long the foreign nodes may take to form one cluster, also after one of them restarts. This is I8 for starting
+/// nodes.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node of another cluster. Its door for clients stays open, but no client comes.
+/// A node of another cluster. Its client listener stays open, but no client connects.
 pub(super) struct ForeignNode {
     node: Node<MemoryListener>,
     _dialer: MemoryDialer,
 }
 
 impl Cluster {
-    /// Starts a node that can't be part of this cluster, and waits until it ends by itself. Returns the
-    /// reason that it gives.
+    /// Starts a node that can't join this cluster, and waits until it fails. Returns its error message.
     pub(crate) async fn expect_rejection(
         &mut self,
         machine: usize,
@@ -38,8 +37,8 @@ impl Cluster {
         let (mut misconfigured, _dialer) = self.launch(machine, config).await?;
         let reason = timeout(REJECTION_TIMEOUT, misconfigured.wait_for_failure())
             .await
-            .context("nobody turns it away")?;
-        self.trace.log(format_args!("a node ends: {reason:#}"));
+            .context("the node was not rejected")?;
+        self.trace.log(format_args!("a rejected node exited: {reason:#}"));
         misconfigured.stop(KILL_TIMEOUT).await;
         self.network.unbind(mesh_address(machine));
         Ok(format!("{reason:#}"))
@@ -49,21 +48,24 @@ impl Cluster {
     pub(crate) async fn start_foreign_node(&mut self, machine: usize) -> anyhow::Result<()> {
         let config = self.setup.foreign_config(machine);
         let (node, dialer) = self.launch(machine, config).await?;
-        self.trace.log(format_args!("a stranger on machine {machine} started"));
+        self.trace.log(format_args!("foreign node on machine {machine} started"));
         self.foreign_nodes.insert(machine, ForeignNode { node, _dialer: dialer });
         Ok(())
     }
 
-    /// The machine of a node of the other cluster loses its power.
+    /// Kills a node of the other cluster.
     pub(crate) fn kill_foreign_node(&mut self, machine: usize) -> anyhow::Result<()> {
-        let foreign_node = self.foreign_nodes.remove(&machine).context("no stranger runs there")?;
+        let foreign_node = self
+            .foreign_nodes
+            .remove(&machine)
+            .context("no foreign node is running on that machine")?;
         self.network.unbind(mesh_address(machine));
-        self.trace.log(format_args!("the stranger on machine {machine} is killed"));
+        self.trace.log(format_args!("foreign node on machine {machine} killed"));
         spawn_local(foreign_node.node.stop(KILL_TIMEOUT));
         Ok(())
     }
 
-    /// Waits until the strangers are a cluster of their own, and no node knows one of the other cluster.
+    /// Waits until the foreign nodes form their own cluster, and no node knows a node of the other cluster.
     pub(crate) async fn wait_for_separate_clusters(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + FORMATION_TIMEOUT;
         while let Err(error) = self.check_clusters_separate().await {
@@ -85,15 +87,15 @@ impl Cluster {
             check_known_nodes(&theirs, &reports)?;
             let owned: u32 = reports.iter().map(|report| report.slots_owned).sum();
             let slots = self.setup.slots;
-            ensure!(owned == u32::from(slots), "strangers own {owned} of {slots} slots");
+            ensure!(owned == u32::from(slots), "the foreign nodes own {owned} of {slots} slots");
             if let Err(reasons) = context.ready().await {
-                anyhow::bail!("a stranger isn't ready: {reasons:?}");
+                anyhow::bail!("a foreign node isn't ready: {reasons:?}");
             }
         }
         Ok(())
     }
 
-    /// Whether each stranger has received something from some node, and sent something to one.
+    /// Whether each foreign node has both sent datagrams to this cluster and received datagrams from it.
     pub(crate) fn clusters_exchanged_datagrams(&self) -> bool {
         let exchanged = |foreign_node: usize| {
             let mut nodes = 0..self.setup.nodes;
@@ -105,7 +107,7 @@ impl Cluster {
     }
 }
 
-/// The addresses at which other nodes reach the nodes of these machines.
+/// The mesh addresses of these machines.
 fn addresses(machines: impl IntoIterator<Item = usize>) -> BTreeSet<String> {
     machines.into_iter().map(|machine| mesh_address(machine).to_string()).collect()
 }
@@ -113,6 +115,6 @@ fn addresses(machines: impl IntoIterator<Item = usize>) -> BTreeSet<String> {
 fn check_known_nodes(expected: &BTreeSet<String>, reports: &[NodeReport]) -> anyhow::Result<()> {
     let known = reports.iter().filter_map(|report| report.link_address.clone());
     let known: BTreeSet<String> = known.collect();
-    ensure!(known == *expected, "{} knows {known:?}, not {expected:?}", reports[0].name);
+    ensure!(known == *expected, "{} knows {known:?}, expected {expected:?}", reports[0].name);
     Ok(())
 }

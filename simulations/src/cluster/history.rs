@@ -1,4 +1,4 @@
-//! A record of what clients sent, what was acknowledged, and what they saw. The checkers go by this alone.
+//! The client history: what clients sent, what was acknowledged, and what they observed. The checkers rely on it alone.
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -8,37 +8,37 @@ use orbweb::protocol::ids::Position;
 
 use super::clock::now_ms;
 
-/// The time that one tally covers, in milliseconds.
+/// The time span of one bucket, in milliseconds.
 pub(crate) const BUCKET_MS: u64 = 100;
 
-/// A client of the run, by its number.
+/// The number of a client in the run.
 pub(crate) type ClientId = usize;
 
-/// A publication; its number is its payload.
+/// A publication that a client has sent. Its payload is its number.
 pub(crate) struct SentPublication {
     pub(crate) client: ClientId,
-    /// The number of that client's connection.
+    /// The number of the client's connection that sent it.
     pub(crate) connection: u32,
     pub(crate) channel: Channel,
     pub(crate) at_ms: u64,
-    /// If it isn't acknowledged, nobody knows whether it is published (I12).
+    /// Without an acknowledgement, it is unknown whether it was published (I12).
     pub(crate) acknowledged: bool,
 }
 
-/// An event of a channel, as a subscriber saw it.
+/// An event that a subscriber observed on a channel.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Observation {
-    /// It follows the channel from here on. Earlier publications don't concern it, or (`gap`) it was told of
-    /// a gap.
+    /// The subscription starts at this position. Either earlier publications don't concern the client, or (`gap`) the
+    /// server has announced a gap.
     Started { position: Position, at_ms: u64, gap: bool },
-    /// It goes on from its position, which may have another name now.
+    /// The subscription resumes from the client's position, which may have a new epoch and offset.
     Resumed(Position),
     /// A publication, with its number.
     Publication(Position, u64),
 }
 
 impl Observation {
-    /// The publication's number, if it is one.
+    /// The number of the publication, if this is a publication.
     pub(crate) fn number(&self) -> Option<u64> {
         match self {
             Self::Publication(_, number) => Some(*number),
@@ -46,7 +46,7 @@ impl Observation {
         }
     }
 
-    /// The subscriber's position after this.
+    /// The subscriber's position after this event.
     fn position(&self) -> Position {
         match self {
             Self::Started { position, .. }
@@ -56,17 +56,17 @@ impl Observation {
     }
 }
 
-/// An attribute that only one client changes: to 1, 2, 3 and so on.
+/// An attribute that only one client writes, with the values 1, 2, 3 and so on.
 #[derive(Default, Debug)]
 pub(crate) struct AttributeState {
     sent: u64,
     acknowledged: BTreeSet<u64>,
-    /// The value when the client last asked for it.
+    /// The result of the client's last read.
     pub(crate) last_read: Option<Option<u64>>,
 }
 
 impl AttributeState {
-    /// Returns the next value, which is sent now.
+    /// Records a write, and returns the value to send.
     pub(crate) fn send(&mut self) -> u64 {
         self.sent += 1;
         self.sent
@@ -76,18 +76,18 @@ impl AttributeState {
         self.acknowledged.insert(value);
     }
 
-    /// The last value that is known to be set.
+    /// The last acknowledged value.
     pub(crate) fn last_acknowledged(&self) -> Option<u64> {
         self.acknowledged.last().copied()
     }
 
-    /// Whether a value may have been set at any time until now: it was sent and not answered (I12).
+    /// Whether a value was sent but not acknowledged. Its write may have taken effect at any time since (I12).
     pub(crate) fn is_unknown(&self, value: u64) -> bool {
         (1..=self.sent).contains(&value) && !self.acknowledged.contains(&value)
     }
 }
 
-/// Counts of what clients did and saw within [`BUCKET_MS`].
+/// Counts of client events within one [`BUCKET_MS`] interval.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Bucket {
     pub(crate) sent: u32,
@@ -99,36 +99,36 @@ pub(crate) struct Bucket {
     pub(crate) gaps: u32,
 }
 
-/// See the module.
+/// The history of all clients of a run.
 #[derive(Default)]
 pub(crate) struct History {
-    /// By time, in steps of [`BUCKET_MS`].
+    /// One bucket for each [`BUCKET_MS`] interval.
     pub(crate) buckets: Vec<Bucket>,
-    /// The channels that each client must follow.
+    /// The channels that each client must be subscribed to.
     pub(crate) expected: Vec<(ClientId, Channel)>,
     pub(crate) sent: Vec<SentPublication>,
     pub(crate) observations: BTreeMap<(ClientId, Channel), Vec<Observation>>,
-    /// Clients that may be further in a channel than they were told: they have seen no publication since the
-    /// rest after a split.
+    /// Subscriptions whose real position may be ahead of the recorded one: they have received no publication since the
+    /// checkpoint after a partition.
     pub(crate) possibly_ahead: BTreeSet<(ClientId, Channel)>,
-    /// The last answer to each client that asked for presence: the user of each connection, in order.
+    /// The last presence reply for each client and channel: the user of each connection, sorted.
     pub(crate) presence: BTreeMap<(ClientId, Channel), Vec<String>>,
-    /// The attributes of clients that keep one.
+    /// The attribute of each client that sets one.
     pub(crate) attributes: BTreeMap<ClientId, AttributeState>,
     pub(crate) connections: u64,
     pub(crate) resumed: u64,
     pub(crate) refused: u64,
-    /// Connections that nodes ended: with a code, or without a word if the client didn't read that in time.
+    /// How many connections the nodes closed, with a close code or, if the client didn't read it in time, without one.
     pub(crate) closed: u64,
-    /// Clients of SDKs that tell the offset of a publication, but not its epoch.
+    /// Clients whose SDK reports the offset of a publication, but not its epoch.
     pub(crate) clients_without_epochs: BTreeSet<ClientId>,
-    /// How many of `sent` were over and checked at the last rest.
+    /// How many entries of `sent` were complete and checked at the last checkpoint.
     pub(crate) checkpoint_len: usize,
     received_before: usize,
     gaps_before: usize,
 }
 
-/// The history that all clients of a run write.
+/// The history, shared by all clients of a run.
 pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
 impl History {
@@ -138,7 +138,7 @@ impl History {
         self.current_bucket().connections += 1;
     }
 
-    /// Notes that a publication is sent. Returns its number.
+    /// Records a publication that is being sent. Returns its number.
     pub(crate) fn record_send(
         &mut self,
         client: ClientId,
@@ -180,7 +180,7 @@ impl History {
         self.observations.entry((client, channel.clone())).or_default().push(observation);
     }
 
-    /// The tally of the current time.
+    /// The bucket for the current time.
     fn current_bucket(&mut self) -> &mut Bucket {
         let now = (now_ms() / BUCKET_MS) as usize;
         let len = self.buckets.len().max(now + 1);
@@ -199,7 +199,7 @@ impl History {
         self.received_before + self.observations.values().map(observed).sum::<usize>()
     }
 
-    /// How often a subscriber was told of a gap.
+    /// How many gaps were announced to subscribers.
     pub(crate) fn gaps(&self) -> usize {
         let gaps =
             |observed: &&Observation| matches!(observed, Observation::Started { gap: true, .. });
@@ -207,13 +207,13 @@ impl History {
         self.gaps_before + self.observations.values().map(observed).sum::<usize>()
     }
 
-    /// Forgets what clients were told when they asked.
+    /// Clears the results of presence and attribute queries.
     pub(crate) fn clear_query_results(&mut self) {
         self.presence.clear();
         self.attributes.values_mut().for_each(|attribute| attribute.last_read = None);
     }
 
-    /// How many publications came again since the last rest.
+    /// How many duplicate publications arrived since the last checkpoint.
     pub(crate) fn duplicates(&self) -> usize {
         let count_duplicates = |observed: &Vec<Observation>| {
             let numbers: Vec<u64> = observed.iter().filter_map(Observation::number).collect();
@@ -225,9 +225,9 @@ impl History {
         self.observations.values().map(count_duplicates).sum()
     }
 
-    /// Called when all clients rest and what they saw is checked: forgets all of that except their last
-    /// positions. Nothing that was sent so far may come from now on. After a `partitioned`, a client may be further
-    /// than it was told, and learns it from what it sees next.
+    /// Discards all observations except the last position of each subscription. Call it when the clients are idle and
+    /// the history has been checked. No earlier publication may arrive afterwards. If the cluster was partitioned, a
+    /// client may be ahead of its recorded position, which its next observation reveals.
     pub(crate) fn checkpoint(&mut self, partitioned: bool) {
         (self.received_before, self.gaps_before) = (self.received(), self.gaps());
         self.checkpoint_len = self.sent.len();

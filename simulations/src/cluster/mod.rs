@@ -1,12 +1,13 @@
-//! Whole nodes: the shipped start-up with its gossip, links and gateway, and virtual clients, all on one
-//! thread under a paused clock. A scenario starts such a cluster, does something to it, and lets it rest.
+//! Deterministic simulation of whole nodes. The production start-up code, with gossip, links and gateway, runs together
+//! with virtual clients on one thread under a paused clock. A scenario starts such a cluster, injects faults, and waits
+//! for it to quiesce.
 //!
-//! In reading order: [`setup`] draws the sizes. [`network`] and [`udp_socket`] carry datagrams as [`conditions`]
-//! says. [`clock`] tells the time, [`pause_switch`] lets nodes stand still, and [`disks`] keep what they hold. [`endpoints`],
-//! [`client`] and [`websocket`] are the clients' side. [`history`] has what clients saw, and [`event_log`] what nodes did. [`faults`] has what
-//! is done to the cluster, and [`foreign_nodes`] the nodes that don't belong to it. [`convergence`] waits until all is well
-//! again. [`plan`] is the plan of a swarm, [`run_spec`] identifies a run, [`run`] gives its verdict, and
-//! [`report`] draws it.
+//! In reading order: [`setup`] generates the parameters. [`network`] and [`udp_socket`] deliver datagrams according to
+//! [`conditions`]. [`clock`] provides the time, [`pause_switch`] pauses nodes, and [`disks`] stores their data. [`endpoints`],
+//! [`client`] and [`websocket`] are the client side. [`history`] records what clients observed, and [`event_log`] what nodes
+//! did. [`faults`] injects faults, and [`foreign_nodes`] runs nodes that don't belong to the cluster. [`convergence`] waits for
+//! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it, and
+//! [`report`] renders it as HTML.
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod conditions;
@@ -59,27 +60,27 @@ use pause_switch::PauseSwitch;
 use setup::{Setup, client_address, inbox, mesh_address, node_name};
 use trace::Trace;
 
-/// How many clients may wait at a node's listener.
+/// The accept backlog of a node's client listener.
 const ACCEPT_BACKLOG: usize = 64;
-/// How long the tasks of a killed node may take to end. Nothing reaches them any more.
+/// How long the tasks of a killed node may take to stop. They receive no more input.
 const KILL_TIMEOUT: Duration = Duration::from_millis(50);
-/// When a view has lasted this long, a node takes it for the stable membership.
+/// A view that has lasted this long becomes a node's stable membership.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(11);
-/// The age that a node's report of its slots can have.
+/// How stale the slot counts in a node's report can be.
 const STATUS_LAG: Duration = Duration::from_millis(250);
-/// How long a node may take to see that another is gone or leaves.
+/// How long a node may take to detect that a peer has failed or is draining.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a node may take to leave.
+/// How long a node may take to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node that is leaving.
+/// A node that is draining.
 pub(crate) struct DrainingNode {
     node: usize,
     task: JoinHandle<Result<(), DataDirError>>,
 }
 
 impl DrainingNode {
-    /// Whether it has left.
+    /// Whether the drain has finished.
     pub(crate) fn is_finished(&self) -> bool {
         self.task.is_finished()
     }
@@ -88,7 +89,7 @@ impl DrainingNode {
 /// The running nodes, by number.
 type Nodes = Rc<RefCell<BTreeMap<usize, Node<MemoryListener>>>>;
 
-/// See the module.
+/// A simulated cluster with its network, disks and clients.
 pub(crate) struct Cluster {
     pub(crate) setup: Setup,
     network: Network,
@@ -99,9 +100,9 @@ pub(crate) struct Cluster {
     nodes: Nodes,
     endpoints: MemoryEndpoints,
     disks: RefCell<Disks>,
-    /// The brakes of nodes, by machine.
+    /// The switches that pause nodes, by machine.
     pause_switches: RefCell<BTreeMap<usize, PauseSwitch>>,
-    /// The nodes that stand still.
+    /// The nodes that are paused.
     paused_nodes: watch::Sender<BTreeSet<usize>>,
     /// Nodes of another cluster, by machine.
     foreign_nodes: BTreeMap<usize, foreign_nodes::ForeignNode>,
@@ -132,7 +133,7 @@ impl Cluster {
         }
     }
 
-    /// Starts all nodes, the first as a cluster of its own, and the clients when all are ready.
+    /// Starts all nodes, the first one without seeds. Starts the clients once all nodes are ready.
     pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
         if self.setup.clock_skew {
             self.skew_clocks();
@@ -159,7 +160,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node on a machine as it is shipped. Returns it with the door for its clients.
+    /// Starts a node on a machine with the production start-up code. Returns the node and a dialer for its clients.
     async fn launch(
         &self,
         machine: usize,
@@ -187,7 +188,7 @@ impl Cluster {
         };
         self.pause_switches.borrow_mut().insert(machine, pause_switch);
         self.update_conditions(|conditions| _ = conditions.paused.remove(&machine));
-        let started = Node::start(config, environment).await.context("a node doesn't start")?;
+        let started = Node::start(config, environment).await.context("failed to start a node")?;
         Ok((started, dialer))
     }
 
@@ -223,20 +224,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node's machine loses its power.
+    /// Kills a node by cutting the power of its machine.
     pub(crate) fn kill(&mut self, node: usize) -> anyhow::Result<()> {
         let killed = self.remove_running(node)?;
         self.power_off(node);
-        // Its tasks may go on for a moment, but no other node hears of it.
+        // Its tasks may run a little longer, but nothing that they send reaches another node.
         spawn_local(killed.stop(KILL_TIMEOUT));
         Ok(())
     }
 
-    /// Kills a node in the same way. Returns how many slots it claimed at that moment.
+    /// Kills a node like `kill`. Returns how many slots it was claiming at that moment.
     pub(crate) async fn kill_claimant(&mut self, node: usize) -> anyhow::Result<u32> {
         let killed = self.remove_running(node)?;
         self.power_off(node);
-        // It gets no answers any more, so a little later it still reports what it was doing.
+        // The node receives no more replies, so a later report still shows the claims that were in progress.
         sleep(STATUS_LAG).await;
         let claiming = killed.context().report().slots_claiming;
         self.trace.log(format_args!("node {} was claiming {claiming} slots", node_name(node)));
@@ -248,20 +249,20 @@ impl Cluster {
     pub(crate) fn slot_count(&self, node: usize) -> anyhow::Result<u32> {
         let nodes = self.nodes.borrow();
         let running =
-            nodes.get(&node).with_context(|| format!("{} doesn't run", node_name(node)))?;
+            nodes.get(&node).with_context(|| format!("{} is not running", node_name(node)))?;
         let report = running.context().report();
         Ok(report.slots_owned + report.slots_claiming)
     }
 
-    /// Takes a node out of those that run.
+    /// Removes a node from the running nodes.
     fn remove_running(&mut self, node: usize) -> anyhow::Result<Node<MemoryListener>> {
         self.nodes
             .borrow_mut()
             .remove(&node)
-            .with_context(|| format!("{} doesn't run", node_name(node)))
+            .with_context(|| format!("{} is not running", node_name(node)))
     }
 
-    /// From now on, nothing comes from a node, and nothing reaches it.
+    /// Disconnects a node from its peers and clients, and simulates a power loss on its disk.
     fn power_off(&self, node: usize) {
         self.network.unbind(mesh_address(node));
         self.endpoints.close(node);
@@ -270,25 +271,25 @@ impl Cluster {
         self.event_log.record(RunEvent::Killed(node));
     }
 
-    /// A node leaves as `orbweb` does on a signal.
+    /// Drains a node, as `orbweb` does on a signal.
     pub(crate) async fn drain(&mut self, node: usize) -> anyhow::Result<()> {
         let draining = self.begin_drain(node)?;
         self.finish_drain(draining).await
     }
 
-    /// A node begins to leave.
+    /// Starts to drain a node.
     pub(crate) fn begin_drain(&mut self, node: usize) -> anyhow::Result<DrainingNode> {
         let draining = self.remove_running(node)?;
-        self.trace.log(format_args!("node {} leaves", node_name(node)));
+        self.trace.log(format_args!("node {} is draining", node_name(node)));
         self.event_log.record(RunEvent::Draining(node));
         Ok(DrainingNode { node, task: spawn_local(draining.drain(DRAIN_TIMEOUT)) })
     }
 
-    /// Waits until a node has left.
+    /// Waits until a node has drained.
     pub(crate) async fn finish_drain(&self, draining: DrainingNode) -> anyhow::Result<()> {
         let DrainingNode { node, task } = draining;
-        if let Err(error) = task.await.context("a leaving node fails")? {
-            self.trace.log(format_args!("node {} leaves, and {error}", node_name(node)));
+        if let Err(error) = task.await.context("the drain task failed")? {
+            self.trace.log(format_args!("node {} drained with an error: {error}", node_name(node)));
         }
         self.endpoints.close(node);
         self.network.unbind(mesh_address(node));
@@ -297,7 +298,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A leaving node's machine loses its power. Returns whether it was still leaving.
+    /// Kills a draining node. Returns whether the drain was still in progress.
     pub(crate) fn kill_draining(&self, draining: &DrainingNode) -> bool {
         let was_draining = !draining.is_finished();
         self.power_off(draining.node);
@@ -312,7 +313,7 @@ impl Cluster {
         while context.report().view_hash == before {
             ensure!(
                 Instant::now() < deadline,
-                "{} notices nothing in {DETECTION_TIMEOUT:?}",
+                "{} saw no view change within {DETECTION_TIMEOUT:?}",
                 node_name(node)
             );
             sleep(Duration::from_millis(1)).await;
@@ -320,20 +321,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub(crate) fn running(&self) -> Vec<usize> {
         self.nodes.borrow().keys().copied().collect()
     }
 
     pub(crate) fn node_context(&self, node: usize) -> anyhow::Result<Arc<dyn NodeContext>> {
         let nodes = self.nodes.borrow();
-        Ok(nodes.get(&node).context("asked a node that doesn't run")?.context())
+        Ok(nodes.get(&node).context("queried a node that is not running")?.context())
     }
 
     /// The slots that a node owns.
     pub(crate) fn owned_slots(&self, node: usize) -> anyhow::Result<Vec<SlotRange>> {
         let nodes = self.nodes.borrow();
-        Ok(nodes.get(&node).context("asked a node that doesn't run")?.owned_slots())
+        Ok(nodes.get(&node).context("queried a node that is not running")?.owned_slots())
     }
 
     /// The owner of a channel, as the first running node sees it.
@@ -341,28 +342,28 @@ impl Cluster {
         Ok(self.owner_and_successor_of(channel).await?.0)
     }
 
-    /// The owner of a channel, and its heir.
+    /// The owner of a channel, and its successor on the ring.
     pub(crate) async fn owner_and_successor_of(
         &self,
         channel: &str,
     ) -> anyhow::Result<(usize, usize)> {
         let running = self.running();
-        let queried = *running.first().context("no node runs")?;
+        let queried = *running.first().context("no node is running")?;
         let located = self.node_context(queried)?.locate(channel).await;
         let number = |node_ref: Option<NodeRef>| {
-            let node_ref = node_ref.context("nobody is to own it")?;
+            let node_ref = node_ref.context("the channel has no owner or no successor")?;
             let found = running.iter().find(|node| node_name(**node) == node_ref.name.as_str());
-            found.copied().context("whoever is to own it doesn't run")
+            found.copied().context("the channel's owner or successor is not running")
         };
         Ok((number(located.owner)?, number(located.successors.into_iter().next())?))
     }
 
-    /// How many datagrams were lost because a socket had no room.
+    /// How many datagrams were dropped because a receive buffer was full.
     pub(crate) fn overflow_drops(&self) -> u64 {
         self.network.overflow_drops()
     }
 
-    /// Tells clients what to do from now on.
+    /// Sets the activity of all clients.
     fn set_client_activity(&self, activity: Activity) {
         self.note(format_args!("clients: {activity:?}"));
         self.activity.send_replace(activity);

@@ -1,5 +1,6 @@
-//! The virtual network of whole nodes: it carries datagrams between addresses, and draws the fate of each
-//! from the seed. A port belongs to the node that bound it last; what others send from it goes nowhere.
+//! The virtual network of the whole-node simulation. It delivers datagrams between addresses, with loss and latency
+//! derived from the seed. An address belongs to the socket that bound it last; datagrams from earlier sockets are
+//! dropped.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,19 +19,19 @@ use super::setup::node_of;
 use super::trace::Trace;
 use super::udp_socket::VirtualSocket;
 
-/// The longest datagram that gets through: an Ethernet frame without the headers of IP and UDP.
+/// The maximum datagram size: the Ethernet MTU minus the IP and UDP headers.
 const DATAGRAM_BYTES_MAX: usize = 1_472;
-/// How many datagrams of machines that stand still wait to be sent. Further ones are lost.
+/// How many outgoing datagrams of stalled machines are queued. Further ones are dropped.
 const STALLED_SENDS_MAX: usize = 10_000;
 
-/// A datagram that arrives.
+/// A datagram in the network.
 pub(super) struct Datagram {
     pub(super) from: SocketAddr,
     to: SocketAddr,
     pub(super) bytes: Box<[u8]>,
 }
 
-/// The datagrams that have arrived at a port and wait to be read.
+/// The datagrams that have arrived at a socket and wait to be read.
 #[derive(Default)]
 pub(super) struct ReceiveBuffer {
     socket_id: u64,
@@ -40,8 +41,8 @@ pub(super) struct ReceiveBuffer {
 }
 
 impl ReceiveBuffer {
-    /// Keeps a datagram if there is room: as much as the real sockets ask their kernel for. Returns whether
-    /// there was.
+    /// Queues a datagram, or returns `false` if the buffer is full. The capacity is what real sockets request from the
+    /// kernel.
     fn try_push(&mut self, datagram: Datagram) -> bool {
         let bytes = self.bytes + datagram.bytes.len();
         if bytes > SOCKET_BUFFER_BYTES {
@@ -55,7 +56,7 @@ impl ReceiveBuffer {
         true
     }
 
-    /// Takes the datagram that has waited longest.
+    /// Removes the oldest datagram.
     pub(super) fn pop(&mut self) -> Option<Datagram> {
         let datagram = self.datagrams.pop_front()?;
         self.bytes -= datagram.bytes.len();
@@ -68,30 +69,30 @@ pub(crate) struct Network(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
-    /// Says that something arrives earlier than the datagram that was waited for.
+    /// Wakes the delivery task when a datagram is due earlier than the one that it waits for.
     next_arrival_changed: Notify,
 }
 
 struct State {
     rng: StdRng,
     conditions: Conditions,
-    /// Datagrams sent by machines that stand still.
+    /// The queued outgoing datagrams of stalled machines.
     stalled_sends: Vec<Datagram>,
     last_socket_id: u64,
     buffers: BTreeMap<SocketAddr, ReceiveBuffer>,
-    /// Datagrams on their way, by the millisecond of their arrival.
+    /// Datagrams in flight, by arrival time in milliseconds.
     in_flight: BTreeMap<u64, Vec<Datagram>>,
-    /// When the last datagram of a link arrives.
+    /// The arrival time of the last in-order datagram on each link.
     last_arrival: BTreeMap<(SocketAddr, SocketAddr), u64>,
-    /// The ways on which something has arrived.
+    /// The links that have delivered a datagram.
     used_links: BTreeSet<DirectedLink>,
-    /// How many datagrams found their mailbox full.
+    /// How many datagrams were dropped because a receive buffer was full.
     overflow_drops: u64,
     trace: Trace,
 }
 
 impl Network {
-    /// A network, and the task that moves its datagrams.
+    /// Creates a network and spawns its delivery task.
     pub(crate) fn new(seed: u64, conditions: Conditions, trace: Trace) -> Self {
         let state = State {
             rng: StdRng::seed_from_u64(seed ^ 0x0e71),
@@ -113,7 +114,7 @@ impl Network {
         network
     }
 
-    /// Binds a port, and takes it from the node that had it.
+    /// Binds a socket, taking the address from any earlier socket.
     pub(crate) fn bind(&self, address: SocketAddr) -> VirtualSocket {
         let mut state = self.lock();
         state.last_socket_id += 1;
@@ -122,7 +123,7 @@ impl Network {
         VirtualSocket::new(self.clone(), address, socket_id)
     }
 
-    /// From now on, nothing that is sent from this port arrives, and nothing reaches it.
+    /// Unbinds an address. Its socket can neither send nor receive afterwards.
     pub(crate) fn unbind(&self, address: SocketAddr) {
         let mut state = self.lock();
         state.buffers.remove(&address);
@@ -133,8 +134,8 @@ impl Network {
         self.lock().conditions.clone()
     }
 
-    /// Sets the conditions from now on. Datagrams that are on their way still arrive at their time, unless
-    /// their way is cut then.
+    /// Replaces the conditions. Datagrams in flight keep their arrival time, but are dropped if their link is blocked
+    /// by then.
     pub(crate) fn set_conditions(&self, conditions: Conditions) {
         let mut state = self.lock();
         let next = state.in_flight.keys().next().copied();
@@ -145,12 +146,12 @@ impl Network {
         }
     }
 
-    /// Whether something has arrived from one machine at the other.
+    /// Whether the link has delivered any datagram.
     pub(crate) fn has_delivered(&self, link: DirectedLink) -> bool {
         self.lock().used_links.contains(&link)
     }
 
-    /// How many datagrams found their mailbox full.
+    /// How many datagrams were dropped because a receive buffer was full.
     pub(crate) fn overflow_drops(&self) -> u64 {
         self.lock().overflow_drops
     }
@@ -166,8 +167,8 @@ impl Network {
         }
     }
 
-    /// Hands `read` the mailbox of a port, and whether its machine stands still, so that nothing can be taken
-    /// now. None if another node has bound the port since.
+    /// Calls `read` with a socket's receive buffer and whether its machine is stalled, in which case it must read
+    /// nothing. Returns `None` if the socket is no longer bound.
     pub(super) fn with_receive_buffer<T>(
         &self,
         (address, socket_id): (SocketAddr, u64),
@@ -237,7 +238,7 @@ impl State {
         }
     }
 
-    /// Delivers the datagrams that arrive at this millisecond.
+    /// Delivers the datagrams that are due at this millisecond.
     fn deliver(&mut self, at: u64) {
         for datagram in self.in_flight.remove(&at).unwrap_or_default() {
             let link = link_between(datagram.from, datagram.to);
@@ -250,7 +251,7 @@ impl State {
         }
     }
 
-    /// Machines that no longer stand still send what was held, and read what has come.
+    /// Sends the queued datagrams of machines that are no longer stalled, and wakes their readers.
     fn resume_unstalled(&mut self) {
         let stalled = &self.conditions.stalled;
         let is_active = |address: SocketAddr| !stalled.contains(&node_of(host(address)));

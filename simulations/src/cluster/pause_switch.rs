@@ -1,5 +1,5 @@
-//! Lets a node stand still like a stopped process: none of its tasks is polled, nor any of QUIC's. When it
-//! goes on, all of its timers are late.
+//! Pauses a node like SIGSTOP: none of its tasks is polled, including those of QUIC. When the node resumes, all of its
+//! timers fire late.
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -10,14 +10,14 @@ use std::time::Instant;
 use orbweb::tasks::{BoxedTask, Spawner};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
-/// The brake of one node; all of its tasks share it.
+/// The pause switch of one node, shared by all of its tasks.
 #[derive(Clone, Default)]
 pub(super) struct PauseSwitch(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     paused: bool,
-    /// The wakers of tasks that were woken while the brake was pulled.
+    /// The wakers of tasks that were polled during the pause.
     wakers: Vec<Waker>,
 }
 
@@ -34,13 +34,13 @@ impl PauseSwitch {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Runs the node's tasks.
+    /// A pausable spawner for the node's tasks.
     pub(super) fn tasks(&self) -> Spawner {
         let switch = self.clone();
         Spawner::new(move |task| tokio::spawn(PausableTask { switch: switch.clone(), task }))
     }
 
-    /// Runs QUIC's tasks.
+    /// A pausable runtime for QUIC's tasks.
     pub(super) fn runtime(&self) -> Arc<dyn Runtime> {
         Arc::new(PausableRuntime(self.clone()))
     }
@@ -52,7 +52,7 @@ impl PauseSwitch {
 
 impl fmt::Debug for PauseSwitch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Brake({})", self.lock().paused)
+        write!(f, "PauseSwitch({})", self.lock().paused)
     }
 }
 

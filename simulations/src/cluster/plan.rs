@@ -1,5 +1,5 @@
-//! The plan of a swarm: steps, each a fault with its time, target and duration. Plain data, drawn from the
-//! seed. A step keeps its number when others are left out.
+//! The fault plan of the `swarm` scenario. Each step is a fault with a start time, a target and a duration. The plan is
+//! plain data, generated from the seed. A step keeps its number when others are skipped.
 mod fault;
 mod generate;
 
@@ -12,11 +12,11 @@ pub(crate) use fault::{FaultClass, PlannedFault};
 /// One fault of a plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
-    /// Its place in the plan as it was drawn.
+    /// Its index in the plan as generated.
     pub(crate) number: usize,
-    /// A round begins when all is well, and ends with everything as it was.
+    /// A round starts with a healthy cluster, and ends with all its faults undone.
     pub(crate) round: usize,
-    /// Milliseconds since its round began.
+    /// The start time, in milliseconds since the start of its round.
     pub(crate) at_ms: u64,
     pub(crate) duration_ms: u64,
     pub(crate) fault: PlannedFault,
@@ -35,31 +35,31 @@ impl fmt::Display for Step {
     }
 }
 
-/// See the module.
+/// A list of faults, grouped into rounds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
 }
 
 impl Plan {
-    /// The plan of a seed, for the sizes that the seed gives.
+    /// Generates the plan for a seed and its setup.
     pub(crate) fn generate(seed: u64, setup: &Setup) -> Self {
         Self { steps: generate::steps(seed, setup) }
     }
 
-    /// The plan without some steps.
+    /// The plan without the given steps.
     pub(crate) fn without(mut self, skipped: &BTreeSet<usize>) -> Self {
         self.steps.retain(|step| !skipped.contains(&step.number));
         self
     }
 
-    /// The plan with only those steps that can happen to so many nodes.
+    /// The plan with only the steps that apply to a cluster of this size.
     pub(crate) fn restricted_to(mut self, nodes: usize) -> Self {
         self.steps.retain_mut(|step| step.fault.restrict_to(nodes));
         self
     }
 
-    /// The steps of each round, by the time at which they begin.
+    /// The steps of each round, ordered by start time.
     pub(crate) fn rounds(&self) -> Vec<Vec<&Step>> {
         let mut rounds: BTreeMap<usize, Vec<&Step>> = BTreeMap::new();
         for step in &self.steps {
@@ -68,20 +68,20 @@ impl Plan {
         rounds.into_values().collect()
     }
 
-    /// Whether something happens that nodes survive only with disks, or to disks.
+    /// Whether the plan has a disk fault, or a fault that nodes survive only with disks.
     pub(crate) fn needs_disks(&self) -> bool {
         let disk_classes = [FaultClass::PowerLoss, FaultClass::Disk];
         self.steps.iter().any(|step| disk_classes.contains(&step.fault.class()))
     }
 
-    /// Whether two parts of the cluster may serve without knowing of each other.
+    /// Whether two sides of a partition may serve independently.
     pub(crate) fn may_partition(&self, nodes: usize) -> bool {
         self.rounds().iter().any(|round| may_partition(round, nodes))
     }
 }
 
-/// Whether a round may split so many nodes: a step cuts some off from all others, or all steps together leave
-/// a node with links to fewer than half of the others.
+/// Whether a round may partition a cluster of this size: either one step isolates some nodes, or all steps together
+/// leave a node with links to fewer than half of the others.
 pub(crate) fn may_partition(round: &[&Step], nodes: usize) -> bool {
     let faults = || round.iter().map(|step| &step.fault);
     let others = nodes.saturating_sub(1 + faults().filter(|fault| fault.loses_node()).count());

@@ -1,5 +1,5 @@
-//! A page that shows a run over one axis of time: nodes and their network, faults, the owners of the busiest
-//! slots, and what clients did and saw. One file without scripts, readable in light and dark.
+//! An HTML report of a run on one time axis: nodes and their network, faults, the owners of the busiest slots, and
+//! client traffic. It is a single file without scripts, with a light and a dark theme.
 mod canvas;
 mod charts;
 mod nodes;
@@ -14,7 +14,7 @@ use canvas::{Canvas, escape};
 
 const STYLE: &str = include_str!("report/style.css");
 
-/// The page of a run that is over, with the reason if it failed.
+/// Renders the report of a finished run, with the error if the run failed.
 pub(super) fn render(
     (spec, disabled_rule): (&RunSpec, Option<&str>),
     cluster: &Cluster,
@@ -40,7 +40,7 @@ pub(super) fn render(
     let known = history.acknowledged() as u64 + history.refused;
     let unknown = (history.sent.len() as u64).saturating_sub(known);
     let summary = format!(
-        "{} nodes, {} copies, {} slots; {} clients in {} channels, of which each follows {}; {} \
+        "{} nodes, {} replicas, {} slots; {} clients in {} channels, {} subscriptions each; {} \
          publications sent, {} acknowledged, {} refused, {} unknown; {} received; {} positions resumed, {} gaps",
         setup.nodes,
         setup.copies,
@@ -59,7 +59,7 @@ pub(super) fn render(
     format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title>\n\
          <style>{STYLE}</style>\n<h1>{title}</h1>\n<p class=\"{class}\">{}</p>\n<p>{}</p>\n{}\n\
-         <p><code>{}</code></p>\n<details><summary>What was told</summary><pre>{}</pre></details>\n\
+         <p><code>{}</code></p>\n<details><summary>Event log</summary><pre>{}</pre></details>\n\
          </html>\n",
         escape(&decision),
         escape(&summary),
@@ -69,7 +69,7 @@ pub(super) fn render(
     )
 }
 
-/// Draws each step of a plan over the time that it lasts.
+/// Draws each step of the plan as a bar over its duration.
 fn draw_faults(events: &[(u64, RunEvent)], canvas: &mut Canvas) {
     let started = events.iter().filter_map(|(at, event)| match event {
         RunEvent::StepStarted(step, label) => Some((*at, *step, label)),
@@ -93,12 +93,12 @@ fn draw_faults(events: &[(u64, RunEvent)], canvas: &mut Canvas) {
     }
 }
 
-/// Draws lines through all rows for events that concern more than one of them.
+/// Draws vertical markers for events that concern more than one row.
 fn draw_markers(events: &[(u64, RunEvent)], failed: bool, canvas: &mut Canvas) {
     for (at, event) in events {
         match event {
             RunEvent::Killed(_) => canvas.marker("killed", *at, ""),
-            RunEvent::ClientsSevered => canvas.marker("clients", *at, "clients cut"),
+            RunEvent::ClientsSevered => canvas.marker("clients", *at, "clients severed"),
             RunEvent::Note(note) if note == AGREEMENT_NOTE => canvas.marker("agreed", *at, "agree"),
             RunEvent::Note(note) if note == READY_NOTE => canvas.marker("agreed", *at, "ready"),
             _ => {}

@@ -1,5 +1,5 @@
-//! Runs a seed and gives a verdict. Hash maps, clocks and libraries keep state for as long as a process
-//! lives, so each run has a process of its own.
+//! Runs a seed and reports the result. Hash maps, clocks and libraries keep process-wide state, so each run needs its
+//! own process.
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -14,17 +14,17 @@ use super::{Cluster, clock, report, scenarios};
 use crate::entropy;
 use crate::options::Arguments;
 
-/// The text before the fingerprint in a run's last line.
+/// The text before the fingerprint in a run's last line of output.
 const FINGERPRINT_PREFIX: &str = "fingerprint ";
-/// The text before the moment of a failure and what was broken.
+/// The text before the time and the message of a failure.
 const FAILURE_PREFIX: &str = "\nafter ";
 /// The text before the command that replays a failure.
 pub(crate) const REPLAY_PREFIX: &str = "replay: ";
 
 static PANICKED: AtomicBool = AtomicBool::new(false);
 
-/// Runs a seed in this process, which must not have run one before. Prints its sizes, its result and, for a
-/// failure, the timeline. Writes a page that shows the run if the command line asks for it.
+/// Runs a seed in this process, which must not have run one before. Prints the setup, the result and, on failure, the
+/// timeline. Writes an HTML report if the command line requests one.
 pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> {
     println!("{}, seed {}: {:?}", spec.scenario, spec.seed, spec.setup());
     spec.plan().steps.iter().for_each(|step| println!("  step {step}"));
@@ -34,7 +34,7 @@ pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Resul
         hook(panic);
     }));
     entropy::seed(spec.seed);
-    // A new thread hasn't drawn any entropy yet.
+    // A new thread hasn't consumed any entropy yet.
     let decision =
         std::thread::scope(|scope| scope.spawn(|| in_virtual_time(spec, arguments)).join());
     match decision {
@@ -60,7 +60,7 @@ fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> 
             if let Some(path) = &arguments.report {
                 let disabled_rule = arguments.without.as_deref();
                 let html = report::render((spec, disabled_rule), &cluster, decision.as_ref().err());
-                std::fs::write(path, html).context("the report can't be written")?;
+                std::fs::write(path, html).context("failed to write the report")?;
             }
             decision.with_context(|| {
                 format!("{}{} virtual ms", FAILURE_PREFIX.trim_start(), clock::now_ms())
@@ -80,7 +80,7 @@ fn print_summary(spec: &RunSpec, cluster: &Cluster, real_secs: f64) {
     println!(
         "{scenario}, seed {seed}: {virtual_secs:.1} virtual s in {real_secs:.2} s ({:.0} x): {} sent, \
          {} acknowledged, {} refused, {} received, {} connections, {} positions resumed, {} gaps, \
-         {} datagrams, {} of them too many for a socket, {FINGERPRINT_PREFIX}{:016x}",
+         {} datagrams, {} dropped by full receive buffers, {FINGERPRINT_PREFIX}{:016x}",
         virtual_secs / real_secs,
         history.sent.len(),
         history.acknowledged(),
@@ -95,8 +95,8 @@ fn print_summary(spec: &RunSpec, cluster: &Cluster, real_secs: f64) {
     );
 }
 
-/// Does a run in a process of its own, without a rule if one is named. Returns whether it passes, and what it
-/// prints.
+/// Runs a seed in a child process, optionally with one rule disabled. Returns whether it passed, and its stdout and
+/// stderr.
 fn run_child(
     spec: &RunSpec,
     disabled_rule: Option<&str>,
@@ -109,14 +109,14 @@ fn run_child(
     Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
 }
 
-/// Runs a seed in a process of its own, without a rule if one is named. Returns its last line.
+/// Runs a seed in a child process, optionally with one rule disabled. Returns its last line of output.
 pub(crate) fn in_subprocess(spec: &RunSpec, disabled_rule: Option<&str>) -> anyhow::Result<String> {
     let (passed, stdout, stderr) = run_child(spec, disabled_rule)?;
     ensure!(passed, "{stdout}{stderr}");
-    stdout.lines().last().map(str::to_owned).context("a run that says nothing")
+    stdout.lines().last().map(str::to_owned).context("the run printed nothing")
 }
 
-/// Does the same. Returns what the run fails with, if it does.
+/// Runs a seed in a child process. Returns its failure message, or `None` if it passed.
 pub(crate) fn failure_in_subprocess(
     spec: &RunSpec,
     disabled_rule: Option<&str>,
@@ -129,17 +129,17 @@ pub(crate) fn failure_in_subprocess(
     Ok((!passed).then(|| violation.map_or_else(last, |(_, violation)| violation.to_owned())))
 }
 
-/// Runs a seed twice, which must give the same run.
+/// Runs a seed twice, and checks that both runs have the same fingerprint.
 pub(crate) fn check_determinism(spec: &RunSpec, disabled_rule: Option<&str>) -> anyhow::Result<()> {
     let RunSpec { scenario, seed, .. } = spec;
     let fingerprint = || -> anyhow::Result<String> {
         let line = in_subprocess(spec, disabled_rule)?;
         let (_, fingerprint) =
-            line.split_once(FINGERPRINT_PREFIX).context("a run without a fingerprint")?;
+            line.split_once(FINGERPRINT_PREFIX).context("the run printed no fingerprint")?;
         Ok(fingerprint.to_owned())
     };
     let (first, second) = (fingerprint()?, fingerprint()?);
-    ensure!(first == second, "{scenario}, seed {seed}: one time {first}, another time {second}");
-    println!("{scenario}, seed {seed}: twice the same ({first})");
+    ensure!(first == second, "{scenario}, seed {seed}: fingerprints {first} and {second} differ");
+    println!("{scenario}, seed {seed}: both runs match ({first})");
     Ok(())
 }

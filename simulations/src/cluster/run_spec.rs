@@ -1,4 +1,4 @@
-//! Identifies a run: its scenario and seed, and what the command line changes.
+//! Identifies a run: its scenario, its seed and the overrides from the command line.
 use std::collections::BTreeSet;
 
 use super::plan::Plan;
@@ -6,16 +6,16 @@ use super::setup::Setup;
 use crate::options::Arguments;
 use crate::scenario::Scenario;
 
-/// See the module.
+/// Everything that is needed to reproduce a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RunSpec {
     pub(crate) scenario: Scenario,
     pub(crate) seed: u64,
-    /// The number of nodes, if it isn't the seed's.
+    /// Overrides the number of nodes that the seed generates.
     pub(crate) nodes: Option<usize>,
-    /// The number of clients, if it isn't the seed's.
+    /// Overrides the number of clients that the seed generates.
     pub(crate) clients: Option<usize>,
-    /// The steps of the plan to leave out, by number.
+    /// The numbers of the plan steps to skip.
     pub(crate) skipped_steps: BTreeSet<usize>,
 }
 
@@ -35,7 +35,7 @@ impl RunSpec {
             Scenario::Overflow => generated.with_small_histories(),
             Scenario::Aftermath => generated.with_short_history_ttl(),
             Scenario::Records => generated.with_attributes(),
-            // A node that comes back with its disk has data that the others may have dropped since.
+            // A node that restarts with its disk has data that the others may have dropped in the meantime.
             Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
             Scenario::Clocks => generated.with_clock_skew(),
@@ -48,7 +48,7 @@ impl RunSpec {
         generated.resized(self.nodes, self.clients)
     }
 
-    /// The plan; empty for a scenario that has none.
+    /// The fault plan; empty for a scenario that has none.
     pub(crate) fn plan(&self) -> Plan {
         if self.scenario != Scenario::Swarm {
             return Plan::default();
@@ -58,7 +58,7 @@ impl RunSpec {
         plan.restricted_to(self.setup().nodes)
     }
 
-    /// The same with only these steps.
+    /// The same run with only the given steps.
     pub(crate) fn with_only(&self, steps: impl IntoIterator<Item = usize>) -> Self {
         let kept: BTreeSet<usize> = steps.into_iter().collect();
         let generated = Plan::generate(self.seed, &Setup::generate(self.seed)).steps;
@@ -66,7 +66,7 @@ impl RunSpec {
         Self { skipped_steps: skipped.collect(), ..self.clone() }
     }
 
-    /// The arguments of the command line for this run.
+    /// The command-line arguments that reproduce this run.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["--scenario".to_owned(), self.scenario.to_string()];
         let mut add = |option: &str, value: String| arguments.extend([option.to_owned(), value]);

@@ -1,4 +1,4 @@
-//! The sizes of a run, drawn from the seed, and the configuration of its nodes.
+//! The parameters of a run, generated from the seed, and the configuration of its nodes.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
@@ -16,28 +16,28 @@ use super::conditions::NetworkQuality;
 
 /// The secret of the cluster: 32 bytes in base64.
 pub(crate) const SECRET: &str = "b3JicyBvZiBzaWxrIGluIHRoZSBkZXcgYXQgZGF3bi4=";
-/// The secret of a cluster that has nothing to do with this one.
+/// The secret of an unrelated cluster.
 const FOREIGN_SECRET: &str = "YW5vdGhlciB3ZWIsIGluIGFub3RoZXIgb2xkIGJhcm4=";
-/// The key of connect tokens: nodes ask for 32 bytes or more.
+/// The HMAC key of connection tokens. Nodes require at least 32 bytes.
 pub(crate) const TOKEN_KEY: &str = "who are you, and who says so beside you?";
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
-/// The longest time from the end of a fault until clients are served again.
+/// The maximum time from the end of a fault until clients are served again.
 const RECOVERY_MS: u64 = 1_000;
-/// How long publications are kept: `HISTORY_TTL` is longer than a run, and after `SHORT_HISTORY_TTL` many expire in it.
+/// History TTLs. `HISTORY_TTL` is longer than a run; with `SHORT_HISTORY_TTL`, many publications expire during one.
 pub(crate) const HISTORY_TTL: Duration = Duration::from_secs(600);
 const SHORT_HISTORY_TTL: Duration = Duration::from_secs(10);
-/// How many publications a channel keeps: `HISTORY_SIZE` are more than a run has, and with `SMALL_HISTORY_SIZE` many are dropped.
+/// History sizes. `HISTORY_SIZE` exceeds the publications of a run; with `SMALL_HISTORY_SIZE`, many are evicted.
 pub(crate) const HISTORY_SIZE: u32 = 10_000;
 const SMALL_HISTORY_SIZE: u32 = 10;
-/// Bytes of a large publication.
+/// The size of a large publication.
 const LARGE_PAYLOAD_BYTES: usize = 16_000;
-/// How many nodes may join those of the start.
+/// How many nodes may join in addition to the initial ones.
 const EXTRA_NODES_MAX: usize = 5;
-/// How many nodes another cluster has, if there is one.
+/// The size of the foreign cluster, if there is one.
 const FOREIGN_NODES: usize = 3;
 
-/// See the module.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
@@ -46,31 +46,31 @@ pub(crate) struct Setup {
     /// How many shards each gateway has.
     pub(crate) shards: u16,
     pub(crate) clients: usize,
-    /// How many users clients belong to. Some users have two clients, and every fourth client has no user.
+    /// The number of users. Some users have two clients, and every fourth client is anonymous.
     pub(crate) users: usize,
     pub(crate) channels: usize,
-    /// How many channels each client follows.
+    /// How many channels each client subscribes to.
     pub(crate) subscriptions: usize,
-    /// The average time between two publications of a client.
+    /// The mean interval between the publications of a client.
     pub(crate) publish_interval_ms: u64,
     /// Bytes added to the payload of each publication.
     pub(crate) padding: usize,
-    /// How many publications of a channel are kept, and how long.
+    /// The size and the TTL of each channel's history.
     pub(crate) history_size: u32,
     pub(crate) history_ttl: Duration,
-    /// Whether clients keep attributes of their users.
+    /// Whether clients set attributes of their users.
     pub(crate) attributes: bool,
-    /// The folder on the nodes' disks, if they have any. They acknowledge only what is there.
+    /// The data directory, if nodes have disks. Such nodes acknowledge only synced writes.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) network_quality: NetworkQuality,
-    /// The versions of peer frames that a node speaks if it starts from now on.
+    /// The peer protocol versions that newly started nodes support.
     pub(crate) versions: RangeInclusive<u16>,
-    /// Whether the machines' clocks differ.
+    /// Whether the machines' clocks are skewed.
     pub(crate) clock_skew: bool,
-    /// How many nodes of another cluster there are. They have the same names, and the machines after those of
-    /// the nodes. All nodes of both clusters are told to join all others.
+    /// The number of nodes in a foreign cluster. They reuse this cluster's node names, and run on the machines after
+    /// this cluster's. Each node has all other nodes of both clusters as seeds.
     pub(crate) foreign_nodes: usize,
-    /// Which parts serve when the cluster is cut apart.
+    /// Which sides serve during a network partition.
     pub(crate) partition: Partition,
 }
 
@@ -108,7 +108,7 @@ impl Setup {
         }
     }
 
-    /// With other numbers of nodes and clients.
+    /// Overrides the numbers of nodes and clients.
     pub(crate) fn resized(mut self, nodes: Option<usize>, clients: Option<usize>) -> Self {
         self.nodes = nodes.unwrap_or(self.nodes);
         if let Some(clients) = clients {
@@ -117,64 +117,62 @@ impl Setup {
         self
     }
 
-    /// With all clients in one channel. There are so many that each node has a large room, and each of them
-    /// publishes seldom.
+    /// Puts all clients in one channel. There are enough clients to give each node many subscribers, and each of them
+    /// publishes less often.
     pub(crate) fn in_one_channel(self) -> Self {
         let (clients, publish_interval_ms) = (5 * self.clients, 3 * self.publish_interval_ms);
         let users = clients / 2;
         Self { clients, users, publish_interval_ms, channels: 1, subscriptions: 1, ..self }
     }
 
-    /// With large publications: within seconds, more waits for a client that reads nothing than a node keeps
-    /// for it.
+    /// Makes publications so large that a client that doesn't read exceeds its backlog limit within seconds.
     pub(crate) fn with_large_publications(self) -> Self {
         Self { padding: LARGE_PAYLOAD_BYTES, ..self }
     }
 
-    /// With publications that soon expire.
+    /// Makes publications expire quickly.
     pub(crate) fn with_short_history_ttl(self) -> Self {
         Self { history_ttl: SHORT_HISTORY_TTL, ..self }
     }
 
-    /// With channels that keep few publications. Each half of the cluster has enough nodes for all copies, and
-    /// serves.
+    /// Makes channels keep few publications. Each half of the cluster has enough nodes for all replicas, and serves.
     pub(crate) fn with_small_histories(self) -> Self {
         Self { history_size: SMALL_HISTORY_SIZE, copies: 2, partition: Partition::Serve, ..self }
     }
 
-    /// With attributes.
+    /// Makes clients set user attributes.
     pub(crate) fn with_attributes(self) -> Self {
         Self { attributes: true, ..self }
     }
 
-    /// With a disk for each node.
+    /// Gives each node a disk.
     pub(crate) fn with_disks(self) -> Self {
         Self { data_dir: Some(PathBuf::from("data")), ..self }
     }
 
-    /// On machines whose clocks differ.
+    /// Skews the machines' clocks.
     pub(crate) fn with_clock_skew(self) -> Self {
         Self { clock_skew: true, ..self }
     }
 
-    /// Beside another cluster.
+    /// Adds a foreign cluster on the same network.
     pub(crate) fn with_foreign_cluster(self) -> Self {
         Self { foreign_nodes: FOREIGN_NODES, ..self }
     }
 
-    /// The machines of the other cluster.
+    /// The machines of the foreign cluster.
     pub(crate) fn foreign_machines(&self) -> Range<usize> {
         self.nodes..self.nodes + self.foreign_nodes
     }
 
-    /// How many machines there are. Not all run nodes.
+    /// The number of machines. Not all of them run a node.
     pub(crate) fn machines(&self) -> usize {
         self.nodes + EXTRA_NODES_MAX
     }
 
     pub(crate) fn channel(&self, number: usize) -> Channel {
         let name = format!("chat:{}", number % self.channels);
-        Channel::parse(&name).expect("a name of a few letters")
+        Channel::parse(&name).expect("a valid channel name")
     }
 
     /// The user that a client belongs to.
@@ -182,29 +180,29 @@ impl Setup {
         (!client.is_multiple_of(4)).then(|| format!("u{}", client % self.users))
     }
 
-    /// The connect token of a user.
+    /// The connection token of a user.
     pub(crate) fn token(user: &str) -> anyhow::Result<String> {
         let key = EncodingKey::from_secret(TOKEN_KEY.as_bytes());
         let claims = serde_json::json!({ "sub": user });
         Ok(jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key)?)
     }
 
-    /// How long a client may be away, in milliseconds, so that one answer carries all that it missed of a
-    /// channel that is twice as busy as the others.
+    /// How long a client may be offline, in milliseconds, so that one recovery reply holds all that it missed. Assumes
+    /// a channel with twice the average traffic.
     pub(crate) fn offline_ms_max(&self) -> u64 {
         let busiest = 2 * self.clients as u64;
         READ_LEN_MAX as u64 * self.publish_interval_ms * self.channels as u64 / busiest
     }
 
-    /// The longest fault, in milliseconds, that keeps no client away for longer than that.
+    /// The longest fault, in milliseconds, that keeps clients offline within that limit.
     pub(crate) fn outage_ms_max(&self) -> u64 {
         self.offline_ms_max().saturating_sub(RECOVERY_MS)
     }
 
-    /// The configuration of the node of the other cluster on a machine.
+    /// The configuration of the foreign node on a machine.
     pub(super) fn foreign_config(&self, machine: usize) -> Config {
         Config {
-            name: node_name(machine - self.nodes).parse().expect("a letter and a number"),
+            name: node_name(machine - self.nodes).parse().expect("a valid node name"),
             secret: Some(SecretString::new(FOREIGN_SECRET)),
             // Most of its seeds are in the other cluster, so it would never have a majority.
             partition: Partition::Serve,
@@ -212,7 +210,7 @@ impl Setup {
         }
     }
 
-    /// The configuration of a node. With `join`, it has the addresses of all others.
+    /// The configuration of a node. With `join`, all other nodes are its seeds.
     pub(crate) fn config(&self, node: usize, join: bool) -> Config {
         let chat = Namespace {
             history_size: self.history_size,
@@ -228,7 +226,7 @@ impl Setup {
         let total_nodes = self.nodes + self.foreign_nodes;
         let seeds = (0..total_nodes).filter(|other| join && *other != node);
         let mut config = Config {
-            name: node_name(node).parse().expect("a letter and a number"),
+            name: node_name(node).parse().expect("a valid node name"),
             listen: client_address(node),
             mesh_listen: Some(MeshListen(mesh_address(node))),
             join: seeds.map(|other| seed(mesh_address(other))).collect(),
@@ -265,15 +263,15 @@ pub(crate) fn node_name(node: usize) -> String {
 
 /// A user's inbox, to which the server subscribes all clients of the user.
 pub(crate) fn inbox(user: &str) -> Channel {
-    Channel::parse(&format!("#{user}")).expect("a name of a few letters")
+    Channel::parse(&format!("#{user}")).expect("a valid channel name")
 }
 
-/// The machine of a node.
+/// The IP address of a node's machine.
 pub(super) fn host(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, node as u8 + 1)
 }
 
-/// The node of a machine.
+/// The node at an IP address.
 pub(super) fn node_of(host: Ipv4Addr) -> usize {
     usize::from(host.octets()[3]).saturating_sub(1)
 }

@@ -1,4 +1,4 @@
-//! The log of a run: a fingerprint of every datagram and every event of a client, and a timeline for people.
+//! The trace of a run: a fingerprint over all datagrams and client events, and a human-readable timeline.
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,10 +7,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::now_ms;
 
-/// How many lines of the timeline are kept: what led to a failure is at its end.
+/// How many of the timeline's last lines are kept. They show what led to a failure.
 const LINES_MAX: usize = 400;
 
-/// All parts of a run that have something to tell share it.
+/// A handle to the trace, shared by all components of a run.
 #[derive(Clone, Default)]
 pub(crate) struct Trace(Arc<Mutex<State>>);
 
@@ -19,7 +19,7 @@ struct State {
     hash: Xxh3,
     datagrams: u64,
     lines: VecDeque<String>,
-    /// How much is printed as it comes: nothing (0), the timeline (1), or every event, too (2).
+    /// What is printed immediately: nothing (0), the timeline (1), or all events (2).
     verbosity: u8,
 }
 
@@ -28,7 +28,7 @@ impl Trace {
         Self(Arc::new(Mutex::new(State { verbosity, ..State::default() })))
     }
 
-    /// Adds a datagram that was sent to the fingerprint.
+    /// Adds a sent datagram to the fingerprint.
     pub(crate) fn record_datagram(&self, from: u32, to: u32, length: usize) {
         let mut state = self.lock();
         state.datagrams += 1;
@@ -38,7 +38,7 @@ impl Trace {
         state.hash.update(&(length as u32).to_le_bytes());
     }
 
-    /// Adds an event to the fingerprint alone.
+    /// Adds an event to the fingerprint, but not to the timeline.
     pub(crate) fn log_verbose(&self, event: impl fmt::Display) {
         self.add(&event, 2);
     }
@@ -71,7 +71,7 @@ impl Trace {
         self.lock().datagrams
     }
 
-    /// The end of the timeline; nothing if it has been printed already.
+    /// The last lines of the timeline; empty if they have already been printed.
     pub(crate) fn timeline(&self) -> String {
         let state = self.lock();
         if state.verbosity > 0 {

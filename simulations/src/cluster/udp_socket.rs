@@ -1,5 +1,4 @@
-//! A bound port of the virtual network, with the interface that QUIC wants of its socket. It can always be
-//! written to, and takes many datagrams at once.
+//! A UDP socket of the virtual network, for QUIC. It is always writable, and supports segmentation offload.
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -12,7 +11,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 
 use super::network::{Network, ReceiveBuffer};
 
-/// How many datagrams QUIC may hand over at once.
+/// How many datagrams QUIC may pass in one call.
 const SEGMENTS_MAX: usize = 10;
 
 pub(crate) struct VirtualSocket {
@@ -29,7 +28,7 @@ impl VirtualSocket {
 
 impl fmt::Debug for VirtualSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Port({} as {})", self.address, self.id)
+        write!(f, "VirtualSocket({}, id {})", self.address, self.id)
     }
 }
 
@@ -97,7 +96,7 @@ fn read_datagrams(
     let mut count = 0;
     for (buffer, meta) in buffers.iter_mut().zip(meta) {
         let Some(datagram) = receive_buffer.pop() else { break };
-        // As a kernel does, cut off what is longer than the buffer.
+        // Like a kernel, truncate a datagram that is longer than the buffer.
         let length = datagram.bytes.len().min(buffer.len());
         buffer[..length].copy_from_slice(&datagram.bytes[..length]);
         *meta =

@@ -1,5 +1,5 @@
-//! A client's end of a WebSocket, over the gateway's in-memory socket or TCP. The library that it uses shares
-//! nothing with the gateway's own codec.
+//! A WebSocket client over the gateway's in-memory socket or TCP. It uses tungstenite, which shares no code with the
+//! gateway's codec.
 use std::io::{self, IoSlice, Read, Write};
 
 use anyhow::Context as _;
@@ -10,21 +10,20 @@ use tungstenite::handshake::HandshakeError;
 use tungstenite::protocol::WebSocketConfig;
 use tungstenite::{Error, Message, WebSocket};
 
-/// How much one read takes. The library clears so much before each read, and most reads bring one short
-/// frame.
+/// The size of the read buffer. The library zeroes it before each read, and most reads return one short frame.
 const READ_BUFFER_BYTES: usize = 4 * 1024;
 
-/// Everything that a client may read.
+/// The result of a read.
 pub(super) enum Frame {
     /// One or more messages.
     Text(String),
-    /// The server ended the connection with this code.
+    /// The server closed the connection with this code.
     Close(u16),
-    /// The connection is gone.
+    /// The connection was lost.
     Disconnected,
 }
 
-/// The socket with the interface that blocking code wants; it never blocks.
+/// Adapts a socket to [`Read`] and [`Write`]. It never blocks.
 struct IoAdapter<S>(S);
 
 impl<S: Socket> Read for IoAdapter<S> {
@@ -46,7 +45,7 @@ impl<S: Socket> Write for IoAdapter<S> {
 pub(crate) struct WebSocketClient<S>(WebSocket<IoAdapter<S>>);
 
 impl<S: Socket> WebSocketClient<S> {
-    /// Shakes hands with the node behind the socket.
+    /// Performs the WebSocket handshake on a connected socket.
     pub(super) async fn handshake(socket: S) -> anyhow::Result<Self> {
         let request = format!("ws://orbweb.test{PATH}").into_client_request()?;
         let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
@@ -64,7 +63,7 @@ impl<S: Socket> WebSocketClient<S> {
         }
     }
 
-    /// The next frame. Cancel-safe: what has arrived stays in the library's buffer.
+    /// Reads the next frame. Cancel-safe: partial data stays in the library's buffer.
     pub(super) async fn read(&mut self) -> Frame {
         loop {
             match self.0.read() {
@@ -84,7 +83,7 @@ impl<S: Socket> WebSocketClient<S> {
         }
     }
 
-    /// Sends a message. An error means that the connection is gone.
+    /// Sends a message. An error means that the connection was lost.
     pub(super) async fn send(&mut self, text: String) -> Result<(), Error> {
         let mut result = self.0.send(Message::text(text));
         loop {

@@ -1,4 +1,4 @@
-//! The log of a node on a disk that fails once and then loses its power.
+//! Tests a node's log on a disk that fails one sync and then loses power.
 use orbweb::data_dir::DataDirContents;
 use orbweb::data_dir::log::DiskLog;
 use orbweb::disk::{FORMAT, Members, Record, SegmentHeader};
@@ -10,7 +10,7 @@ use rand::SeedableRng;
 
 use super::*;
 
-/// A copy of a slot that has nothing but the number of an operation.
+/// A slot snapshot that contains only one applied operation id.
 fn snapshot(slot: u16, number: u64) -> SlotSnapshot {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
@@ -25,7 +25,7 @@ fn slot_record(slot: u16) -> Record {
 fn data_synced_after_a_failed_sync_survives_a_power_loss() {
     for seed in 0..50 {
         let disk = Disk::default();
-        let node = "n1".parse().expect("a name");
+        let node = "n1".parse().expect("a valid node name");
         let header = SegmentHeader {
             format: FORMAT,
             cluster: String::new(),
@@ -37,15 +37,15 @@ fn data_synced_after_a_failed_sync_survives_a_power_loss() {
         let mut log =
             DiskLog::new(disk.clone(), header, &RecoveredState::default()).expect("an empty disk");
         let mut write = |record| log.write(vec![record], 1, &Members::default());
-        write(slot_record(1)).expect("it works");
+        write(slot_record(1)).expect("the write succeeds");
         disk.set_fault(Some(Fault::BrokenOnce));
-        write(slot_record(2)).expect_err("this sync fails");
+        write(slot_record(2)).expect_err("the sync fails");
         write(Record::Merged { snapshot: snapshot(1, 2), from_owner: true })
-            .expect("it works again");
+            .expect("the next write succeeds");
         disk.complete_sync();
         disk.lose_power(&mut StdRng::seed_from_u64(seed));
         let DataDirContents { on_disk: recovered, .. } =
-            DataDirContents::read(&disk).expect("it can be read");
+            DataDirContents::read(&disk).expect("the disk is readable");
         let applied = recovered.slot_data().map(|(_, data)| data.applied().last(Incarnation(1)));
         assert_eq!(applied.collect::<Vec<_>>(), [2], "seed {seed}");
     }

@@ -1,5 +1,5 @@
-//! Judges what the clients of a plan saw. Linearizability is demanded as far as it is promised
-//! for what was observed. The other checks apply with any setting and any split.
+//! Finds anomalies in what the clients of a plan observed. Linearizability is required as far as it is guaranteed for
+//! the faults that occurred. The other checks apply with every setting and every partition.
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
@@ -8,10 +8,10 @@ use super::workload::{ACCOUNTS, CONSTANT, COUNTER, SESSION, TRANSFER_BASE};
 use crate::checkers::linearizable::{Call, Operation, Response};
 use crate::world::scripted::Observation;
 
-/// A kind of broken promise.
+/// A kind of violated guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Anomaly {
-    /// The run didn't end: it panicked, or a check of single nodes failed.
+    /// The run did not finish: it panicked, or a per-node check failed.
     Aborted,
     CounterNotLinearizable,
     LockNotLinearizable,
@@ -21,13 +21,13 @@ pub(crate) enum Anomaly {
     MinorityServes,
     DeletedValueReappears,
     PartialTransaction,
-    /// A value is gone in the end, though a holder has kept its memory or disk.
+    /// A value is lost at the end, though a replica has kept its memory or disk.
     ValueIsLost,
     /// Requests fail after all faults have ended.
     Unavailable,
 }
 
-/// The broken promises of a run, each with its evidence.
+/// The violated guarantees of a run, each with its evidence.
 pub(super) type Anomalies = BTreeMap<Anomaly, String>;
 
 pub(super) fn find_anomalies(observation: &Observation) -> Anomalies {
@@ -60,7 +60,7 @@ fn calls(observation: &Observation, history: usize) -> &[Call] {
     observation.histories.get(&history).map_or(&[], |history| history.calls())
 }
 
-/// The last reads of a history that succeeded, with the values that they found.
+/// The successful final reads of a history, with the values that they returned.
 fn last_reads(
     observation: &Observation,
     history: usize,
@@ -95,20 +95,20 @@ fn check_not_lost(observation: &Observation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that each transfer shows in both of its accounts or in none.
+/// Checks that each transfer is applied to both of its accounts or to neither.
 fn check_transfers(observation: &Observation) -> anyhow::Result<()> {
     for transfer in calls(observation, ACCOUNTS) {
         let Operation::Transfer { from, to, amount } = transfer.operation else { continue };
         for (read, balances) in last_reads(observation, ACCOUNTS) {
             let [debit, credit] = [from, to].map(|key| digit(balances[key].unwrap_or(0), amount));
-            ensure!(debit + credit == 0, "I18: {transfer}, and half of it is there: {read}");
+            ensure!(debit + credit == 0, "I18: {transfer}, and only half of it is applied: {read}");
         }
     }
     Ok(())
 }
 
-/// Whether a balance has an amount added (1), subtracted (-1) or not at all (0). All smaller amounts together are less
-/// than half of it.
+/// Whether a balance contains `amount` as a credit (1), as a debit (-1), or not at all (0). All smaller amounts add up
+/// to less than half of it.
 fn digit(balance: i64, amount: i64) -> i64 {
     let rounded = (balance + amount / 2).div_euclid(amount);
     (rounded + 1).rem_euclid(TRANSFER_BASE) - 1
@@ -123,8 +123,8 @@ fn check_available(observation: &Observation) -> anyhow::Result<()> {
         .filter(|call| call.invoked >= observation.last_attempt_at)
         .find(|it| it.response().is_none())
     {
-        Some(call) => bail!("I8: long after all faults, {call}"),
-        None => bail!("I8: long after all faults, a node still waits for others"),
+        Some(call) => bail!("I8: long after all faults ended, {call}"),
+        None => bail!("I8: long after all faults ended, a node still waits for others"),
     }
 }
 

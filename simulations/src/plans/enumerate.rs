@@ -1,17 +1,17 @@
-//! Numbers all plans of one length for a cluster, so that they can be run in turn or sampled evenly.
+//! Indexes all plans of one length for a cluster, so that they can be run in order or sampled evenly.
 use clap::ValueEnum as _;
 
 use super::plan::{ClusterSpec, Fault, Plan, Step, Writers};
 
-/// Just after the nodes have noticed, after their waits for missing nodes, after the stable membership has changed, and
-/// after tombstones have ended.
+/// The step durations end just after failure detection, after the timeouts for missing nodes, after the stable
+/// membership has changed, and after tombstones have expired.
 const WAITS_MS: [u64; 4] = [1_000, 6_000, 15_000, 300_000];
-/// Faults hit the first roles only. Later ones hold nothing, and behave like the last of these.
+/// Faults affect only the first roles. Later roles have no replica, and behave like the last of these.
 const ROLES_MAX: usize = 4;
-/// The distance between the numbers of sampled plans. It is a prime, so they don't repeat.
+/// The distance between the indices of sampled plans. It is prime, so they don't repeat.
 const STRIDE: u128 = (1 << 61) - 1;
 
-/// The clusters for which plans are made.
+/// The cluster configurations for which plans are generated.
 pub(super) fn clusters() -> impl Iterator<Item = ClusterSpec> {
     let settings = [(true, false), (false, false), (true, true), (false, true)];
     let both = |(majority, disks)| [3, 5].map(|nodes| ClusterSpec { nodes, majority, disks });
@@ -34,7 +34,7 @@ impl PlanSpace {
         self.choices.iter().map(|steps| steps.len() as u128).product()
     }
 
-    /// At most so many different plans. Each `round` gives the next ones.
+    /// Returns at most `max` distinct plans. Each `round` returns the next sample.
     pub(super) fn sample(&self, max: u64, round: u64) -> impl Iterator<Item = Plan> {
         let (count, max) = (self.count(), u128::from(max));
         let first = u128::from(round) * max;
@@ -52,7 +52,7 @@ impl PlanSpace {
     }
 }
 
-/// Everything that a step can be.
+/// All possible steps.
 fn steps(cluster: ClusterSpec, is_first: bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (overlaps, fault, roles) in faults(cluster, is_first) {
@@ -71,7 +71,7 @@ fn faults(cluster: ClusterSpec, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)
     let mut faults = if is_first { vec![] } else { vec![(false, Fault::Heal, vec![])] };
     for &fault in Fault::value_variants() {
         let is_applicable = |roles: &&Vec<usize>| match fault {
-            // A cut of more nodes is one of the others.
+            // Cutting off more nodes is the same as cutting off the others.
             Fault::Cut => 2 * roles.len() < cluster.nodes,
             Fault::Isolate => roles.len() > 1,
             Fault::Pause | Fault::Kill | Fault::Crash => true,

@@ -1,4 +1,5 @@
-//! A plan: a cluster and a few steps with faults. Its text is what a failure prints and `--plan` reads:
+//! A fault plan: a cluster configuration and a few steps with faults. Failures print its text form, and `--plan` parses
+//! it:
 //!
 //! ```text
 //! 5 majority disks: cut ab 15s both; +crash a 6s nobody
@@ -10,56 +11,56 @@ use std::str::FromStr;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::ValueEnum;
 
-/// The most steps of a plan. With more, the amounts of the workload would overflow.
+/// Maximum number of steps. With more, the workload's amounts would overflow.
 pub(crate) const STEPS_MAX: usize = 7;
 const NODES: RangeInclusive<usize> = 2..=9;
 
-/// See the module.
+/// A cluster, and the faults to inject into it in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Plan {
     pub(crate) cluster: ClusterSpec,
     pub(crate) steps: Vec<Step>,
 }
 
-/// The nodes and their settings. They keep two copies, and each has all others as seeds.
+/// The nodes and their settings. The replication factor is 2, and each node has all others as seeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ClusterSpec {
     pub(crate) nodes: usize,
     /// Whether `partition` is `majority`.
     pub(crate) majority: bool,
-    /// Whether nodes have disks, and acknowledge only what is on them.
+    /// Whether nodes have disks, and acknowledge only what is synced.
     pub(crate) disks: bool,
 }
 
-/// A fault, who writes meanwhile, and the time until the next step.
+/// A fault, the clients that write during it, and the time until the next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
-    /// Whether the earlier faults go on. Otherwise they end in the same moment.
+    /// Whether the earlier faults continue. Otherwise they end when this one starts.
     pub(crate) overlaps: bool,
     pub(crate) fault: Fault,
-    /// The faulty nodes, by their places on the slot's preference list: `a` is the first owner, `b` its follower.
+    /// The faulty nodes, by their index in the slot's preference list: `a` is the first owner, `b` its follower.
     pub(crate) roles: Vec<usize>,
     pub(crate) wait_ms: u64,
     pub(crate) writers: Writers,
 }
 
-/// The fault that hits the nodes of a step.
+/// The fault that a step injects into its nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Fault {
-    /// They are cut off from the rest, and still hear each other.
+    /// They are partitioned from the rest, but still reach each other.
     Cut,
-    /// Each is cut off alone.
+    /// Each is isolated from all others.
     Isolate,
     Pause,
     /// They are killed, and stay down until the fault ends.
     Kill,
-    /// They are killed, and start again after a second.
+    /// They are killed, and restart after a second.
     Crash,
     /// The same, and they lose their disks.
     Wipe,
-    /// They leave gracefully, and start again.
+    /// They leave gracefully, and restart.
     Restart,
-    /// Nothing: the earlier faults end.
+    /// No new fault: the earlier faults end.
     Heal,
 }
 
@@ -67,11 +68,11 @@ pub(crate) enum Fault {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Writers {
     Nobody,
-    /// A faulty node's, in the moment of the fault and in the second after it.
+    /// Clients of a faulty node, at the start of the fault and in the following second.
     Inside,
-    /// Another node's, then and later.
+    /// Clients of another node, at those times and later.
     Outside,
-    /// Those of both, then and later.
+    /// Clients of both, at those times and later.
     Both,
 }
 
@@ -110,7 +111,7 @@ impl FromStr for Plan {
 fn parse_cluster(text: &str) -> anyhow::Result<ClusterSpec> {
     let tokens: Vec<&str> = text.split_whitespace().collect();
     let [nodes, partition @ ("serve" | "majority"), ref disks @ ..] = tokens[..] else {
-        bail!("{text:?} is no cluster: expected NODES serve|majority [disks]");
+        bail!("invalid cluster {text:?}: expected NODES serve|majority [disks]");
     };
     ensure!(matches!(disks, [] | ["disks"]), "expected `disks` or a colon after {partition:?}");
     let nodes = nodes.parse().ok().filter(|nodes| NODES.contains(nodes));
@@ -123,7 +124,7 @@ fn parse_step(text: &str, cluster: ClusterSpec) -> anyhow::Result<Step> {
     let (fault, roles, wait, writers) = match tokens[..] {
         [fault @ "heal", wait, writers] => (fault, "", wait, writers),
         [fault, roles, wait, writers] => (fault, roles, wait, writers),
-        _ => bail!("{text:?} is no step: expected one like \"cut ab 6s both\""),
+        _ => bail!("invalid step {text:?}: expected one like \"cut ab 6s both\""),
     };
     let role = |packet: char| {
         let role = ('a'..='z').take(cluster.nodes).position(|known| known == packet);
@@ -131,7 +132,8 @@ fn parse_step(text: &str, cluster: ClusterSpec) -> anyhow::Result<Step> {
     };
     let seconds: Option<u16> = wait.strip_suffix('s').and_then(|number| number.parse().ok());
     let seconds = seconds.filter(|seconds| *seconds > 0);
-    let seconds = seconds.with_context(|| format!("{wait:?} is no wait: expected one like 6s"))?;
+    let seconds =
+        seconds.with_context(|| format!("invalid duration {wait:?}: expected one like 6s"))?;
     let step = Step {
         overlaps: fault.starts_with('+'),
         fault: parse_keyword(fault.trim_start_matches('+'))?,

@@ -1,10 +1,10 @@
-//! Plans that show a fault which users have met, each as a test.
+//! Regression tests: plans that reproduce bugs that users have hit.
 
-/// The name of a fault, and the plan that would show it.
+/// The name of each bug, and the plan that reproduces it.
 const REGRESSIONS: &[(&str, &str)] = &[
-    ("holders_are_cut_off", "5 majority: pause ab 15s outside"),
-    ("lock_is_given_twice", "5 majority: cut ab 15s both"),
-    ("small_part_restarts", "5 majority: cut cd 6s nobody; +crash cd 15s both"),
+    ("replicas_are_unreachable", "5 majority: pause ab 15s outside"),
+    ("lock_is_granted_twice", "5 majority: cut ab 15s both"),
+    ("minority_restarts", "5 majority: cut cd 6s nobody; +crash cd 15s both"),
     (
         "restarted_node_makes_a_second_majority",
         "5 majority: cut de 15s nobody; +kill c 1s nobody; cut ab 15s both",
@@ -14,11 +14,11 @@ const REGRESSIONS: &[(&str, &str)] = &[
     ("half_a_transaction_stays", "3 majority: cut a 15s both"),
     ("lone_node_serves_after_a_restart", "3 serve: restart c 6s nobody; cut a 15s nobody"),
     ("disks_come_back_late", "4 serve disks: kill ab 300s nobody"),
-    ("spare_commits_in_the_minority", "5 majority: cut ac 6s both"),
+    ("substitute_commits_in_the_minority", "5 majority: cut ac 6s both"),
     ("lease_in_the_minority", "5 majority: cut ac 1s outside"),
 ];
 
-/// The seeds of each plan. They decide when nodes notice a fault.
+/// The number of seeds per plan. The seed decides when nodes detect a fault.
 const SEEDS: u64 = 4;
 
 #[test]

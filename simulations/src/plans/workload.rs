@@ -1,5 +1,5 @@
-//! The workload of a plan. Each use of values has a history of its own, so that a write for one doesn't repair the
-//! keys of another, and a failure says which use is harmed.
+//! The workload of a plan. Each use case of values has its own history, so that a write for one does not repair the
+//! keys of another, and a failure names the affected use case.
 use super::plan::Writers;
 use crate::checkers::linearizable::Operation;
 
@@ -11,18 +11,18 @@ pub(super) const SESSION: usize = 1;
 pub(super) const ACCOUNTS: usize = 2;
 /// The history of a value that is set at the start and never changed.
 pub(super) const CONSTANT: usize = 3;
-/// The history of the first step's lock. Each step has its own, and nobody releases it.
+/// The history of the first step's lock. Each step has its own lock, which is never released.
 pub(super) const FIRST_LOCK: usize = 4;
 
-/// When clients act, in milliseconds after the fault: at once, while nodes notice it, and after their waits.
+/// When clients act, in milliseconds after the fault: at once, while nodes detect it, and after their timeouts.
 pub(crate) const OFFSETS_MS: [u64; 8] = [0, 400, 650, 700, 750, 900, 5_000, 12_000];
-/// The moments with writes.
+/// The times with writes.
 const WRITES_MS: [u64; 4] = [0, 700, 5_000, 12_000];
-/// The moments with transfers.
+/// The times with transfers.
 const TRANSFERS_MS: [u64; 2] = [0, 5_000];
-/// The last moment of [`Writers::Inside`].
+/// [`Writers::Inside`] writes only before this time.
 const EARLY_MS: u64 = 1_000;
-/// Each transfer moves another power of this number, so a balance shows which transfers it has.
+/// Each transfer moves a different power of this number, so a balance shows which transfers it contains.
 pub(super) const TRANSFER_BASE: i64 = 4;
 
 /// A history, and an operation on its keys.
@@ -40,7 +40,7 @@ pub(crate) fn initial_writes() -> Vec<Invocation> {
     [COUNTER, SESSION, CONSTANT].map(|history| (history, Operation::Set(0, 100))).into()
 }
 
-/// The writes of one side in a moment of a step.
+/// The writes of one side at one time of a step.
 pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) -> Vec<Invocation> {
     let writes = match writers {
         Writers::Nobody => false,
@@ -51,7 +51,7 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) 
     if !writes || !WRITES_MS.contains(&offset_ms) {
         return Vec::new();
     }
-    // Each writer has amounts of its own, so that no write can pass for another.
+    // Each writer uses its own amounts, so that no write can be mistaken for another.
     let writer = (2 * step + side as usize) as u32;
     let mut writes = vec![
         (COUNTER, Operation::Add(0, (WRITES_MS.len() as i64 + 1).pow(writer))),
@@ -68,7 +68,7 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) 
     writes
 }
 
-/// The reads of each node in a moment. Reads of one key aren't logged, so they repair nothing.
+/// The reads of each node at one time. Single-key reads are not logged, so they repair nothing.
 pub(crate) fn reads(offset_ms: u64) -> Vec<Invocation> {
     let histories = if offset_ms < EARLY_MS { &[COUNTER][..] } else { &[COUNTER, SESSION] };
     histories.iter().map(|history| (*history, Operation::Read(vec![0]))).collect()

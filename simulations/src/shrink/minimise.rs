@@ -1,11 +1,10 @@
-//! Finds the smallest list that still does what the whole one does, by leaving parts of it out: delta
-//! debugging (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002). Pure: the
-//! caller finds out what a list does.
+//! Finds a minimal sublist that still reproduces a failure: delta debugging (Zeller and Hildebrandt, "Simplifying and
+//! isolating failure-inducing input", 2002). The algorithm is pure: the caller tests each candidate.
 
-/// Returns the first of these lists, in order, that does it. An error ends the search.
+/// Returns the index of the first candidate that reproduces the failure. An error ends the search.
 pub(super) type FindFailing<'a, T> = dyn FnMut(&[Vec<T>]) -> anyhow::Result<Option<usize>> + 'a;
 
-/// Returns some items of `items`, in their order, that still do it, but don't if any one of them is left out.
+/// Returns a subsequence of `items` that reproduces the failure, and stops doing so if any one item is removed.
 pub(super) fn minimise<T: Clone>(
     items: Vec<T>,
     find_failing: &mut FindFailing<'_, T>,
@@ -19,7 +18,7 @@ pub(super) fn minimise<T: Clone>(
         let size = list.len().div_ceil(chunks);
         let mut candidates: Vec<Vec<T>> = list.chunks(size).map(<[T]>::to_vec).collect();
         let chunk_count = candidates.len();
-        // With two parts, each is all but the other.
+        // With two chunks, each is the complement of the other.
         candidates.extend(
             (0..chunk_count)
                 .filter(|_| chunk_count > 2)
@@ -37,7 +36,7 @@ pub(super) fn minimise<T: Clone>(
     Ok(list)
 }
 
-/// A list without one of its parts of that size.
+/// The list without one of its chunks of this size.
 fn complement<T: Clone>(list: &[T], size: usize, chunk_index: usize) -> Vec<T> {
     let kept = list.chunks(size).enumerate().filter(|(index, _)| *index != chunk_index);
     kept.flat_map(|(_, chunk)| chunk.to_vec()).collect()
@@ -47,7 +46,7 @@ fn complement<T: Clone>(list: &[T], size: usize, chunk_index: usize) -> Vec<T> {
 mod tests {
     use super::*;
 
-    /// The smallest list for which `reproduces` is true, and how many lists were tried.
+    /// The smallest list for which `reproduces` is true, and the number of candidates tried.
     fn smallest(length: u32, reproduces: impl Fn(&[u32]) -> bool) -> (Vec<u32>, usize) {
         let mut tried = 0;
         let mut find_failing = |lists: &[Vec<u32>]| {
@@ -68,7 +67,7 @@ mod tests {
 
     #[test]
     fn the_result_is_minimal_even_if_items_depend_on_each_other() {
-        // Three that are neighbours, or 12 with any other.
+        // Three consecutive items, or 12 with any other.
         let reproduces = |list: &[u32]| {
             list.windows(3).any(|of| of[0] + 2 == of[2]) || (list.contains(&12) && list.len() == 2)
         };

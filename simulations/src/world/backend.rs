@@ -1,5 +1,5 @@
-//! The operator's backend. It is told who is online and which channels have subscribers. Some requests to it are lost,
-//! and so are some of its answers.
+//! The simulated application backend. It receives webhook events about users, connections, channels and publications.
+//! Some requests to it are lost, and so are some of its responses.
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use super::{SimEvent, World};
 use crate::checkers::online_status::TrackedUser;
 use crate::checkers::{durability, publication_events};
 
-/// The share of batches that don't arrive, and of those whose answer is lost.
+/// The probability that a batch is lost, and that its response is lost.
 const REQUEST_LOSS: f64 = 0.2;
 const RESPONSE_LOSS: f64 = 0.1;
-/// Channels of which the backend is told each publication.
+/// The prefix of the channels that have publication webhooks.
 const WEBHOOK_PREFIX: &str = "reported:";
-/// How long the backend takes.
+/// The response time of the backend.
 const RESPONSE_MS: Range<u64> = 1..300;
 
-/// The events that the backend of a run with people wants.
+/// The events that the backend subscribes to in runs with tracked users.
 pub(super) fn event_filter() -> EventFilter {
     let only = |name: &str| Some(Arc::new(BTreeSet::from([name.to_owned()])));
     EventFilter {
@@ -36,9 +36,9 @@ pub(super) fn event_filter() -> EventFilter {
     }
 }
 
-/// The channel whose publications the backend is told of, one for each user.
+/// A user's channel with publication webhooks.
 pub(super) fn webhook_channel(user_index: usize) -> Channel {
-    Channel::parse(&format!("{WEBHOOK_PREFIX}{user_index}")).expect("a short name")
+    Channel::parse(&format!("{WEBHOOK_PREFIX}{user_index}")).expect("a valid channel name")
 }
 
 pub(super) fn has_publication_webhook(channel: &Channel) -> bool {
@@ -53,13 +53,13 @@ impl World {
     ) -> anyhow::Result<()> {
         let EventBatch { slot, number, events } = batch;
         if !self.quiet && self.rng.random_bool(REQUEST_LOSS) {
-            self.outcome.mark("event lost on its way", events.len() as u64);
+            self.outcome.mark("webhook event lost", events.len() as u64);
             return Ok(());
         }
         let strict = self.config.scenario.is_strict();
         for event in events {
-            self.log(format_args!("{node:?} tells the backend {event:?}"));
-            self.outcome.mark("event told", 1);
+            self.log(format_args!("{node:?} sends the backend {event:?}"));
+            self.outcome.mark("webhook event delivered", 1);
             self.clients.event_ids.check(&event)?;
             let at = self.now - event.ago_ms;
             let (subject, present) = match event.kind {
@@ -74,7 +74,7 @@ impl World {
                     continue;
                 }
                 EventKind::Published { channel, message, .. } => {
-                    self.outcome.mark("publication told", 1);
+                    self.outcome.mark("publication event delivered", 1);
                     let payload = durability::parse_payload(&message.data)?;
                     self.clients
                         .publication_events
@@ -84,7 +84,9 @@ impl World {
                 EventKind::Occupied { channel } => (channel.to_string(), true),
                 EventKind::Vacated { channel } => (channel.to_string(), false),
                 EventKind::Joined { .. } | EventKind::Left { .. } => {
-                    bail!("I9: {event:?} is about members, and nobody wants to hear of them")
+                    bail!(
+                        "I9: {event:?} is about members, but the backend did not subscribe to member events"
+                    )
                 }
                 EventKind::Dropped { count } => {
                     self.outcome.mark("event dropped", 1);
@@ -111,7 +113,7 @@ impl World {
         let digits = subject.trim_start_matches(|character: char| !character.is_ascii_digit());
         // Users whose records are changed never connect.
         let tracked = self.clients.tracked_users.get_mut(digits.parse::<usize>()?);
-        tracked.with_context(|| format!("I9: an event about {subject}"))
+        tracked.with_context(|| format!("I9: unexpected event about {subject}"))
     }
 
     fn check_connection_event(
@@ -120,7 +122,7 @@ impl World {
         event: (&str, bool),
         at: u64,
     ) -> anyhow::Result<()> {
-        self.outcome.mark("connection told", 1);
+        self.outcome.mark("connection event delivered", 1);
         let strict = self.config.scenario.is_strict();
         let node = self.tracked_user(user)?.connection.filter(|(_, at)| *at == client);
         let dead = node.is_some_and(|(node, _)| !self.nodes.contains_key(&node));
@@ -129,13 +131,13 @@ impl World {
         tracked.connections.check_event(client, event, at, (node_suspected, strict))
     }
 
-    /// Publishes something of which the backend is told.
+    /// Publishes to a channel with publication webhooks.
     pub(super) fn publish_with_webhook(&mut self, user_index: usize) -> anyhow::Result<()> {
         let Some(node) = self.random_up_node() else { return Ok(()) };
         self.publish_on(node, webhook_channel(user_index), true)
     }
 
-    /// At the end, the backend knows all that was acknowledged, and has heard it in order.
+    /// At the end, the backend must have received all acknowledged publications, in order.
     pub(super) fn check_publication_events(&self) -> anyhow::Result<()> {
         self.clients.publication_events.check_all_received(self.now)?;
         if self.config.scenario.is_strict() {

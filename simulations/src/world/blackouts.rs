@@ -1,5 +1,5 @@
-//! All nodes lose their power at once, and come back, each with what its disk has. One of the disks may be lost, damaged,
-//! full or old, or come back late. What was acknowledged before the last sync must be there again.
+//! Blackouts: all nodes lose power at once, and restart from their disks. One disk may be lost, corrupted, full or
+//! outdated, or come back late. Everything that was acknowledged before the last sync must survive.
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -21,18 +21,18 @@ use crate::checkers::{disks, durability};
 use crate::disk::Disk;
 use crate::membership::{State, node_id};
 
-/// Between two blackouts.
+/// Interval between two blackouts.
 const BLACKOUT_INTERVAL_MS: Range<u64> = 1_500..4_000;
 /// The nodes are ready within this time after a blackout.
 const RECOVERY_MS: u64 = 5_000;
-/// How long nodes wait for each other.
+/// How long restarting nodes wait for each other.
 const PEER_WAIT_MS: u64 = 1_500;
 /// A disk that comes back late does so within this time.
 const LATE_MS: Range<u64> = 6_000..9_000;
-/// How often a waiting node looks for the others.
+/// Interval at which a waiting node checks for the others.
 const POLL_INTERVAL_MS: u64 = 50;
 
-/// The fate of one disk when all lose their power.
+/// The fault of one disk in a blackout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DiskFault {
     Healthy,
@@ -43,46 +43,47 @@ enum DiskFault {
     Late,
 }
 
-/// A node that is on again, and waits for the others.
+/// A node that has power again, and waits for the others.
 struct RecoveringNode {
     since: u64,
     recovered: RecoveredState,
 }
 
-/// The power supply of a run.
+/// The state of the blackouts of a run.
 #[derive(Default)]
 pub(super) struct Power {
     waiting: BTreeMap<usize, RecoveringNode>,
     /// An earlier state of a disk.
     old_disk: Option<(usize, Disk)>,
-    /// Whether a node came back after others had gone on without it. Then publications may come twice.
+    /// Whether a node came back after the others had continued without it. Publications may then be duplicated.
     pub(super) was_late: bool,
-    /// The times when all nodes were down, or waited for each other. The last one may not be over.
+    /// The intervals in which all nodes were down or waiting for each other. The last one may still be open.
     outages: Vec<Range<u64>>,
     epochs: EpochChecker,
 }
 
 impl Power {
-    /// How long the cluster had lived at some time.
+    /// The cluster's total uptime at time `at`.
     pub(super) fn uptime_ms(&self, at: u64) -> u64 {
         let before = self.outages.iter().filter(|outage| outage.start < at);
         at - before.map(|outage| outage.end.min(at) - outage.start).sum::<u64>()
     }
 
-    /// Whether nodes still wait for others before they use their disks. Those that have begun hold back meanwhile, as
-    /// `ClusterStateBuilder` has them do: otherwise they'd take slots whose latest data only such a disk has.
+    /// Whether some nodes still wait for others before they restore their disks. Nodes that have already started hold
+    /// back meanwhile, as [`ClusterStateBuilder`](orbweb::membership::Lookout) makes them do. Otherwise they would claim slots
+    /// whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether all nodes were down before.
+    /// Whether there has been a blackout.
     pub(super) fn had_outage(&self) -> bool {
         !self.outages.is_empty()
     }
 }
 
 impl World {
-    /// Lets all nodes lose their power soon, if all copies are there by now.
+    /// Schedules a power loss of all nodes, once the cluster is fully replicated.
     pub(super) fn blackout(&mut self) -> anyhow::Result<()> {
         if self.now + RECOVERY_MS > self.config.fault_phase_ms {
             return Ok(());
@@ -112,7 +113,8 @@ impl World {
             self.disks.by_node[&chosen].set_free_bytes(Some(self.rng.random_range(0..2_000)));
             self.disks.full = Some(chosen);
         }
-        // The copies that were made last must be synced, too. Nodes that wait for their disks tell of them only then.
+        // The newest replicas must be synced, too. Nodes that sync before they acknowledge report a replica only after
+        // the sync.
         let sync_delay_ms =
             if self.config.sync_before_ack { 0 } else { SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX };
         let delay_ms = sync_delay_ms + self.rng.random_range(0..500);
@@ -120,10 +122,10 @@ impl World {
         Ok(())
     }
 
-    /// All nodes lose their power now. `chosen` is the node whose disk has a fate.
+    /// All nodes lose power now. `chosen` is the node whose disk gets the fault.
     pub(super) fn lose_power(&mut self, chosen: usize, disk_fault: u8) -> anyhow::Result<()> {
         let is = |one: DiskFault| one as u8 == disk_fault;
-        self.log(format_args!("all lose their power; n{chosen} has fate {disk_fault}"));
+        self.log(format_args!("all nodes lose power; n{chosen} has disk fault {disk_fault}"));
         self.outcome.mark("blackout", 1);
         if !self.config.sync_before_ack {
             self.clients.unacknowledge_since(
@@ -165,7 +167,7 @@ impl World {
         Ok(())
     }
 
-    /// One node has lost its power, whether it ran or still waited for others.
+    /// One node has lost power, whether it was running or still waiting for others.
     pub(super) fn power_off(&mut self, number: usize) {
         self.power.waiting.remove(&number);
         self.power_off_disk(number);
@@ -180,7 +182,7 @@ impl World {
         self.recover(number)
     }
 
-    /// Lets a node that has read its disk start, by the rule that nodes ship with.
+    /// Starts a node that has read its disk, when the production recovery rule allows it.
     pub(super) fn recover(&mut self, number: usize) -> anyhow::Result<()> {
         let Some(RecoveringNode { since, recovered }) = self.power.waiting.get(&number) else {
             return Ok(());
@@ -225,7 +227,7 @@ impl World {
                 if let Some(outage) = self.power.outages.last_mut() {
                     outage.end = outage.end.min(self.now);
                 }
-                self.log(format_args!("n{number} uses its disk, which is {elapsed_ms} ms older"));
+                self.log(format_args!("n{number} restores its disk, aged by {elapsed_ms} ms"));
                 let node = self.start_with(number, false, Some(waiting.recovered))?;
                 let uptime_ms = |at| self.power.uptime_ms(at);
                 let started = &self.nodes[&node].machine;
@@ -240,7 +242,7 @@ impl World {
         }
     }
 
-    /// Checks the promises of disks at the end of a run.
+    /// Checks the durability guarantees of disks at the end of a run.
     pub(super) fn check_blackouts(
         &mut self,
         streams: &BTreeMap<Channel, Vec<u64>>,
@@ -250,7 +252,7 @@ impl World {
             durability::check_no_duplicates(&self.clients)?;
             durability::check_loss_announced(streams, &self.clients)?;
         }
-        // Otherwise a client may have seen what no disk had yet.
+        // Without a sync before each acknowledgement, a client may have received something that was on no disk yet.
         if self.config.sync_before_ack && !self.power.was_late {
             let unrecovered = self.clients.unrecovered;
             anyhow::ensure!(unrecovered == 0, "I14: {unrecovered} positions were not recovered");

@@ -1,4 +1,4 @@
-//! Crashes of nodes: when a node may die, during what, and what is lost with it.
+//! Node crashes: when a node may crash, during which activity, and what is lost with it.
 use std::collections::BTreeMap;
 
 use rand::Rng;
@@ -12,38 +12,38 @@ use crate::checkers::durability;
 use crate::membership::{State, replication_factor};
 use crate::scenario::Scenario;
 
-/// A node that died is back within this time.
+/// A crashed node restarts within this time.
 pub(super) const RESTART_MS: u64 = 3_000;
 
-/// How often to look whether the next node may die.
+/// Interval of the checks whether the next node may crash.
 const CRASH_POLL_MS: u64 = 100;
 
-/// For how long others are confused after a death: until they have taken over what the dead node owned.
+/// How long a crash may cause false suspicions: until the others have taken over the dead node's slots.
 const SUSPICION_WINDOW_MS: u64 = 1_500;
 
-/// The work of a second node that dies while a copy is missing.
+/// The activity during which a second node crashes while a replica is missing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CrashPoint {
     /// It claims slots.
     Claim,
-    /// It is sent a copy, or sends one.
+    /// It sends or receives a snapshot.
     SnapshotTransfer,
 }
 
 impl CrashPoint {
     fn mark(self) -> &'static str {
         match self {
-            Self::Claim => "crash amid a claim",
-            Self::SnapshotTransfer => "crash amid a copy",
+            Self::Claim => "crash during a claim",
+            Self::SnapshotTransfer => "crash during a snapshot transfer",
         }
     }
 }
 
 impl World {
-    /// Kills a node as soon as the others can bear it. An operator restarts nodes one after the other, and
-    /// only deaths that copies protect against may happen.
+    /// Kills a node as soon as the cluster can tolerate it. An operator restarts nodes one at a time, and only crashes
+    /// that replication protects against may happen.
     pub(super) fn crash(&mut self) -> anyhow::Result<()> {
-        // A node that was taken for dead lately is chosen as often as all others together.
+        // A node that was recently declared dead is chosen as often as all others together.
         let suspected = self.last_suspected.filter(|node| self.up_nodes().contains(node));
         let suspected = suspected.filter(|_| self.rng.random_bool(0.5));
         let node = suspected.or_else(|| self.random_up_node());
@@ -53,7 +53,7 @@ impl World {
         self.schedule_fault(delay_ms, SimEvent::Crash);
         let Some(node) = node else { return Ok(()) };
         self.recent_crashes = 0;
-        // With three copies, two may be lost.
+        // With three replicas, two may be lost.
         let tolerates_two = replication_factor(&self.true_members()) > 2;
         self.second_crash = match self.rng.random_range(0..4) {
             0 if tolerates_two => Some(CrashPoint::Claim),
@@ -63,16 +63,16 @@ impl World {
         self.kill_node(node)
     }
 
-    /// Called when a node claims: it may be the one to die during that.
+    /// Called when a node starts a claim. It may be chosen to crash during it.
     pub(super) fn on_claim_started(&mut self, node: Incarnation) {
         if self.second_crash.take_if(|activity| *activity == CrashPoint::Claim).is_some() {
-            // As long as a question and its answer may take.
+            // At most one round trip.
             let delay_ms = self.rng.random_range(0..=2 * self.config.latency_ms);
             self.schedule(SimEvent::CrashDuring(CrashPoint::Claim, node), delay_ms);
         }
     }
 
-    /// Called when a part of a copy is sent, which arrives at `until`: one of both nodes may die before that.
+    /// Called when a snapshot chunk is sent that arrives at `until`. The sender or the receiver may crash before that.
     pub(super) fn on_snapshot_chunk_sent(
         &mut self,
         from: Incarnation,
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// Kills a second node before others hold what the first one held, if it is still doing that.
+    /// Kills a second node before the first one's data is replicated again, if the node is still in that activity.
     pub(super) fn crash_during(
         &mut self,
         activity: CrashPoint,
@@ -132,8 +132,8 @@ impl World {
         durability::check_stored(&alive, &self.clients, self.config.slots)
     }
 
-    /// The cause of a death may disturb others, too: some nodes take further ones for dead, while slots are
-    /// claimed or a little before or after.
+    /// The cause of a crash may disturb other nodes, too: some falsely declare further nodes dead, around the time at
+    /// which slots are claimed.
     fn schedule_false_suspicions(&mut self) {
         if self.config.suspect_interval_ms > 0 && self.rng.random_bool(0.5) {
             for _ in 0..self.rng.random_range(0..2 * self.nodes.len()) {
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// On each lane of each link, what a dying node sent after some point is lost.
+    /// Drops the frames that a crashing node sent after a random point, on each lane of each link.
     fn drop_in_flight_frames(&mut self, node: Incarnation) -> anyhow::Result<()> {
         let mut lanes: BTreeMap<(Incarnation, Lane), Vec<(u64, u64)>> = BTreeMap::new();
         for (key, event) in &self.events {
@@ -171,7 +171,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether every node knows all others, and says that nothing is under way and all copies are there.
+    /// Whether every node knows all others, has no work in progress, and reports full replication.
     pub(super) fn is_healthy(&self) -> bool {
         let knows_all = |node: &Node| {
             let alive = self.nodes.values().all(|other| {
@@ -184,7 +184,7 @@ impl World {
             });
             alive && dead
         };
-        // Two nodes that are out of order at once may be the only holders of something.
+        // Two nodes that are faulty at once may have the only replicas of some data.
         let strict = self.config.scenario == Scenario::Crashes;
         self.isolated.is_empty()
             && self.nodes.values().all(|node| {

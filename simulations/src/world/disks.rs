@@ -1,4 +1,5 @@
-//! The disks of nodes: what is written to them, and when. In some runs nodes acknowledge only what is on disks.
+//! The disks of simulated nodes: what is written to them, and when. In some runs, nodes acknowledge only what is
+//! synced.
 use std::collections::BTreeMap;
 
 use rand::Rng;
@@ -17,26 +18,26 @@ use crate::disk::{Disk, Fault};
 use crate::membership::node_id;
 use crate::scenario::Scenario;
 
-/// How often nodes write, and how long a sync may take.
+/// The interval of periodic writes, and the maximum duration of a sync.
 pub(super) const SYNC_INTERVAL_MS: u64 = 100;
 pub(super) const SYNC_DURATION_MS_MAX: u64 = 50;
-/// Each so many syncs, the disk is read again and compared.
+/// Once in this many syncs, the disk is reread and compared with memory.
 const REREAD_EVERY: u64 = 7;
-/// Each so many syncs, the oldest file goes. Here no file gets long or old.
+/// Once in this many syncs, the oldest file is compacted. Here no file gets large or old enough to trigger that.
 const COMPACT_EVERY: u64 = 16;
 
-/// One of so many syncs fails, where nodes acknowledge only what is on disks.
+/// One in this many syncs fails, in runs in which nodes sync before they acknowledge.
 const FAILS_EVERY: u32 = 20;
 
 /// The disks of a run.
 #[derive(Default)]
 pub(super) struct Disks {
-    /// By the number of the node.
+    /// By node number.
     pub(super) by_node: BTreeMap<usize, Disk>,
     pub(super) logs: BTreeMap<Incarnation, DiskLog<Disk>>,
     /// When each disk was last synced.
     pub(super) synced_at: BTreeMap<usize, u64>,
-    /// Nodes that wait for their disk, and whether it must be written again then.
+    /// Nodes with a sync in progress, and whether another write must follow it.
     pub(super) syncing: BTreeMap<Incarnation, bool>,
     /// The node whose disk is full.
     pub(super) full: Option<usize>,
@@ -60,7 +61,7 @@ impl World {
         self.config.scenario == Scenario::Blackouts
     }
 
-    /// Gives a node that starts its disk, with what was read of it.
+    /// Attaches a disk to a starting node, and restores the data that was read from it.
     pub(super) fn attach_disk(
         &mut self,
         node: Incarnation,
@@ -83,7 +84,7 @@ impl World {
         Ok(())
     }
 
-    /// Writes what is new to the disk of a node, as it does from time to time.
+    /// Runs the periodic disk write of a node.
     pub(super) fn periodic_write(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if self.nodes.contains_key(&node) {
             self.schedule(SimEvent::PeriodicWrite(node), SYNC_INTERVAL_MS.max(self.tick_ms));
@@ -92,11 +93,11 @@ impl World {
         Ok(())
     }
 
-    /// Something waits for the disk of a node.
+    /// Schedules a disk write that something waits for.
     pub(super) fn request_write(&mut self, node: Incarnation) {
         match self.disks.syncing.get_mut(&node) {
             Some(write_again) => *write_again = true,
-            // A node whose disk fails tries again only from time to time.
+            // A node whose disk fails retries only periodically.
             None if self.disks.full == self.nodes.get(&node).map(|node| node.number) => {}
             None => self.schedule(SimEvent::WriteDisk(node), 1),
         }
@@ -147,7 +148,7 @@ impl World {
                 DataDirContents::read(&self.disks.by_node[&number])?;
             anyhow::ensure!(damaged.is_empty() || self.power.had_outage(), "damaged: {damaged:?}");
             disks::check(&recovered, &writer.machine, self.config.slots)?;
-            self.outcome.mark("disk read again", 1);
+            self.outcome.mark("disk reread", 1);
         }
         if let Some((batch, _)) = awaited {
             self.disks.syncing.insert(node, false);
@@ -157,18 +158,18 @@ impl World {
         Ok(())
     }
 
-    /// The disk of a node has what the node waits for.
+    /// Completes the sync of a batch that the node waits for.
     pub(super) fn handle_synced(&mut self, node: Incarnation, batch: u64) -> anyhow::Result<()> {
         let Some(number) = self.nodes.get(&node).map(|node| node.number) else { return Ok(()) };
         self.disks.by_node[&number].complete_sync();
-        self.outcome.mark("acknowledged when on disks", 1);
+        self.outcome.mark("acknowledged after fsync", 1);
         if self.disks.syncing.remove(&node) == Some(true) {
             self.request_write(node);
         }
         self.dispatch(node, Event::JournalSynced(batch))
     }
 
-    /// All nodes have lost their power. Returns the disk of one of them as it is by now.
+    /// Applies a power loss to the disk of a node, and returns the disk.
     pub(super) fn power_off_disk(&mut self, number: usize) -> Disk {
         let disk = self.disks.by_node.entry(number).or_default().clone();
         if self.disks.synced_at.get(&number).is_none_or(|at| at + SYNC_DURATION_MS_MAX <= self.now)

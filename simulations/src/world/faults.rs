@@ -1,4 +1,4 @@
-//! Faults in the world of the cores: what goes wrong, and how it ends.
+//! Fault injection for the state machines: joins and leaves, false suspicions, link cuts and pauses, and how they end.
 use rand::Rng;
 
 use orbweb::delivery::event::Event;
@@ -16,8 +16,8 @@ pub(super) const PAUSE_MS_MAX: u64 = 30_000;
 impl World {
     /// Lets a node leave, or a new one join.
     pub(super) fn join_or_leave(&mut self) -> anyhow::Result<()> {
-        // No node joins or leaves while another one does, or hangs for so long that its links have ended: a
-        // leaving node that is left alone has no node to hand over to.
+        // No node joins or leaves while another one does, or is paused for so long that its links have closed: a
+        // leaving node that is left alone cannot hand over its slots.
         let busy = |node: &super::Node| {
             node.state != State::Up || self.network.is_isolated(node.id.incarnation)
         };
@@ -41,7 +41,7 @@ impl World {
         Ok(())
     }
 
-    /// A node takes a living one for dead for a while.
+    /// Makes a node falsely declare a live one dead for a while.
     pub(super) fn suspect(&mut self) -> anyhow::Result<()> {
         let (Some(observer), Some(peer)) = (self.random_up_node(), self.random_up_node()) else {
             return Ok(());
@@ -49,21 +49,21 @@ impl World {
         let Some(node) = self.nodes.get_mut(&observer).filter(|_| observer != peer) else {
             return Ok(());
         };
-        // A node that is away already comes back in its own time.
+        // A node that is already out of the view returns on its own schedule.
         if node.members.get(&peer).is_none_or(|member| member.state != State::Up) {
             return Ok(());
         }
         let Some(member) = node.members.remove(&peer) else { return Ok(()) };
-        self.log(format_args!("{observer:?} takes {peer:?} for dead"));
+        self.log(format_args!("{observer:?} falsely declares {peer:?} dead"));
         self.last_suspected = Some(peer);
-        self.outcome.mark("taken for dead", 1);
+        self.outcome.mark("falsely declared dead", 1);
         self.refresh_cluster_state(observer, true)?;
         let delay_ms = self.rng.random_range(100..2_500);
         self.schedule(SimEvent::LearnMember { observer, member }, delay_ms);
         Ok(())
     }
 
-    /// Cuts a link for a while, both ways or one way: it loses everything.
+    /// Cuts a link for a while, in one or both directions. It drops every frame.
     pub(super) fn cut_link(&mut self) {
         let (Some(one), Some(other)) = (self.random_up_node(), self.random_up_node()) else {
             return;
@@ -73,8 +73,8 @@ impl World {
         }
         let one_way = self.rng.random_bool(0.3);
         let delay_ms = self.rng.random_range(50..2_500);
-        self.log(format_args!("the link of {one:?} to {other:?} is cut, one way: {one_way}"));
-        self.outcome.mark(if one_way { "one-way cut" } else { "cut" }, 1);
+        self.log(format_args!("the link from {one:?} to {other:?} is cut, one way: {one_way}"));
+        self.outcome.mark(if one_way { "one-way cut" } else { "link cut" }, 1);
         self.network.set_cut(one, other, true);
         self.schedule(SimEvent::RestoreLink(one, other), delay_ms);
         if !one_way {
@@ -88,7 +88,7 @@ impl World {
         from: Incarnation,
         to: Incarnation,
     ) -> anyhow::Result<()> {
-        self.log(format_args!("the link of {from:?} to {to:?} is back"));
+        self.log(format_args!("the link from {from:?} to {to:?} is restored"));
         self.network.set_cut(from, to, false);
         if self.nodes.contains_key(&to) {
             self.dispatch(from, Event::LinkDown(to))?;
@@ -97,11 +97,11 @@ impl World {
         Ok(())
     }
 
-    /// Pauses a node: it handles nothing for a while, then everything. If it takes long, all others take it
-    /// for dead.
+    /// Pauses a node: it handles nothing for a while, then all queued events. If the pause is long, all others declare
+    /// it dead.
     pub(super) fn pause(&mut self) {
         let Some(peer) = self.random_up_node() else { return };
-        // In `crashes` nothing may be lost, so only one node at a time is out of order.
+        // In `crashes` nothing may be lost, so only one node is faulty at a time.
         let may_pause = self.config.scenario != Scenario::Crashes || self.is_healthy();
         let paused = self.nodes.values().any(|node| node.paused.is_some());
         if !may_pause || paused && self.config.scenario == Scenario::Crashes {
@@ -111,7 +111,7 @@ impl World {
             return;
         };
         node.paused = Some(Vec::new());
-        // The node's clients mustn't miss more publications than one answer carries.
+        // The node's clients must not miss more publications than fit into one response.
         let recoverable_ms = self.config.publish_interval_ms * self.config.channels as u64 * 200;
         let max_ms = recoverable_ms.clamp(1_000, 2_500);
         let max_ms = if self.config.long_pauses { PAUSE_MS_MAX } else { max_ms };
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Pauses a node for longer than the others need to notice it.
+    /// Pauses a node for longer than the others need to detect it.
     pub(super) fn pause_until_resumed(&mut self, peer: Incarnation) {
         let Some(node) = self.nodes.get_mut(&peer) else { return };
         node.paused.get_or_insert_default();
@@ -158,7 +158,7 @@ impl World {
             self.dispatch(node, event)?;
         }
         self.refresh_cluster_state(node, true)?;
-        // Nodes that took it for dead see it soon, and count on it again after a while.
+        // Nodes that declared it dead soon see it again, and add it to their views after a while.
         let Some(restored) =
             self.nodes.get(&node).map(|node| node.member_info(node.state.min(State::Up)))
         else {
@@ -190,14 +190,14 @@ impl World {
         all.into_iter().try_for_each(|node| self.resume(node))
     }
 
-    /// Ends the links of a node that is still paused.
+    /// Closes the links of a node that is still paused.
     pub(super) fn close_links(&mut self, node: Incarnation) {
         if self.nodes.get(&node).is_some_and(|node| node.paused.is_some()) {
             self.network.set_isolated(node, true);
         }
     }
 
-    /// Gives a node that was paused for long new links, unless it is paused again.
+    /// Reopens the links of a node after a long pause, unless it is paused again.
     pub(super) fn reopen_links(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if self.nodes.get(&node).is_none_or(|node| node.paused.is_some()) {
             return Ok(());
@@ -210,7 +210,7 @@ impl World {
         Ok(())
     }
 
-    /// A node takes another for dead, if that one is still paused or if one of both is mute, deaf or cut off.
+    /// Makes a node declare another dead, if that one is still paused, or if one of the two is blocked or isolated.
     pub(super) fn declare_dead(
         &mut self,
         observer: Incarnation,
@@ -228,7 +228,8 @@ impl World {
         if removed.is_some() { self.refresh_cluster_state(observer, true) } else { Ok(()) }
     }
 
-    /// Makes some nodes mute or deaf for ever: a minority of the nodes, and fewer than there are copies.
+    /// Permanently blocks the inbound or outbound traffic of some nodes: a minority, and fewer than the replication
+    /// factor.
     fn block_some_nodes(&mut self) {
         if !self.is_healthy() {
             return;
@@ -248,11 +249,11 @@ impl World {
     }
 
     fn block_node(&mut self, node: Incarnation, outbound: bool) {
-        let kind = if outbound { "mute for ever" } else { "deaf for ever" };
-        self.log(format_args!("{node:?} is {kind}"));
+        let kind = if outbound { "permanent outbound loss" } else { "permanent inbound loss" };
+        self.log(format_args!("{node:?} has {kind}"));
         self.outcome.mark(kind, 1);
         if !self.blocked.is_empty() {
-            self.outcome.mark("two out for ever", 1);
+            self.outcome.mark("two nodes permanently unreachable", 1);
         }
         self.blocked.insert(node);
         for client in self.clients.disconnect_node(node).subscribers {
@@ -273,7 +274,7 @@ impl World {
         }
     }
 
-    /// Lets parts of copies that are long on their way arrive at `soon`, in their order.
+    /// Reschedules delayed snapshot chunks to arrive at `deadline`, in order.
     fn expedite_snapshots(&mut self, deadline: u64) {
         let slow = |((at, _), event): (&(u64, u64), &SimEvent)| {
             *at > deadline
@@ -287,8 +288,8 @@ impl World {
         }
     }
 
-    /// Ends the faults: mends the links, resumes paused nodes and tells all nodes the truth. Some nodes may
-    /// become mute or deaf for ever.
+    /// Ends the faults: restores the links, resumes paused nodes, and gives all nodes the true membership. Some nodes
+    /// may become permanently blocked.
     pub(super) fn stop_faults(&mut self) -> anyhow::Result<()> {
         self.quiet = true;
         let deadline = self.network.heal(self.now);

@@ -1,5 +1,5 @@
-//! Clients whose operations on values are recorded for the linearizability checker. The keys of one history have one
-//! tag, so they lie in one slot.
+//! Clients whose operations on values are recorded for the linearizability checker. The keys of one history share a
+//! hash tag, so they are in one slot.
 use anyhow::{bail, ensure};
 
 use orbweb::delivery::event::{Reply, RequestKind};
@@ -96,7 +96,7 @@ fn steps(history: usize, operation: &Operation) -> Vec<ValueStep> {
         Operation::Transfer { from, to, amount } => {
             vec![step(from, ValueEdit::Add(-amount)), step(to, ValueEdit::Add(amount))]
         }
-        Operation::LoseAll => unreachable!("no client asks for a loss"),
+        Operation::LoseAll => unreachable!("clients never invoke LoseAll"),
     }
 }
 
@@ -106,12 +106,12 @@ fn response(operation: &Operation, reply: Reply) -> anyhow::Result<Response> {
             return Ok(Response::Values(vec![parse_number(state.value.as_ref())?]));
         }
         Reply::Values(ValueReply::Executed(outcomes)) => outcomes,
-        reply => bail!("I18: {reply:?} doesn't answer {operation:?}"),
+        reply => bail!("I18: {reply:?} is not a valid reply to {operation:?}"),
     };
     let value = |outcome: &StepOutcome| match (operation, outcome.status) {
         (Operation::Read(_), _) => parse_number(outcome.previous.as_ref()),
         (_, StepStatus::Done(sum)) => Ok(Some(sum)),
-        _ => bail!("I18: {operation:?} has ended with {outcome:?}"),
+        _ => bail!("I18: {operation:?} failed with {outcome:?}"),
     };
     Ok(match operation {
         Operation::Read(_) | Operation::Add(..) | Operation::Transfer { .. } => {

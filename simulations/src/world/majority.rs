@@ -1,4 +1,4 @@
-//! `partition = "majority"`: each node runs the quorum that nodes ship with, and gossips its stable memberships.
+//! `partition = "majority"`: each node runs the production quorum logic, and gossips its stable memberships.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb::ownership::quorum::{Names, Quorum, QuorumObservation};
@@ -12,14 +12,14 @@ use crate::membership::{MemberInfo, leaving, node_id, view};
 #[derive(Default)]
 pub(super) struct MajorityState {
     quorum: Quorum,
-    /// The stable memberships of other nodes, as this node last heard them.
+    /// The stable memberships of other nodes, as this node last received them.
     gossiped: BTreeMap<Incarnation, BTreeSet<Names>>,
     /// The seeds that aren't in the node's view.
     pub(super) absent: Vec<String>,
 }
 
 impl MajorityState {
-    /// The stable memberships that the node counts.
+    /// The stable memberships that the node's quorum uses.
     pub(super) fn memberships(&self) -> &BTreeSet<Names> {
         self.quorum.stable()
     }
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// Whether `partition` lets a node serve that sees these nodes.
+    /// Whether `partition` lets a node serve that sees these members.
     pub(super) fn has_majority(
         &mut self,
         me: Incarnation,

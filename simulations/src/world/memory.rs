@@ -1,6 +1,6 @@
-//! In some runs, each node has no memory left from time to time, until the faults stop, and the others know
-//! it. Changes that a node refuses then may be missing at the end. Changes that it accepted before must be
-//! there, as in every other run.
+//! Memory pressure. In some runs, each node periodically runs out of memory until the faults stop, and the others know
+//! it. Changes that a node refuses then may be missing at the end. Changes that it accepted before must survive, as in
+//! every other run.
 use std::collections::BTreeMap;
 
 use orbweb::delivery::event::Event;
@@ -9,9 +9,9 @@ use orbweb::protocol::ids::Incarnation;
 
 use super::World;
 
-/// Nodes run out of memory in one of so many runs.
+/// Nodes run out of memory in one of this many runs.
 const PRESSURE_EVERY_RUNS: u64 = 4;
-/// How long a node has no memory left. Then it has enough for `RELIEF_FACTOR` times as long.
+/// How long a node is out of memory. It then has free memory for `RELIEF_FACTOR` times as long.
 const PRESSURE_MS: u64 = 700;
 const RELIEF_FACTOR: u64 = 3;
 
@@ -21,7 +21,7 @@ pub(super) fn has_pressure(seed: u64) -> bool {
 }
 
 impl World {
-    /// Tells a node how much room it has, and which others have none.
+    /// Gives a node its free memory, and notifies it of the nodes that have none.
     pub(super) fn limit_memory(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if !self.memory_pressure {
             return Ok(());

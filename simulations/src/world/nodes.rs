@@ -1,4 +1,4 @@
-//! The life of nodes, what they are told, and what they do.
+//! Simulated nodes: their lifecycle, the events that they receive, and the actions that they emit.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,12 +26,11 @@ use crate::checkers::replication::{self, AckedWrite};
 use crate::clients::Disconnected;
 use crate::membership::{MemberInfo, State, cluster_state, node_id, serving};
 
-/// Within this time all nodes have learned of a death, even those that are paused briefly. So no node counts
-/// on a dead one for longer.
+/// All nodes learn of a death within this time, even briefly paused ones. So no node relies on a dead one for longer.
 const DEATH_DETECTION_MS_MAX: u64 = 3_500;
-/// How often nodes gossip.
+/// The gossip interval.
 const GOSSIP_INTERVAL_MS: u64 = 100;
-/// How long a joining node waits for copies.
+/// How long a joining node waits for snapshots.
 const JOIN_TIMEOUT_MS: u64 = 3_000;
 
 pub(super) struct Node {
@@ -39,39 +38,39 @@ pub(super) struct Node {
     pub(super) number: usize,
     pub(super) machine: StateMachine,
     pub(super) state: State,
-    /// The number of copies that it is set to.
+    /// Its configured replication factor.
     copies: u8,
-    /// The states in which this node believes others to be.
+    /// The members as this node sees them.
     pub(super) members: BTreeMap<Incarnation, MemberInfo>,
     pub(super) gate: ServingGate,
     pub(super) majority: MajorityState,
     /// Whether it was given a seed.
     seeded: bool,
-    /// The last word of its gate; `told` is the last that the node has heard.
+    /// The gate's latest decision. `Node::serving` is the latest one that the state machine has received.
     gate_decision: Option<Serving>,
     pub(super) serving: Option<Serving>,
     pub(super) ticks: u64,
-    /// Events that came while the node is paused.
+    /// Events that are queued while the node is paused.
     pub(super) paused: Option<Vec<Event>>,
-    /// Tells whether the node has just resumed, and so doubts what it sees.
+    /// Detects that the node has just resumed, so that it distrusts its view.
     stall: StallDetector,
 }
 
 impl Node {
-    /// The node as others see it who believe that it is in this state.
+    /// The node as seen by others who believe that it is in this state.
     pub(super) fn member_info(&self, state: State) -> MemberInfo {
         MemberInfo { id: self.id.clone(), state, copies: self.copies }
     }
 }
 
 impl World {
-    /// Starts a node: the very first starts the cluster, others join as learners.
+    /// Starts a node. The first node bootstraps the cluster, and the others join as learners.
     pub(super) fn start(&mut self, number: usize, first: bool) -> anyhow::Result<Incarnation> {
         let recovered = self.has_disks().then(RecoveredState::default);
         self.start_with(number, first, recovered)
     }
 
-    /// The same for a node that has a disk, of which `kept` was read.
+    /// The same for a node with a disk, from which `kept` was read.
     pub(super) fn start_with(
         &mut self,
         number: usize,
@@ -93,8 +92,8 @@ impl World {
         self.network.set_side(node, self.sides.side_of(number));
         let reachable = self.nodes.values().filter(|n| !self.blocked.contains(&n.id.incarnation));
         let reachable = reachable.filter(|n| !self.network.are_partitioned(node, n.id.incarnation));
-        // A new node doesn't see a node whose links ended because it was paused for long. It sees that node a
-        // moment after it goes on.
+        // A new node does not see a node whose links closed during a long pause. It sees that node shortly after it
+        // resumes.
         let (isolated, members): (Vec<&Node>, Vec<&Node>) =
             reachable.partition(|n| self.network.is_isolated(n.id.incarnation));
         let member_info = |n: &Node| n.member_info(n.state);
@@ -103,7 +102,7 @@ impl World {
         let mut members: BTreeMap<Incarnation, MemberInfo> =
             members.into_iter().map(|n| (n.id.incarnation, member_info(n))).collect();
         members.insert(node, MemberInfo { id: id.clone(), state, copies });
-        self.log(format_args!("{id} starts, set to {copies} copies"));
+        self.log(format_args!("{id} starts with replication factor {copies}"));
         let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
         let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
         let new = Node {
@@ -144,7 +143,7 @@ impl World {
         Ok(node)
     }
 
-    /// All nodes learn of a node's state, each after a time of its own.
+    /// Gossips a node's state: each node learns it after its own random delay.
     pub(super) fn gossip_state(&mut self, node: Incarnation, state: State) {
         let Some(member) = self.nodes.get(&node).map(|n| n.member_info(state)) else { return };
         if !self.checks_enabled {
@@ -169,7 +168,7 @@ impl World {
         let peer = member.id.incarnation;
         let is_blocked = |node| self.blocked.contains(&node);
         let is_isolated = [observer, peer].iter().any(|it| self.isolated.contains(it));
-        // A node that leaves runs until the others know it. Here it exits as soon as it is drained.
+        // A real leaving node runs until the others know that it leaves. Here it exits as soon as it is drained.
         let has_left =
             member.state == State::Leaving && !self.network.are_partitioned(observer, peer);
         let is_unreachable = self.config.partitions && !self.can_reach(observer, peer) && !has_left;
@@ -183,13 +182,13 @@ impl World {
         }
         let Some(node) = self.nodes.get_mut(&observer) else { return Ok(()) };
         let known = node.members.get(&member.id.incarnation);
-        // News may arrive out of order; a state only advances.
+        // Updates may arrive out of order, and a state only advances.
         if known.is_some_and(|k| k.state >= member.state) && alive.is_none_or(|a| a != member.state)
         {
             return Ok(());
         }
         if self.config.partitions && member.state != State::Dead {
-            // Membership has one incarnation of each name, and the quorum counts on that.
+            // Membership has one incarnation per name, and the quorum relies on that.
             let earlier = node.members.values_mut().filter(|it| it.id.name == member.id.name);
             earlier.for_each(|it| it.state = State::Dead);
         }
@@ -197,18 +196,18 @@ impl World {
         self.refresh_cluster_state(observer, true)
     }
 
-    /// Looks whether a node may serve, and tells it if that or what it sees has changed.
+    /// Re-evaluates whether a node may serve, and sends it a new cluster state if that or its membership has changed.
     pub(super) fn refresh_cluster_state(
         &mut self,
         node_id: Incarnation,
         changed: bool,
     ) -> anyhow::Result<()> {
         let Some(node) = self.nodes.get_mut(&node_id) else { return Ok(()) };
-        // A process that doesn't run judges nothing.
+        // A paused process evaluates nothing.
         if node.paused.is_some() || node.state == State::Joining && self.power.is_recovering() {
             return Ok(());
         }
-        // Ticks that are rare on purpose are no stall.
+        // Deliberately rare ticks are not a stall.
         let stalled = self.tick_ms == TICK_MS && node.stall.observe(Millis(self.now));
         if self.tick_ms != TICK_MS {
             node.stall = StallDetector::new(GOSSIP_INTERVAL_MS);
@@ -255,7 +254,7 @@ impl World {
             let is_expected_reply = |it: &Action| matches!(it, Action::Reply { to, reply } if (*to, reply) == (id, &expected));
             anyhow::ensure!(
                 actions.iter().any(is_expected_reply),
-                "{node:?} shows {expected:?} without a request, but not with one"
+                "{node:?} returns {expected:?} on the fast path, but not for a request"
             );
         }
         let after = target.machine.ownership().counters();
@@ -303,7 +302,7 @@ impl World {
                 self.remove_node(node);
             }
             Action::CaughtUp => {
-                self.outcome.mark("taught before up", 1);
+                self.outcome.mark("learner caught up", 1);
                 self.mark_up(node)?;
             }
             // Only the server API needs it, and these nodes have none.
@@ -312,8 +311,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks what an owner tells another node, at the moment when it does. [`World::check_client_ack`] checks what
-    /// it tells its own clients.
+    /// Checks an acknowledgement at the moment when an owner sends it to another node. [`World::check_client_ack`] checks the
+    /// acknowledgements to a node's own clients.
     fn check_peer_ack(&self, owner: Incarnation, frame: &PeerFrame) -> anyhow::Result<()> {
         let PeerFrame::Result { slot, outcome, .. } = frame else { return Ok(()) };
         match *outcome {
@@ -343,7 +342,7 @@ impl World {
         }
     }
 
-    /// Checks that enough nodes hold what a node acknowledges to its client.
+    /// Checks that enough nodes store a write that a node acknowledges to its client.
     pub(super) fn check_client_ack(
         &self,
         node: Incarnation,
@@ -357,15 +356,15 @@ impl World {
             self.check_replica_count(node, copies)?;
         }
         let (AckedWrite::Publication(channel, ..) | AckedWrite::Change(channel, ..)) = write;
-        // The node may have been paused itself since it was told.
+        // The node may itself have been paused since it received the result.
         let replicas = self.replica_nodes(2 * self.death_detection_ms());
         replication::check(&replicas, channel.slot(self.config.slots), write, copies)
-            .with_context(|| format!("{node:?} tells a client"))
+            .with_context(|| format!("{node:?} acknowledges to a client"))
     }
 
     fn check_replica_count(&self, owner: Incarnation, copies: u8) -> anyhow::Result<()> {
         let serving = self.nodes.get(&owner).and_then(|node| node.serving);
-        // The node may have been told of a greater number a moment ago.
+        // The node may have learned a higher replication factor a moment ago.
         replication::check_replica_count(
             owner,
             serving,
@@ -374,7 +373,7 @@ impl World {
         )
     }
 
-    /// The living nodes, and those that died within this time: they held what they said that they held.
+    /// The live nodes, and those that died within this time: their replicas existed when they reported them.
     fn replica_nodes(&self, died_within_ms: u64) -> Vec<(Incarnation, &StateMachine)> {
         let alive = self.nodes.iter().map(|(node, n)| (*node, &n.machine));
         let dead = self.dead.iter().filter(|(at, ..)| self.now - at < died_within_ms);
@@ -406,13 +405,13 @@ impl World {
             && joiner.state == State::Joining
         {
             joiner.state = State::Up;
-            self.log(format_args!("{node:?} turns up"));
+            self.log(format_args!("{node:?} is up"));
             self.gossip_state(node, State::Up);
         }
         Ok(())
     }
 
-    /// A node and its connections are gone; its clients look for another.
+    /// Removes a node and its connections. Its clients reconnect to other nodes.
     pub(super) fn remove_node(&mut self, node: Incarnation) {
         if self.nodes.contains_key(&node) {
             self.gossip_state(node, State::Dead);
@@ -435,7 +434,7 @@ impl World {
         }
     }
 
-    /// For how long a node may count on a dead one.
+    /// How long a node may still rely on a dead one.
     fn death_detection_ms(&self) -> u64 {
         let paused_ms = if self.config.long_pauses { PAUSE_MS_MAX } else { 0 };
         DEATH_DETECTION_MS_MAX + paused_ms
@@ -454,14 +453,14 @@ impl World {
         (!up.is_empty()).then(|| up[self.rng.random_range(0..up.len())])
     }
 
-    /// The nodes that can be heard, as they are.
+    /// The true state of all nodes that are not permanently blocked.
     pub(super) fn true_members(&self) -> Vec<MemberInfo> {
         let reachable = self.nodes.values().filter(|n| !self.blocked.contains(&n.id.incarnation));
         reachable.map(|node| node.member_info(node.state)).collect()
     }
 }
 
-/// The node whose answers to this node's clients are in this event.
+/// The node whose responses to this node's clients the event contains.
 fn responder(event: &Event) -> Option<Incarnation> {
     let Event::Frames { from, frames } = event else { return None };
     let is_response =
@@ -469,8 +468,8 @@ fn responder(event: &Event) -> Option<Incarnation> {
     frames.iter().any(is_response).then_some(*from)
 }
 
-/// The reply that a shell would take from the cores in place of this event. All promises hold for it if the event has the
-/// same one.
+/// The reply that a frontend would read directly from the state machine instead of sending this event. All guarantees
+/// hold for that fast path if the event gets the same reply.
 fn fast_path_reply(
     machine: &StateMachine,
     event: &Event,

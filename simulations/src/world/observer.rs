@@ -1,5 +1,6 @@
-//! Observes which promises apply to the values of each slot in a run with splits: which parts serve, and whether a node
-//! with all acknowledged values is among them. In doubt it takes a node for no holder, so it never demands too much.
+//! Determines which guarantees apply to the values of each slot in a run with partitions: which sides serve, and
+//! whether an up-to-date replica is on such a side. In doubt it treats a replica as stale, so it never demands too
+//! much.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb::ownership::serving::Serving;
@@ -10,37 +11,37 @@ use super::{SimEvent, World};
 use crate::checkers::linearizable::ValueHistory;
 use crate::membership::State;
 
-/// How often the observer looks for copies that were made.
+/// Interval at which the observer checks for new replicas.
 const OBSERVE_INTERVAL_MS: u64 = 100;
-/// So long after a split, a part that is too small has stopped serving.
+/// A side that is too small must have stopped serving this long after a partition.
 const STOPS_SERVING_MS: u64 = 3_000;
 
-/// The observations of one slot. Nodes are named by their numbers.
+/// The observations of one slot. Nodes are identified by their numbers.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct SlotObservation {
     /// Nodes that have all acknowledged values, in memory or on disk.
     up_to_date: BTreeSet<usize>,
     /// Nodes that may have some values.
     replicas: BTreeSet<usize>,
-    /// The times when the last holder lost its data.
+    /// The times at which the last up-to-date replica lost its data.
     losses: Vec<u64>,
-    /// From this time on, values needn't be linearizable: two parts have served, or one without a holder, or
-    /// only outdated copies are left.
+    /// From this time on, values need not be linearizable: two sides have served, or one without an up-to-date replica,
+    /// or only stale replicas are left.
     weak_since: Option<u64>,
 }
 
 impl SlotObservation {
-    /// Whether all holders lost their data at some time.
+    /// Whether all up-to-date replicas lost their data at some time.
     pub(crate) fn was_lost(&self) -> bool {
         !self.losses.is_empty()
     }
 
-    /// Whether values must behave as one copy that has lost nothing.
+    /// Whether values must behave like a single replica that has lost nothing.
     pub(crate) fn is_strict(&self) -> bool {
         self.weak_since.is_none() && !self.was_lost()
     }
 
-    /// Checks that a history is linearizable for as long as that is promised.
+    /// Checks that a history is linearizable for as long as that is guaranteed.
     pub(crate) fn check(&self, history: &ValueHistory) -> anyhow::Result<()> {
         let mut history = history.before(self.weak_since.unwrap_or(u64::MAX));
         self.losses.iter().for_each(|at| history.lose_all(*at));
@@ -48,22 +49,22 @@ impl SlotObservation {
     }
 }
 
-/// See the module.
+/// The observations of a run.
 #[derive(Default)]
 pub(super) struct Observer {
     pub(super) slots: BTreeMap<Slot, SlotObservation>,
-    /// When the parts of the network last changed.
+    /// When the partition last changed.
     partitioned_at: u64,
-    /// The first part that answered after all nodes had time to notice that.
+    /// The first side that responded after all nodes had time to detect that change.
     serving_side: Option<usize>,
-    /// Nodes that are cut off alone, and saw at least two others until then.
+    /// Isolated nodes that saw at least two others before the partition.
     outnumbered: BTreeSet<Incarnation>,
-    /// I15: the first answer of a part that is too small to serve.
+    /// I15: the first response from a side that is too small to serve.
     pub(super) minority_served: Option<String>,
 }
 
 impl World {
-    /// Notes the copies that owners have made.
+    /// Records the replicas that owners have created.
     pub(super) fn observe_replicas(&mut self) {
         self.schedule(SimEvent::ObserveReplicas, OBSERVE_INTERVAL_MS.max(self.tick_ms));
         for slot in (0..self.config.slots).map(Slot) {
@@ -86,7 +87,7 @@ impl World {
                     continue;
                 };
                 let side = self.sides.side_of(owner.number);
-                // Only with the default can another part have a history of its own.
+                // Only with `partition = "serve"` can another side have its own history.
                 observation
                     .up_to_date
                     .retain(|it| !self.config.majority && self.sides.side_of(*it) != side);
@@ -103,7 +104,7 @@ impl World {
             .map(|it| it.number)
     }
 
-    /// Whether an owner runs, and no node of its part has promised the slot to a later one.
+    /// Whether an owner is running, and no node on its side has promised the slot to a later owner.
     fn is_latest_owner(&self, owner: &Node, slot: Slot) -> bool {
         let promised = |node: &Node| node.machine.ownership().promised(slot);
         let mut side = self.nodes_on_side_of(owner);
@@ -117,7 +118,7 @@ impl World {
 
     fn serves(&self, node: &Node) -> bool {
         match node.serving {
-            // A part that can't commit doesn't serve, though it answers reads until its lease ends.
+            // A side that cannot commit does not count as serving, though it answers reads until its lease expires.
             Some(Serving::Full) => self.nodes_on_side_of(node).count() >= self.config.copies.into(),
             told => told.is_some_and(Serving::is_allowed),
         }
@@ -127,13 +128,13 @@ impl World {
         self.serves(node) && self.may_miss_values(node, observation)
     }
 
-    /// Whether a node sees no holder, and may go on all the same. Only the default allows that.
+    /// Whether a node sees no up-to-date replica, and may still serve. Only `partition = "serve"` allows that.
     fn may_miss_values(&self, node: &Node, observation: &SlotObservation) -> bool {
         let starts_empty = observation.up_to_date.is_empty() && !self.sides.is_partitioned();
         !self.config.majority && !starts_empty && !self.sees_any_of(node, &observation.up_to_date)
     }
 
-    /// The owner and its followers, if they have all that it has.
+    /// The owner and its followers, if the followers are up to date.
     fn up_to_date_replicas(&self, owner: &Node, slot: Slot) -> Option<Vec<usize>> {
         let (me, ownership) = (owner.id.incarnation, owner.machine.ownership());
         let cluster = ownership.cluster_state();
@@ -146,25 +147,26 @@ impl World {
         replicas.map(|node| self.can_reach(me, node).then(|| self.nodes[&node].number)).collect()
     }
 
-    /// Whether a node hears one of these nodes, and knows that.
+    /// Whether a node can reach one of these nodes, and has it as a member.
     fn sees_any_of(&self, viewer: &Node, numbers: &BTreeSet<usize>) -> bool {
         let mut reachable =
             viewer.members.keys().filter(|node| self.can_reach(viewer.id.incarnation, **node));
         reachable.any(|node| numbers.contains(&self.nodes[node].number))
     }
 
-    /// Whether the values of a slot must behave as one copy that has lost nothing.
+    /// Whether the values of a slot must behave like a single replica that has lost nothing.
     pub(super) fn is_strict(&self, slot: Slot) -> bool {
         self.config.scenario.is_strict()
             && self.observer.slots.get(&slot).is_none_or(SlotObservation::is_strict)
     }
 
-    /// Whether all holders of a slot were seen to lose their data.
+    /// Whether all up-to-date replicas of a slot were observed to lose their data.
     pub(super) fn was_lost(&self, slot: Slot) -> bool {
         self.observer.slots.get(&slot).is_some_and(SlotObservation::was_lost)
     }
 
-    /// Notes that a node has won slots. Nodes that find each other before they find a holder are a part for a moment.
+    /// Records that a node has won slots. Nodes that discover each other before they discover an up-to-date replica
+    /// briefly form a side of their own.
     pub(super) fn observe_claim_won(&mut self, reporter: Incarnation) {
         let Some(node) = self.nodes.get(&reporter) else { return };
         let owned =
@@ -175,7 +177,7 @@ impl World {
         }
     }
 
-    /// Notes that the parts of the network have changed.
+    /// Records that the partition has changed.
     pub(super) fn observe_partition(&mut self) {
         let is_outnumbered = |node: &&Node| {
             let is_alone = self.nodes_on_side_of(node).count() == 1;
@@ -188,7 +190,7 @@ impl World {
         (self.observer.partitioned_at, self.observer.serving_side) = (self.now, None);
     }
 
-    /// Notes that a node has answered a request about values. `committed`: the request was no mere read.
+    /// Records that a node has responded to a request about values. `committed` is false for a plain read.
     pub(super) fn observe_response(&mut self, reporter: Incarnation, slot: Slot, committed: bool) {
         if self.config.partitions {
             self.observe_serving(reporter);
@@ -226,13 +228,17 @@ impl World {
         let is_lone =
             observer.outnumbered.contains(&reporter) && node.serving == Some(Serving::Degraded);
         if is_second || is_lone {
-            let how = if is_lone { "alone, with less than half" } else { "in a second part" };
+            let how = if is_lone {
+                "alone, with less than half of the nodes"
+            } else {
+                "on a second side of the partition"
+            };
             let served = || format!("I15: at {} ms, {} serves {how}", self.now, node.id);
             observer.minority_served.get_or_insert_with(served);
         }
     }
 
-    /// Notes that a node has lost its memory, and has no disk or has lost it, too.
+    /// Records that a node has lost its memory, and has no disk or has lost that, too.
     pub(super) fn observe_wipe(&mut self, number: usize) {
         for slot in (0..self.config.slots).map(Slot) {
             let replicas: Vec<usize> = self.replicas_of(slot).collect();

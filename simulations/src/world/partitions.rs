@@ -1,5 +1,5 @@
-//! Splits of the network into parts. The nodes of a part hear each other and nobody else, and each node notices a
-//! change at its own time. A node that restarts stays in its part.
+//! Network partitions. The nodes on one side reach only each other, and each node detects a change at its own time. A
+//! node that restarts stays on its side.
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -9,12 +9,12 @@ use orbweb::protocol::ids::Incarnation;
 
 use super::{SimEvent, World};
 
-/// Nodes notice the silence of another after this time.
+/// Nodes detect that another is unreachable after this time.
 pub(super) const DETECTION_MS: Range<u64> = 500..800;
-/// They see a node again so long after the network has healed.
+/// Nodes rediscover each other this long after the network has healed.
 const REDISCOVERY_MS: Range<u64> = 20..300;
 
-/// The part of each node, by the node's number. Nodes that aren't listed are in part 0.
+/// The side of each node, by node number. Nodes that are not listed are on side 0.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Sides(BTreeMap<usize, usize>);
 
@@ -27,7 +27,7 @@ impl Sides {
         !self.0.is_empty()
     }
 
-    /// Makes these nodes a new part.
+    /// Moves these nodes to a new side.
     pub(super) fn add_side(&mut self, numbers: &[usize]) {
         let side = self.0.values().max().unwrap_or(&0) + 1;
         self.0.extend(numbers.iter().map(|number| (*number, side)));
@@ -35,12 +35,12 @@ impl Sides {
 }
 
 impl World {
-    /// Replaces the parts of the network.
+    /// Replaces the current partition.
     pub(super) fn set_partition(&mut self, sides: Sides) -> anyhow::Result<()> {
         if sides == self.sides {
             return Ok(());
         }
-        self.log(format_args!("the network has {sides:?}"));
+        self.log(format_args!("the network is partitioned into {sides:?}"));
         let before = std::mem::replace(&mut self.sides, sides);
         let all: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it.number)).collect();
         all.iter()
@@ -72,7 +72,7 @@ impl World {
         self.schedule(SimEvent::DetectPeer(observer, peer), delay_ms);
     }
 
-    /// A node finds out whether it hears another one now.
+    /// Lets a node detect whether it can reach another one now.
     pub(super) fn detect_peer(
         &mut self,
         observer: Incarnation,
@@ -86,7 +86,7 @@ impl World {
         if removed.is_some() { self.refresh_cluster_state(observer, true) } else { Ok(()) }
     }
 
-    /// Whether gossip of `peer` reaches `by`: it runs, in the same part.
+    /// Whether the gossip of `peer` reaches `by`: it is running, and on the same side.
     pub(super) fn can_reach(&self, observer: Incarnation, peer: Incarnation) -> bool {
         let is_running = self.nodes.get(&peer).is_some_and(|node| node.paused.is_none());
         is_running && !self.network.are_partitioned(observer, peer)

@@ -1,5 +1,5 @@
-//! Random operations for the linearizability checker: clients set, lock and delete a key, and move amounts between two
-//! others. Each history gets few writes, so that the search stays short however many of them are unknown.
+//! Random operations for the linearizability checker: clients set, lock and delete a key, and transfer amounts between
+//! keys. Each history gets few writes, so that the search stays short even if all of them are unknown.
 use anyhow::Context as _;
 use rand::Rng;
 
@@ -7,9 +7,9 @@ use super::{SimEvent, World};
 use crate::checkers::linearizable::Operation;
 
 const HISTORIES: usize = 48;
-/// The most writes in one history. Later operations read.
+/// Maximum number of writes in one history. Later operations are reads.
 const WRITES_MAX: usize = 10;
-/// The time between two operations.
+/// Interval between two operations.
 const INTERVAL_MS: u64 = 40;
 
 impl World {
@@ -43,7 +43,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks each history as far as the observer allows, and that no part served which is too small.
+    /// Checks each history as far as the observer allows, and checks that no side served that is too small.
     pub(super) fn check_histories(&mut self) -> anyhow::Result<()> {
         if let Some(served) = &self.observer.minority_served {
             anyhow::bail!("{served}");

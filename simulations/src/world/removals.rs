@@ -1,4 +1,4 @@
-//! Channels whose histories are removed again and again, and don't keep some of what is published.
+//! A workload for channels whose histories are removed repeatedly, and in which some publications skip the history.
 use std::sync::Arc;
 
 use rand::Rng;
@@ -12,15 +12,15 @@ use orbweb::protocol::peer::OperationBody;
 use super::{SimEvent, World};
 use crate::clients::PendingRequest;
 
-/// How many such channels there are.
+/// The number of such channels.
 const CHANNELS: u32 = 3;
-/// Publications to other channels for each step here, and steps for each removal and for each publication that is only
-/// shown.
+/// Publications to other channels per step of this workload, and steps per removal and per publication that skips the
+/// history.
 const STEP_EVERY: u64 = 3;
 const REMOVE_EVERY: u32 = 6;
 
 impl World {
-    /// Publishes to one of the channels, shows something there that isn't kept, or removes its history.
+    /// Publishes to one of the channels, with or without history, or removes its history.
     pub(super) fn step_removals(&mut self) -> anyhow::Result<()> {
         self.schedule(SimEvent::RemovalStep, self.config.publish_interval_ms * STEP_EVERY);
         let Some(node) = self.random_up_node() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Takes what clients are told: answers to their requests, and deliveries. Each is checked as it comes.
+//! Handles what clients receive: responses to their requests, and deliveries. Each is checked on arrival.
 use std::collections::BTreeMap;
 
 use rand::Rng;
@@ -21,7 +21,7 @@ use orbweb::protocol::peer::{Response, Subscribed};
 use orbweb::protocol::user::UserState;
 
 impl World {
-    /// A publication was acknowledged.
+    /// Handles the acknowledgement of a publication.
     fn handle_published(
         &mut self,
         channel: Channel,
@@ -58,7 +58,7 @@ impl World {
         Ok(())
     }
 
-    /// The highest epoch that any node promised for a channel, if this node takes the same node for its
+    /// The highest epoch that any node has promised for a channel's slot, if this node considers that epoch's node the
     /// owner.
     pub(super) fn owner_epoch(&self, node: Incarnation, channel: &Channel) -> Option<Epoch> {
         let slot = channel.slot(self.config.slots);
@@ -67,7 +67,7 @@ impl World {
         promised.max().filter(|epoch| cluster.placement.preferred_owner(slot) == Some(epoch.owner))
     }
 
-    /// Checks an owner's answer to a question.
+    /// Checks an owner's response to a query.
     fn check_query_response(
         &mut self,
         node: Incarnation,
@@ -134,7 +134,10 @@ impl World {
                 Some(PendingRequest::ChangeUser { user, change, number }),
                 Reply::Changed { copies },
             ) => {
-                anyhow::ensure!(copies > 0, "I4: a change of {user} is held by nobody");
+                anyhow::ensure!(
+                    copies > 0,
+                    "I4: a change of {user} was acknowledged with no replica"
+                );
                 let stamp =
                     self.write_stamps.stamp(self.responder.unwrap_or(node), (&user, &change));
                 self.check_client_ack(node, AckedWrite::Change(&user, &change, stamp), copies)?;
@@ -151,20 +154,26 @@ impl World {
                 Some(PendingRequest::RemoveHistory { channel, number }),
                 Reply::Changed { copies },
             ) => {
-                anyhow::ensure!(copies > 0, "I4: nobody holds that {channel} is removed");
+                anyhow::ensure!(
+                    copies > 0,
+                    "I4: the history removal of {channel} was acknowledged with no replica"
+                );
                 self.outcome.mark("history removed", 1);
                 self.clients.removals.acknowledge_removal(&channel, number, self.now);
             }
-            // An owner that may lack something refuses, and the caller tries again.
+            // An owner whose data may be incomplete refuses, and the caller retries.
             (Some(PendingRequest::RemoveHistory { .. }), _) => {}
             (
                 Some(PendingRequest::PublishSkipHistory { channel, payload }),
                 Reply::Published { copies, .. },
             ) => {
-                anyhow::ensure!(copies > 0, "I4: nobody holds the key of {payload}");
-                self.outcome.mark("only shown", 1);
+                anyhow::ensure!(
+                    copies > 0,
+                    "I4: the idempotency key of {payload} was acknowledged with no replica"
+                );
+                self.outcome.mark("published without history", 1);
                 self.clients.removals.acknowledge_skip_history(&channel, payload, self.now);
-                // The same key, for a publication that would be kept.
+                // Retry with the same key, as a publication that would be stored.
                 let delay_ms = self.rng.random_range(1..3_000);
                 self.schedule(SimEvent::RetryPublish { channel, payload }, delay_ms);
             }
@@ -202,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks what a client on a node was told of a channel's history.
+    /// Checks the response to a history query of a client on `node`.
     fn check_read(
         &mut self,
         node: Incarnation,
@@ -217,17 +226,17 @@ impl World {
         if !self.config.scenario.is_strict()
             && self.may_be_stale(owner, (channel, missing), requested_at)
         {
-            self.outcome.mark("read on one side of a split", 1);
+            self.outcome.mark("stale read during a partition", 1);
             return Ok(());
         }
         anyhow::bail!(
-            "I1: stale read from {owner:?}, asked at {requested_at}: publication {missing} to {channel} was \
+            "I1: stale read from {owner:?}, requested at {requested_at}: publication {missing} to {channel} was \
              acknowledged before and isn't in {response:?}"
         )
     }
 
-    /// Whether an owner's answer to a question of the time `asked` may lack a publication that was
-    /// acknowledged before.
+    /// Whether an owner's response to a query sent at `requested_at` may miss a publication that was acknowledged
+    /// before.
     fn may_be_stale(
         &self,
         owner: Incarnation,
@@ -243,8 +252,8 @@ impl World {
         let data = missing.to_string();
         let stored = owner_node.machine.ownership().slot_data(slot).into_iter();
         let mut stored = stored.flat_map(|slot_data| slot_data.publications());
-        // The owner has it. After lines were merged, old publications may stand late in a stream and push it
-        // out of an answer.
+        // The owner has it. After a merge of branches, old publications may be late in a stream and push it out of a
+        // response.
         if stored.any(|(other, _, message)| other == channel && *message.data == *data.as_bytes()) {
             return true;
         }
@@ -280,16 +289,16 @@ impl World {
         match (subscriber.position, recovered) {
             (Some(_), false) if is_capped(&subscriber.channel) => {
                 subscriber.subscribed_at = None;
-                self.outcome.mark("gap in a brief channel", 1);
+                self.outcome.mark("gap in a capped channel", 1);
             }
             _ if !retained => {}
             (Some(_), true) => self.clients.recovered += 1,
             (Some(before), false) => {
                 let missed =
                     position.map_or(0, |latest| latest.offset.saturating_sub(before.offset));
-                // A client that missed more than one answer carries is never recovered.
+                // A client that missed more than fits into one response is never recovered.
                 match missed > READ_LEN_MAX as u64 {
-                    true => self.outcome.mark("missed more than one answer carries", 1),
+                    true => self.outcome.mark("gap larger than one response", 1),
                     false => self.clients.unrecovered += 1,
                 }
                 subscriber.reset();
@@ -305,7 +314,8 @@ impl World {
         let before = subscriber.set_position(position, self.now);
         subscriber.subscribed = true;
         subscriber.subscribed_at.get_or_insert(self.now);
-        // If another owner was asked again, the subscription may come after the publication behind it.
+        // If the request was retried with another owner, the subscription may take effect after the publication that
+        // followed it.
         let pending_publish =
             subscriber.pending_publish.take().filter(|(_, epoch)| Some(*epoch) == current_epoch);
         subscriber.own_payloads.extend(pending_publish.map(|(payload, _)| payload));
@@ -350,8 +360,8 @@ impl World {
                     let Some(position) = *position else { continue };
                     self.positions.check(&subscriber.channel, position, payload)?;
                     let continues = before.is_none_or(|before| {
-                        // After a split, something may come twice, but never late. A client doesn't miss what
-                        // it saw on another line, or what came there before the client did.
+                        // After a partition, a publication may be duplicated, but never late. A client may skip what it
+                        // saw on another branch, and what was published there before it subscribed.
                         before.epoch != position.epoch
                             || (before.offset + 1..position.offset).all(|offset| {
                                 let at = Position { offset, ..position };
@@ -368,7 +378,7 @@ impl World {
                     });
                     anyhow::ensure!(
                         continues,
-                        "I3: {client:?} got {position:?} of {} behind {before:?}",
+                        "I3: {client:?} got {position:?} of {} after {before:?}",
                         subscriber.channel
                     );
                 }
@@ -376,8 +386,7 @@ impl World {
                     subscriber.subscribed = false;
                     lost.push(*client);
                 }
-                // Server-side subscriptions of SDKs are told of it, others aren't; here, every other client
-                // has one.
+                // SDKs receive this only for server-side subscriptions. Here every second client has one.
                 DeliveryBody::PositionAdvanced(position) if client.0.is_multiple_of(2) => {
                     subscriber.set_position(Some(*position), self.now);
                 }
@@ -396,7 +405,7 @@ impl World {
     }
 }
 
-/// The payload that a name stands for, if a node has it.
+/// The payload at a position, if a node stores it.
 fn payload_at(
     nodes: &BTreeMap<Incarnation, Node>,
     channel: &Channel,

@@ -1,9 +1,9 @@
-//! Measures what a cluster costs as it grows: the cores of all nodes at a ragged start, at rest, while clients
-//! publish, when a node dies, when one joins, when the cluster is cut into halves, and when it is whole again. Checks
-//! that everything ends where it belongs, that nothing fails, and that nodes send not much more in a larger cluster.
+//! Measures the cost of the state machines as a cluster grows: in a staggered start, while idle, while clients publish,
+//! when a node dies or joins, when the cluster is partitioned into halves, and when it heals. Checks that the cluster
+//! converges, that nothing fails, and that nodes don't send much more in a larger cluster.
 //!
-//! Here news comes in rounds of gossip, and each node misses some rounds. So views differ for a moment, as they do in
-//! real clusters.
+//! Membership changes spread in gossip rounds here, and each node misses some rounds. So views differ for a moment, as
+//! they do in real clusters.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Instant;
@@ -19,23 +19,23 @@ use crate::membership::{MemberInfo, State, cluster_state};
 use crate::options::RunConfig;
 use crate::scenario::Scenario;
 
-/// Slots of these clusters, as nodes have them by default.
+/// The default number of slots.
 const SLOTS: u16 = 16_384;
-/// Milliseconds of the phases in which nothing changes.
+/// Duration of the phases without membership changes.
 const IDLE_MS: u64 = 5_000;
 const PUBLISH_INTERVAL_MS: u64 = 5;
-/// How often nodes gossip.
+/// The gossip interval.
 const GOSSIP_INTERVAL_MS: u64 = 100;
-/// How likely a node learns in a round what is new.
+/// The probability that a node learns the latest changes in a round.
 const GOSSIP_PROBABILITY: f64 = 0.5;
 /// I16: how many frames a node may send for the start, and for any other change.
 const START_FRAMES: FrameLimit = FrameLimit { base: 30, per_node: 3 };
 const CHANGE_FRAMES: FrameLimit = FrameLimit { base: 600, per_node: 8 };
-/// At the start, nodes come in so many groups, one in each round.
+/// Nodes start in this many groups, one per round.
 const GROUPS: usize = 15;
 /// How long a change may take.
 const CONVERGED_WITHIN_MS: u64 = 60_000;
-/// How long it takes until both halves notice that they are cut apart.
+/// How long both halves take to detect the partition.
 const PARTITION_DETECTION_MS: u64 = 600;
 
 /// A limit on the frames that a node sends, on average.
@@ -52,22 +52,22 @@ pub(super) struct TrafficStats {
     pub(super) bytes: u64,
 }
 
-/// The cost of a change, until every slot has its owner and its copies.
+/// The cost of a membership change, until every slot has its owner and its replicas.
 #[derive(Debug)]
 struct ChangeCost {
     name: &'static str,
     virtual_ms: u64,
     claims: u64,
     sent: TrafficStats,
-    /// Time of this machine, including the simulation.
+    /// Wall-clock time, including the simulator's overhead.
     wall_ms: u128,
 }
 
-/// The result for one size of a cluster.
+/// The result for one cluster size.
 #[derive(Debug)]
 pub(crate) struct ScalingReport {
     nodes: usize,
-    /// The traffic of all nodes in [`IDLE_MS`] at rest.
+    /// The traffic of all nodes during [`IDLE_MS`] of idle time.
     idle: TrafficStats,
     frames_per_publication: f64,
     changes: Vec<ChangeCost>,
@@ -78,9 +78,12 @@ impl fmt::Display for ScalingReport {
         let Self { nodes, idle, frames_per_publication, changes } = self;
         let node_seconds = *nodes as f64 * IDLE_MS as f64 / 1_000.0;
         let (frames, bytes) = (idle.frames as f64 / node_seconds, idle.bytes as f64 / node_seconds);
-        writeln!(f, "{nodes} nodes: {frames_per_publication:.1} frames for a publication;")?;
-        writeln!(f, "at rest, a node sends {frames:.1} frames and {bytes:.0} bytes a second")?;
-        writeln!(f, "| change | over after | claims | frames a node | KiB a node | took |")?;
+        writeln!(f, "{nodes} nodes: {frames_per_publication:.1} frames per publication;")?;
+        writeln!(f, "an idle node sends {frames:.1} frames and {bytes:.0} bytes per second")?;
+        writeln!(
+            f,
+            "| change | converged after | claims | frames per node | KiB per node | wall time |"
+        )?;
         writeln!(f, "| --- | --- | --- | --- | --- | --- |")?;
         for ChangeCost { name, virtual_ms, claims, sent, wall_ms } in changes {
             let frames = sent.frames as f64 / *nodes as f64;
@@ -95,14 +98,14 @@ impl fmt::Display for ScalingReport {
     }
 }
 
-/// A growing cluster.
+/// A cluster that is being measured.
 struct MeasuredCluster {
     world: World,
     /// Whether each half sees only itself.
     is_partitioned: bool,
 }
 
-/// Measures a cluster of so many nodes.
+/// Measures a cluster of this many nodes.
 pub(crate) fn measure(nodes: usize, seed: u64) -> anyhow::Result<ScalingReport> {
     let config = RunConfig {
         nodes,
@@ -166,16 +169,16 @@ impl MeasuredCluster {
             it.world.start(nodes, false).map(drop)
         })?;
         self.run_for(IDLE_MS)?;
-        let partition = self.measure_change("cut into halves", CHANGE_FRAMES, |cluster| {
+        let partition = self.measure_change("partition into halves", CHANGE_FRAMES, |cluster| {
             cluster.set_partitioned(true)?;
             cluster.world.advance(cluster.world.now + PARTITION_DETECTION_MS)?;
             cluster.is_partitioned = true;
             Ok(())
         })?;
         self.run_for(IDLE_MS)?;
-        let heal = self.measure_change("end of the cut", CHANGE_FRAMES, |cluster| {
+        let heal = self.measure_change("end of the partition", CHANGE_FRAMES, |cluster| {
             cluster.set_partitioned(false)?;
-            // Of two halves, none is the greater one, so the nodes of neither must wait outside the view.
+            // Neither half is a majority, so no node has to wait outside the view.
             cluster.is_partitioned = false;
             Ok(())
         })?;
@@ -184,13 +187,13 @@ impl MeasuredCluster {
         let (acknowledged, failed) = (clients.acknowledged_count(), clients.failed);
         anyhow::ensure!(
             acknowledged >= publications && failed == 0,
-            "{publications} and more were published, {acknowledged} acknowledged, {failed} failed"
+            "at least {publications} were published, {acknowledged} acknowledged, {failed} failed"
         );
         let changes = vec![start, death, join, partition, heal];
         Ok(ScalingReport { nodes, idle, frames_per_publication, changes })
     }
 
-    /// Does something and waits until all nodes are up and everything is where it belongs.
+    /// Applies a change, and waits until all nodes are up and the cluster has converged.
     fn measure_change(
         &mut self,
         name: &'static str,
@@ -217,12 +220,12 @@ impl MeasuredCluster {
                     return Ok(ChangeCost { name, virtual_ms, claims, sent, wall_ms });
                 }
                 Err(error) if virtual_ms > CONVERGED_WITHIN_MS => return Err(error),
-                _ => anyhow::ensure!(virtual_ms <= CONVERGED_WITHIN_MS, "not all are up"),
+                _ => anyhow::ensure!(virtual_ms <= CONVERGED_WITHIN_MS, "not all nodes are up"),
             }
         }
     }
 
-    /// Lets time pass in which nodes gossip.
+    /// Advances the time while nodes gossip.
     fn run_for(&mut self, ms: u64) -> anyhow::Result<()> {
         for _ in 0..ms / GOSSIP_INTERVAL_MS {
             self.world.advance(self.world.now + GOSSIP_INTERVAL_MS)?;
@@ -231,7 +234,7 @@ impl MeasuredCluster {
         Ok(())
     }
 
-    /// Nodes learn what has changed.
+    /// Runs one gossip round.
     fn gossip(&mut self) -> anyhow::Result<()> {
         let actual = self.world.true_members();
         for observer in self.world.nodes.keys().copied().collect::<Vec<_>>() {
@@ -257,7 +260,7 @@ impl MeasuredCluster {
         self.world.nodes.get(&node).map(|node| node.number % 2)
     }
 
-    /// Cuts all links between the halves, or mends them.
+    /// Cuts or restores all links between the halves.
     fn set_partitioned(&mut self, partitioned: bool) -> anyhow::Result<()> {
         let nodes: Vec<Incarnation> = self.world.nodes.keys().copied().collect();
         for (from, to) in nodes.iter().flat_map(|from| nodes.iter().map(|to| (*from, *to))) {
@@ -272,7 +275,7 @@ impl MeasuredCluster {
         Ok(())
     }
 
-    /// Whether every slot is where it belongs: in the whole cluster, or in each half that may serve.
+    /// Checks convergence: of the whole cluster, or of each half that may serve.
     fn check_converged(&self) -> anyhow::Result<()> {
         if !self.is_partitioned {
             return self.world.check_converged();
@@ -291,7 +294,7 @@ impl MeasuredCluster {
         Ok(())
     }
 
-    /// How many claims the living nodes have begun.
+    /// How many claims the live nodes have started.
     fn claims(&self) -> u64 {
         self.world
             .nodes

@@ -1,5 +1,5 @@
-//! Runs a plan on a cluster with one slot: the cluster forms, the steps follow each other, all faults end, and every
-//! node reads. [`crate::plans`] makes the plans, says what clients do, and judges what they saw.
+//! Runs a fault plan on a cluster with one slot: the cluster forms, the steps run in order, all faults end, and every
+//! node reads. [`crate::plans`] generates the plans, defines the workload, and checks the results.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
@@ -19,46 +19,46 @@ use crate::options::RunConfig;
 use crate::plans::plan::{Fault, Plan, Step};
 use crate::plans::workload::{self, Invocation, OFFSETS_MS, Side};
 
-/// The nodes have joined within this time, and are the stable membership within the next.
+/// The nodes join within the first time, and become the stable membership within the second.
 const JOIN_MS: u64 = 4_000;
 const STABLE_MS: u64 = 11_000;
 /// Time for a request in a healthy cluster.
 const REQUEST_MS: u64 = 500;
-/// A node that has exited starts again after this time, unless it is held down.
+/// A node that has exited restarts after this time, unless it is held down.
 const RESTART_MS: u64 = 1_000;
-/// A node that leaves exits after this time, even if nobody has taken its slots.
+/// A leaving node exits after this time, even if no node has taken over its slots.
 const DRAIN_MS: u64 = 3_000;
-/// How often to look for nodes that must start or exit.
+/// Interval of the checks for nodes that must start or exit.
 const SUPERVISE_MS: u64 = 100;
-/// After the faults, clients try so many times, with this pause, until each of their requests succeeds.
+/// After the faults, clients try up to this many times, at this interval, until all their requests succeed.
 const ATTEMPTS_MAX: usize = 8;
 const ATTEMPT_INTERVAL_MS: u64 = 5_000;
 
-/// The histories of a run's clients, and the promises that apply to them.
+/// The histories of a run's clients, and the guarantees that apply to them.
 pub(crate) struct Observation {
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
     pub(crate) slot: SlotObservation,
     pub(crate) minority_served: Option<String>,
     /// Whether all requests succeeded in the end.
     pub(crate) is_available: bool,
-    /// When clients began their last requests.
+    /// When clients started their last attempt.
     pub(crate) last_attempt_at: u64,
 }
 
-/// A world whose faults a plan dictates. Nodes are named by their numbers.
+/// A world whose faults come from a plan. Nodes are identified by their numbers.
 struct ScriptedWorld {
     world: World,
     /// The nodes in the order of the slot's preference list, before the first fault.
     roles: Vec<usize>,
     /// Nodes that stay down until their fault ends.
     held_down: BTreeSet<usize>,
-    /// Nodes that don't run, and when they exited.
+    /// Nodes that are down, and when they exited.
     exited: BTreeMap<usize, u64>,
-    /// Nodes that leave, and since when.
+    /// Leaving nodes, with their numbers and the times at which they started to leave.
     leaving: BTreeMap<Incarnation, (usize, u64)>,
 }
 
-/// Runs a plan. Fails only if the cluster doesn't form, or a check of single nodes fails.
+/// Runs a plan. Fails only if the cluster does not form, or a per-node check fails.
 pub(crate) fn run(plan: &Plan, seed: u64, timeline: Timeline) -> anyhow::Result<Observation> {
     let world = World::new(RunConfig::for_plan(plan.cluster), seed, timeline);
     let world = World { memory_pressure: false, disk_checks_enabled: false, ..world };
@@ -116,7 +116,8 @@ impl ScriptedWorld {
         self.run_with_slow_ticks(step.wait_ms.saturating_sub(SLOW_TICKS_AFTER_MS))
     }
 
-    /// Ends the faults that a step replaces, and makes its cut. So its first writes meet a cut that nobody has noticed.
+    /// Ends the faults that a step replaces, and applies its partition. So the step's first writes hit a partition that
+    /// no node has detected yet.
     fn prepare(&mut self, step: &Step, faulty: &[usize]) -> anyhow::Result<()> {
         let mut sides = if step.overlaps { self.world.sides.clone() } else { Sides::default() };
         match step.fault {
@@ -143,13 +144,13 @@ impl ScriptedWorld {
         };
         let inside = faulty.iter().copied().find(is_running);
         let others = self.roles.iter().copied().filter(|it| !faulty.contains(it) && is_active(it));
-        // Earlier faults may have cut off some of the others, too.
+        // Earlier faults may have partitioned some of the others, too.
         let outside = others.min_by_key(|number| self.world.sides.side_of(*number));
         let sides = [(Side::Inside, inside), (Side::Outside, outside)];
         sides.into_iter().filter_map(|(side, node)| Some((side, node?))).collect()
     }
 
-    /// Causes a fault of a process.
+    /// Injects a process fault.
     fn inject(&mut self, fault: Fault, number: usize) -> anyhow::Result<()> {
         match (fault, self.node(number)) {
             (Fault::Pause, Some(node)) => self.world.pause_until_resumed(node),
@@ -192,7 +193,7 @@ impl ScriptedWorld {
         self.exited.insert(number, self.world.now);
     }
 
-    /// Does what a supervisor of processes does: ends nodes that leave for too long, and starts those that have exited.
+    /// Acts as a process supervisor: kills nodes that take too long to leave, and restarts those that have exited.
     fn supervise(&mut self) -> anyhow::Result<()> {
         for (node, (number, since)) in self.leaving.clone() {
             if !self.world.nodes.contains_key(&node) || self.world.now >= since + DRAIN_MS {
@@ -212,7 +213,8 @@ impl ScriptedWorld {
         Ok(())
     }
 
-    /// Ends all faults. Clients of all nodes try until they succeed twice in a row: a late merge may still change values.
+    /// Ends all faults. Clients of all nodes retry until they succeed twice in a row, because a late merge may still
+    /// change values.
     fn finish(mut self, steps: usize) -> anyhow::Result<Observation> {
         self.world.log("faults stop");
         self.world.set_partition(Sides::default())?;
@@ -269,7 +271,7 @@ impl ScriptedWorld {
         Ok(())
     }
 
-    /// Lets time pass with rare ticks. In the end, all nodes tick as usual again.
+    /// Advances the time with rare ticks. At the end, all nodes tick at the usual rate again.
     fn run_with_slow_ticks(&mut self, ms: u64) -> anyhow::Result<()> {
         let usual_ms = ms.min(SLOW_TICK_MS + REQUEST_MS);
         self.world.tick_ms = SLOW_TICK_MS;

@@ -1,5 +1,5 @@
-//! The timeline of a run of the cores: a fingerprint of every frame and every line, and the last lines for
-//! people. The world shares it with the code that reports a failure and outlives the world.
+//! The timeline of a state machine run: a fingerprint of every frame and log line, and the last lines for the failure
+//! report. The world shares it with the reporting code, which outlives the world.
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,10 +9,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::network::InFlightFrame;
 
-/// How many lines are kept: what led to a failure is at the end.
+/// The number of lines that are kept. The cause of a failure is at the end.
 const LINES_MAX: usize = 300;
 
-/// See the module.
+/// A shared handle to the timeline of a run.
 #[derive(Clone, Default)]
 pub(crate) struct Timeline(Rc<RefCell<Inner>>);
 
@@ -20,7 +20,7 @@ pub(crate) struct Timeline(Rc<RefCell<Inner>>);
 struct Inner {
     hash: Xxh3,
     lines: VecDeque<String>,
-    /// How much is printed as it comes: nothing (0), the lines (1), or every frame, too (2).
+    /// What is printed immediately: nothing (0), the lines (1), or also every frame (2).
     verbosity: u8,
 }
 
@@ -43,7 +43,7 @@ impl Timeline {
         inner.lines.push_back(line);
     }
 
-    /// Adds a frame that arrives to the fingerprint.
+    /// Adds an arriving frame to the fingerprint.
     pub(super) fn record_frame(&self, now: u64, in_flight: &InFlightFrame) {
         let mut inner = self.0.borrow_mut();
         inner.hash.update(&now.to_le_bytes());
@@ -70,7 +70,7 @@ impl Timeline {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "asked for")]
+#[expect(clippy::print_stdout, reason = "`--trace` prints to the terminal")]
 fn print(line: &str) {
     println!("{line}");
 }

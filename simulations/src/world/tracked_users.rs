@@ -1,4 +1,4 @@
-//! Users who come and go, and clients that watch whether they are online.
+//! Tracked users who connect and disconnect, and clients that watch their online status.
 use rand::Rng;
 
 use orbweb::delivery::event::{DeliveryBody, Recover, RequestKind};
@@ -12,25 +12,25 @@ use crate::checkers::online_status::{OFFLINE_AFTER_MS, TrackedUser};
 use crate::clients::PendingRequest;
 use orbweb::protocol::peer::Query;
 
-/// How often each user looks after its connection.
+/// Interval at which each user checks its connection.
 const STEP_INTERVAL_MS: u64 = 100;
 
-/// The share of these looks at which the user publishes something of which the backend is told.
+/// The probability per check that the user publishes to its channel with publication webhooks.
 const PUBLISH_PROBABILITY: f64 = 0.05;
 
-/// The users that are watched. The others visit a channel of their own, and only the operator's backend knows of it.
+/// The number of watched users. The others subscribe to a channel of their own, and only the backend learns of that.
 const WATCHED_USERS: usize = 3;
 const VISITORS: usize = 2;
 const VISITED_PREFIX: &str = "visited:";
 
-/// The channel that a connection of this user subscribes to: the user's inbox, or the channel that the user visits.
+/// The channel that this user's connection subscribes to: the user's inbox, or the channel that the user visits.
 pub(super) fn user_channel(user_index: usize) -> Channel {
     let name = if user_index < WATCHED_USERS {
         format!("#p{user_index}")
     } else {
         format!("{VISITED_PREFIX}{user_index}")
     };
-    Channel::parse(&name).expect("a short name")
+    Channel::parse(&name).expect("a valid channel name")
 }
 
 pub(super) fn is_visited(channel: &Channel) -> bool {
@@ -42,7 +42,7 @@ fn user_of_channel(channel: &Channel) -> Option<usize> {
     name.strip_prefix("#p").or(name.strip_prefix(VISITED_PREFIX))?.parse().ok()
 }
 
-/// The user whose status a channel tells.
+/// The user whose status this channel carries.
 fn user_of_status_channel(channel: &Channel) -> Option<usize> {
     channel.status_user()?.strip_prefix('p')?.parse().ok()
 }
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// A user looks after its connection: notices that it is lost, makes a new one, or ends it.
+    /// Runs one step of a user: it detects a lost connection, reconnects, or disconnects.
     pub(super) fn step_user(&mut self, user_index: usize) -> anyhow::Result<()> {
         self.schedule(SimEvent::UserStep(user_index), STEP_INTERVAL_MS);
         if user_index < WATCHED_USERS {
@@ -77,7 +77,7 @@ impl World {
         self.clients.tracked_users[user_index].record_pause(paused, now);
         match connection {
             Some((node, _)) if !is_reachable(node) => {
-                // A user who was still connecting tries again soon; others may stay away for long.
+                // A user who was still connecting retries soon; others may stay disconnected for long.
                 let long = connected && self.rng.random_range(0..3) == 0;
                 self.disconnect_user(user_index, long);
             }
@@ -113,10 +113,10 @@ impl World {
         let long_ms = if long { OFFLINE_AFTER_MS + 1_500 } else { 0 };
         let reconnect_at = self.now + long_ms + self.rng.random_range(50..1_500);
         self.clients.tracked_users[user_index].mark_disconnected(self.now, reconnect_at);
-        self.log(format_args!("p{user_index} is gone until {reconnect_at}"));
+        self.log(format_args!("p{user_index} is disconnected until {reconnect_at}"));
     }
 
-    /// The watcher looks for another node when its own is gone.
+    /// Subscribes the watcher on another node if its own node is gone.
     fn ensure_watcher(&mut self, user_index: usize) -> anyhow::Result<()> {
         let watcher = self.clients.tracked_users[user_index].watcher;
         let is_reachable =
@@ -163,13 +163,13 @@ impl World {
             Some(UserState::Status(status)) => {
                 self.notify_watcher(user_index, status.is_online())?
             }
-            Some(other) => anyhow::bail!("I9: a status channel tells {other:?}"),
+            Some(other) => anyhow::bail!("I9: a status channel returned {other:?}"),
             None => *watcher = None,
         }
         Ok(())
     }
 
-    /// Handles a delivery on a node to users, or to those who watch them.
+    /// Handles a delivery on a node to tracked users or their watchers.
     pub(super) fn handle_user_delivery(
         &mut self,
         node: Incarnation,
@@ -179,7 +179,7 @@ impl World {
         if let (Some(user_index), DeliveryBody::StreamLost) = (user_of_channel(channel), body)
             && self.clients.tracked_users[user_index].connection.is_some_and(|(at, _)| at == node)
         {
-            // The connection is closed, so that the user comes back.
+            // The node closes the connection, so that the user reconnects.
             let now = self.now;
             self.clients.tracked_users[user_index].mark_disconnected(now, now + 50);
         }
@@ -189,23 +189,23 @@ impl World {
             return Ok(());
         };
         let tracked = &self.clients.tracked_users[user_index];
-        // A watcher is told nothing before the answer to its subscription.
+        // A watcher receives nothing before the response to its subscription.
         if tracked.watcher.is_none_or(|(at, _)| at != node) || tracked.last_notified.is_none() {
             return Ok(());
         }
-        self.outcome.mark("status told", 1);
+        self.outcome.mark("user status delivered", 1);
         self.notify_watcher(user_index, is_online_message(message))
     }
 
     fn notify_watcher(&mut self, user_index: usize, online: bool) -> anyhow::Result<()> {
-        self.log(format_args!("who watches p{user_index} is told that online is {online}"));
-        // If a living node may be taken for dead, its users may be taken for offline.
+        self.log(format_args!("the watcher of p{user_index} receives online = {online}"));
+        // If a live node may be declared dead, its users may be reported offline.
         let strict = self.config.scenario.is_strict();
         let now = self.now;
         self.clients.tracked_users[user_index].check_notification(online, now, strict)
     }
 
-    /// Asks for the status of every user, to compare it with the truth.
+    /// Queries the status of every user, to compare it with the actual state.
     pub(super) fn query_statuses(&mut self) -> anyhow::Result<()> {
         for user_index in 0..self.config.watched_users {
             let Some(node) = self.random_up_node() else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! Lets clients publish, subscribe, ask, and go to another node. [`super::responses`] has what they are told.
+//! The pub/sub workload: clients publish, subscribe, query, and move to other nodes. [`super::responses`] handles the
+//! responses.
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,24 +17,25 @@ use super::{SimEvent, World, all_channels, channel_options, is_expiring, is_reta
 use crate::clients::{PendingRequest, Subscriber};
 use orbweb::protocol::peer::{OperationBody, Query};
 
-/// One of so many publications goes to a fleeting channel: few enough that such channels are forgotten.
+/// One in this many publications goes to an expiring channel: few enough that such channels expire.
 const EXPIRING_EVERY: u32 = 40;
-/// One of so many publications has an idempotency key.
+/// One in this many publications has an idempotency key.
 const KEYED_EVERY: u32 = 4;
-/// How long before the end clients stop publishing anything again.
+/// How long before the end clients stop retrying publications.
 const RETRY_CUTOFF_MS: u64 = 1_000;
-/// The share of publications with a key that are published again, on any node, before the answer; and when.
+/// The probability that a publication with a key is retried on a random node before its response, and the delay of that
+/// retry.
 const EARLY_RETRY_PROBABILITY: f64 = 0.3;
 const EARLY_RETRY_DELAY_MS: Range<u64> = 10..1_500;
-/// In one of so many subscriptions, the client also publishes right before and right after its request.
+/// In one of this many subscriptions, the client also publishes right before and right after its request.
 const PUBLISH_ON_SUBSCRIBE_EVERY: u32 = 3;
-/// Of so many clients that move, one is replaced by a new client, which knows no position.
+/// One in this many moving clients is replaced by a new client without a position.
 const NEW_CLIENT_EVERY: u32 = 4;
 
-/// Shared by all publications that are large.
+/// Padding that all large publications share.
 static PADDING: [u8; 4_096] = [b' '; 4_096];
 
-/// Users whose records are changed, and the fields of each kind that a record has.
+/// The number of users whose records are changed, and of the fields of each kind in a record.
 const USERS: u32 = 4;
 pub(super) const FIELDS: u32 = 3;
 
@@ -68,7 +70,7 @@ impl World {
         self.publish_on(node, channel, true)
     }
 
-    /// Publishes for a client, which if `may_retry_early` may publish again elsewhere before it hears an answer.
+    /// Publishes for a client. If `may_retry_early`, the client may retry on another node before it gets a response.
     pub(super) fn publish_on(
         &mut self,
         node: Incarnation,
@@ -84,7 +86,7 @@ impl World {
         self.publish_payload(node, channel, payload, keyed)
     }
 
-    /// The payload of the next publication, which a node is asked to publish.
+    /// Allocates the payload of the next publication, which is sent to `node`.
     pub(super) fn next_payload(&mut self, node: Incarnation) -> u64 {
         self.clients.sent += 1;
         let payload = self.clients.sent;
@@ -117,9 +119,9 @@ impl World {
         )
     }
 
-    /// A client publishes again, on any node, something that has an idempotency key.
+    /// Retries a publication that has an idempotency key, on a random node.
     pub(super) fn retry_publish(&mut self, channel: Channel, payload: u64) -> anyhow::Result<()> {
-        // At the end nothing may wait, so nothing new starts right before it.
+        // Nothing may be pending at the end, so nothing new starts right before it.
         if self.now + RETRY_CUTOFF_MS > self.ends_at() {
             return Ok(());
         }
@@ -128,7 +130,7 @@ impl World {
         self.publish_payload(node, channel, payload, true)
     }
 
-    /// Makes publications large, so that a stream needs more than one part of a copy.
+    /// Makes publications large, so that the snapshot of a stream needs more than one chunk.
     fn padding(&mut self) -> Option<ClientInfo> {
         let max = self.config.padding_bytes.min(PADDING.len());
         let (user, client, chan_info) = ("".into(), ClientId(0), Bytes::new());
@@ -136,7 +138,7 @@ impl World {
         (max > 0).then_some(ClientInfo { user, client, conn_info, chan_info })
     }
 
-    /// Changes a user's record. There are only a few users with a few fields, so that changes meet.
+    /// Changes a user's record. There are only a few users with a few fields, so that changes conflict.
     pub(super) fn change_user(&mut self) -> anyhow::Result<()> {
         let Some(node) = self.random_up_node() else { return Ok(()) };
         let user = Channel::inbox(&format!("u{}", self.rng.random_range(0..USERS)))?;
@@ -204,17 +206,15 @@ impl World {
         Ok(())
     }
 
-    /// A subscriber loses its connection and comes back on another node with its position; or a new client
-    /// comes instead.
+    /// A subscriber loses its connection and resumes from its position on another node, or a new client replaces it.
     pub(super) fn move_subscriber(&mut self) -> anyhow::Result<()> {
         let clients: Vec<ClientId> = self.clients.subscribers.keys().copied().collect();
         let Some(to) = self.random_up_node().filter(|_| !clients.is_empty()) else { return Ok(()) };
         let client = clients[self.rng.random_range(0..clients.len())];
         let Some(subscriber) = self.clients.subscribers.get_mut(&client) else { return Ok(()) };
         if !subscriber.subscribed {
-            // The client gives up before it is answered, and tries again after the answer. Not on a paused
-            // node: its answer may already be under way, and the client would count as subscribed after it
-            // had unsubscribed.
+            // The client cancels before the response, and retries after it. This is skipped on a paused node: its
+            // response may already be in flight, and the client would count as subscribed after it had unsubscribed.
             let (at, channel) = (subscriber.node, subscriber.channel.clone());
             let is_running = self.nodes.get(&at).is_some_and(|node| node.paused.is_none());
             return match is_running {
@@ -230,7 +230,7 @@ impl World {
             subscriber.reset();
         }
         self.send_request(from, channel, RequestKind::Unsubscribe { client }, None)?;
-        // The client mustn't miss more publications than one answer carries.
+        // The client must not miss more publications than fit into one response.
         let offline_ms =
             (self.config.publish_interval_ms * self.config.channels as u64 * 60).min(2_000);
         let delay_ms = self.rng.random_range(1..offline_ms.max(2));
@@ -243,7 +243,7 @@ impl World {
         if subscriber.subscribed {
             return Ok(());
         }
-        // As SDKs do, take a node that can be reached.
+        // Choose a reachable node, as SDKs do.
         let mut node = subscriber.node;
         let gone = !self.nodes.contains_key(&node) || self.blocked.contains(&node);
         if gone {
@@ -268,10 +268,10 @@ impl World {
             !is_expiring(&channel) && self.rng.random_range(0..PUBLISH_ON_SUBSCRIBE_EVERY) == 0;
         let current_epoch = self.owner_epoch(node, &channel).filter(|_| publishes);
         if publishes {
-            // This publication still waits for its copies when the subscription comes.
+            // This publication is still being replicated when the subscription arrives.
             self.publish_on(node, channel.clone(), false)?;
         }
-        // Noted before the question, because the answer may come at once.
+        // Recorded before the request, because the response may come at once.
         let pending_publish = current_epoch.map(|epoch| (self.clients.sent + 1, epoch));
         self.clients
             .subscribers

@@ -1,4 +1,4 @@
-//! Processes that share values: they count, take locks, set keys that last, and give jobs to workers.
+//! The value workload: processes increment counters, acquire locks, set persistent keys, and enqueue jobs for workers.
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -23,13 +23,13 @@ use crate::scenario::Scenario;
 const COUNTERS: usize = 12;
 const LOCKS: usize = 40;
 const QUEUES: usize = 2;
-/// The workers of each queue.
+/// The number of workers per queue.
 const WORKERS: usize = 3;
-/// A lock ends by itself after this time.
+/// The TTL of a lock.
 const LOCK_TTL_MS: u64 = 8_000;
-/// Workers go on for this long after the faults. Jobs that were lent to dead nodes come back meanwhile.
+/// Workers keep running for this long after the faults. Jobs that were leased to dead nodes are requeued meanwhile.
 pub(super) const WORKER_GRACE_MS: u64 = JOB_LEASE_MS + 12_000;
-/// How often workers that have died are started again.
+/// Interval at which dead workers are restarted.
 const WORKER_RESTART_INTERVAL_MS: u64 = 200;
 
 fn key(kind: &str, number: impl ToString) -> ValueKey {
@@ -49,13 +49,13 @@ fn decode_number(value: Option<&StoredValue>) -> anyhow::Result<u64> {
     value.map_or(Ok(0), |value| parse_payload(&value.bytes))
 }
 
-/// A request as a gateway takes it.
+/// Wraps a value request as a gateway submits it.
 pub(super) fn to_request_kind(request: ValueRequest) -> RequestKind {
     RequestKind::Operation(OperationBody::Values(request.into()))
 }
 
 impl World {
-    /// Lets a process do the next thing.
+    /// Runs the next random operation.
     pub(super) fn step_values(&mut self) -> anyhow::Result<()> {
         self.schedule(SimEvent::ValueStep, self.client_interval(self.config.value_interval_ms));
         let Some(node) = self.random_up_node() else { return Ok(()) };
@@ -109,7 +109,7 @@ impl World {
         self.run_step(node, step, ValueOp::Acquire { lock, token, until })
     }
 
-    /// Releases a lock. Often the next process of the same node wants it a moment later.
+    /// Releases a lock. Often another process on the same node tries to acquire it a moment later.
     pub(super) fn release_lock(&mut self, lock: usize, token: u64) -> anyhow::Result<()> {
         let Some(node) = self.random_up_node() else { return Ok(()) };
         self.clients.locks.entry(lock).or_default().begin_release(token);
@@ -134,7 +134,7 @@ impl World {
         self.now < self.config.fault_phase_ms + WORKER_GRACE_MS
     }
 
-    /// Puts workers in line until each queue has enough.
+    /// Starts workers until each queue has enough.
     pub(super) fn start_workers(&mut self) -> anyhow::Result<()> {
         if !self.are_workers_running() {
             return Ok(());
@@ -189,14 +189,14 @@ impl World {
         self.send_request(node, Channel::anonymous(), kind, Some(PendingRequest::Value(op)))
     }
 
-    /// Checks a reply, and lets its process go on.
+    /// Checks a reply, and continues its process.
     pub(super) fn handle_value_reply(
         &mut self,
         node: Incarnation,
         op: ValueOp,
         reply: Reply,
     ) -> anyhow::Result<()> {
-        self.check_reply(node, op, reply).with_context(|| format!("{node:?} answers {op:?}"))
+        self.check_reply(node, op, reply).with_context(|| format!("{node:?} replies to {op:?}"))
     }
 
     /// The slot of a request whose reply is checked.
@@ -237,9 +237,9 @@ impl World {
                 Reply::Values(ValueReply::Executed(outcomes)),
             ) => {
                 let StepStatus::Done(number) = outcomes[0].status else {
-                    anyhow::bail!("I18: an addition has ended with {outcomes:?}");
+                    anyhow::bail!("I18: an increment failed with {outcomes:?}");
                 };
-                self.outcome.mark("counted", 1);
+                self.outcome.mark("counter incremented", 1);
                 self.clients
                     .counters
                     .entry(counter)
@@ -278,7 +278,7 @@ impl World {
                     .check_increment(to, min, strict)?;
             }
             (ValueOp::CompareAndSwap { .. }, Reply::Values(ValueReply::Conflict)) => {
-                self.outcome.mark("guard outdated", 1);
+                self.outcome.mark("guard version outdated", 1);
             }
             (
                 ValueOp::Acquire { lock, token, until },
@@ -308,21 +308,21 @@ impl World {
             }
             (ValueOp::Take { queue, requested_at: op }, Reply::Values(ValueReply::Leased(job))) => {
                 if let Some(job) = job {
-                    self.outcome.mark("job given out", 1);
+                    self.outcome.mark("job leased", 1);
                     self.clients.jobs.check_lease(&job, op, now, strict)?;
                     self.run_step(node, job.ack_step(), ValueOp::Unchecked)?;
                 }
                 self.reserve(node, queue)?;
             }
             (ValueOp::Unchecked, Reply::Values(ValueReply::Executed(_))) => {}
-            (op, reply) => anyhow::bail!("I18: {reply:?} doesn't answer {op:?}"),
+            (op, reply) => anyhow::bail!("I18: {reply:?} is not a valid reply to {op:?}"),
         }
         Ok(())
     }
 
-    /// Checks at the end that the owners have what was acknowledged, and that workers got all jobs.
+    /// Checks at the end that the owners have all acknowledged values, and that workers received all jobs.
     pub(super) fn check_values(&mut self) -> anyhow::Result<()> {
-        // There, a node may die as the last one that holds something.
+        // In `chaos`, a node may die as the last replica of some data.
         if self.config.scenario == Scenario::Chaos {
             return Ok(());
         }

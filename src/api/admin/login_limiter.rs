@@ -1,4 +1,4 @@
-//! Bounds how often somebody may try keys at the admin page.
+//! Rate-limits login attempts on the admin page.
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Mutex;
@@ -8,19 +8,19 @@ use tokio::time::Instant;
 
 use crate::tasks::lock;
 
-/// Wrong keys in [`WINDOW`] from one address.
+/// Maximum number of failed logins per address within [`WINDOW`].
 const ATTEMPTS_MAX: u32 = 10;
-/// How long an attempt counts.
+/// The length of the rate limit window.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Addresses that are counted. If there are more, further ones must wait.
+/// Maximum number of tracked addresses. Further addresses are refused until an entry expires.
 const ADDRESSES_MAX: usize = 1024;
 
-/// The attempts of each address, and since when they count.
+/// The number of attempts and the start of the window, per address.
 #[derive(Debug, Default)]
 pub(in crate::api) struct LoginLimiter(Mutex<HashMap<IpAddr, (u32, Instant)>>);
 
 impl LoginLimiter {
-    /// Counts an attempt; false = there were too many.
+    /// Counts an attempt. Returns `false` if the limit is exceeded.
     pub(super) fn try_acquire(&self, address: IpAddr) -> bool {
         let mut counters = lock(&self.0);
         if counters.len() >= ADDRESSES_MAX {
@@ -38,13 +38,13 @@ impl LoginLimiter {
         *count <= ATTEMPTS_MAX
     }
 
-    /// Forgets the attempts of an address that knows a key.
+    /// Resets the counter of an address after a successful login.
     pub(super) fn reset(&self, address: IpAddr) {
         lock(&self.0).remove(&network(address));
     }
 }
 
-/// In an IPv6 network, somebody has as many addresses as they like, so the network counts.
+/// Maps an IPv6 address to its /64 network, because one user can control all addresses in it.
 fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),

@@ -1,5 +1,5 @@
-//! Lets only the admin page itself change something with a person's session, or begin one. Browsers send the session's
-//! cookie also for pages of neighbours: of other ports, and of other names in the same domain.
+//! CSRF protection: only the admin page itself may start a session or use one to change something. Browsers also send
+//! the session cookie for pages on other ports and on other hosts of the same domain.
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -8,7 +8,7 @@ use axum::response::Response;
 use super::page;
 use crate::config::web_origin::{matches_host, normalize};
 
-/// Wraps every route of the page.
+/// Middleware for every route of the admin page.
 pub(super) async fn check(request: Request, next: Next) -> Response {
     if request.method() != Method::GET && !is_same_origin(request.headers()) {
         return page::login(StatusCode::FORBIDDEN, page::CROSS_ORIGIN);
@@ -16,8 +16,8 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Whether the admin page sends this request, or a program. Browsers say so themselves where the page came by TLS.
-/// Elsewhere, the page's origin must be the host that was asked. Pages can't set any of these headers.
+/// Whether the request comes from the admin page or from a non-browser client. Over TLS, browsers report this in
+/// `Sec-Fetch-Site`. Otherwise the origin must match the requested host. Scripts can't set any of these headers.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     let header_value = |name| headers.get(name).map(|it| it.to_str().unwrap_or_default());
     if let Some(site) = header_value("sec-fetch-site") {
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn only_same_origin_and_non_browser_requests_are_allowed() {
         let host = ("host", "orbweb.org:8000");
-        assert!(allows(&[host]), "a program");
+        assert!(allows(&[host]), "a non-browser client");
         assert!(allows(&[host, ("origin", "http://orbweb.org:8000")]));
         assert!(allows(&[
             ("host", "10.0.0.1"),

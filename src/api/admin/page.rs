@@ -1,5 +1,5 @@
-//! The two documents of the admin page, each with its style and script in it. The policy in their headers lets the
-//! browser run these and nothing else.
+//! The two HTML documents of the admin page, with inline styles and scripts. Their Content Security Policy allows only
+//! these to run.
 use std::sync::LazyLock;
 
 use axum::http::{StatusCode, header};
@@ -8,16 +8,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 
-/// The text of the form above the field.
-pub(super) const INVALID_KEY: &str = "This key isn't known here. Use one of `api.keys`.";
+/// The error messages that the login form shows above its input field.
+pub(super) const INVALID_KEY: &str = "Unknown key. Use one of `api.keys`.";
 pub(super) const TOO_MANY_ATTEMPTS: &str = "Too many attempts. Wait a minute, and try again.";
 pub(super) const NO_READ_RIGHT: &str = "This key lacks the right `read`, which the page needs.";
 pub(super) const CROSS_ORIGIN: &str = "This request came from a page of another origin. Enter the key here. \
-    If you see this again, let the proxy in front of this node pass on the Host header.";
+    If this happens again, configure the reverse proxy to forward the Host header.";
 pub(super) const NO_KEYS: &str =
-    "No key is configured, so the page stays closed: add one to `api.keys`.";
+    "The admin page is disabled because no key is configured: add one to `api.keys`.";
 
-/// The scripts in their order. Linters read them as modules; in the document, all share one scope.
+/// The scripts in load order. Linters treat them as modules, but in the document they share one scope.
 const SCRIPTS: [&str; 8] = [
     include_str!("page/dom.js"),
     include_str!("page/calls.js"),
@@ -29,7 +29,7 @@ const SCRIPTS: [&str; 8] = [
     include_str!("page/start.js"),
 ];
 
-/// A document and its policy.
+/// An HTML document and its Content Security Policy.
 struct Document {
     html: String,
     policy: String,
@@ -40,7 +40,7 @@ static MAIN: LazyLock<Document> =
 static LOGIN: LazyLock<Document> =
     LazyLock::new(|| Document::new(include_str!("page/login.html"), ""));
 
-/// The scripts as one module, without what they import from each other.
+/// Concatenates the scripts into one module, and strips their imports and exports.
 fn script() -> String {
     let lines = SCRIPTS.iter().flat_map(|script| script.lines());
     let lines = lines.filter(|line| !line.starts_with("import "));
@@ -66,7 +66,7 @@ impl Document {
             (header::CONTENT_TYPE, "text/html; charset=utf-8"),
             (header::CONTENT_SECURITY_POLICY, &self.policy),
             (header::CACHE_CONTROL, "no-store"),
-            // Without a referrer, browsers don't name the origin of a form either.
+            // With `no-referrer`, browsers would also omit the origin of a form.
             (header::REFERRER_POLICY, "same-origin"),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
@@ -74,14 +74,14 @@ impl Document {
     }
 }
 
-/// The page itself.
+/// The main page.
 pub(super) fn main() -> Response {
     MAIN.response(StatusCode::OK, MAIN.html.clone())
 }
 
-/// The form for a key, with one of the texts above.
+/// The login form, with one of the messages above.
 pub(super) fn login(status: StatusCode, message: &str) -> Response {
-    // Refusals answer a form, whose address is one level below the page's.
+    // An error is a response to the form, whose URL is one level below the page.
     let action = if status == StatusCode::OK { "admin/login" } else { "login" };
     LOGIN.response(status, LOGIN.html.replace("{TO}", action).replace("{WHY}", message))
 }
@@ -96,7 +96,7 @@ mod tests {
         for document in [&MAIN, &LOGIN] {
             let html = &document.html;
             assert!(!html.contains("/*S"), "a part is missing");
-            // The only address in it is the name of a kind of element.
+            // The only URL in the document is the SVG namespace.
             let urls = html.matches("http").count();
             assert_eq!(urls, html.matches("http://www.w3.org/2000/svg").count());
             assert!(!html.contains("innerHTML") && !html.contains(" style="));

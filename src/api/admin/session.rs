@@ -1,5 +1,5 @@
-//! Sessions of the admin page: a cookie that names a key without containing it. Every node with the same secret and the
-//! same keys can check it, so no node remembers a session. It ends with its time or with its key.
+//! Stateless admin sessions: a signed cookie that identifies an API key without containing it. Any node with the same
+//! secret and keys can verify it. A session is valid until it expires or its key is removed.
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
@@ -9,19 +9,19 @@ use ring::hmac::{HMAC_SHA256, Key, sign, verify};
 
 use crate::config::{ApiKey, SecretString};
 
-/// How long a session lasts, in seconds: a working day.
+/// The session lifetime in seconds: one working day.
 const SESSION_SECONDS: u64 = 12 * 3600;
-/// Makes the key for cookies another one than the secret's other uses.
+/// Separates the cookie signing key from other keys that are derived from the secret.
 const KEY_CONTEXT: &[u8] = b"orbweb admin page";
-/// Ends the session in the browser. Cookies here name no path: theirs is the folder of the form's address.
+/// Deletes the session cookie. Cookies set no `Path`, so it defaults to the directory of the form's URL.
 pub(super) const CLEAR_COOKIE: &str = "orbweb_admin=; Max-Age=0; HttpOnly; SameSite=Strict";
 
-/// Signs cookies and checks them.
+/// Signs and verifies session cookies.
 #[derive(Clone)]
 pub(in crate::api) struct AdminSessions(Arc<Key>);
 
 impl AdminSessions {
-    /// Goes by the cluster's secret. A node without one is alone, and makes up its own.
+    /// Derives the signing key from the cluster secret. A node without a secret is standalone and uses a random one.
     pub(in crate::api) fn new(secret: Option<&SecretString>) -> Self {
         let random_secret: [u8; 32] = rand::random();
         let secret = secret.map_or(random_secret.as_slice(), |secret| secret.expose().as_bytes());
@@ -29,7 +29,7 @@ impl AdminSessions {
         Self(Arc::new(Key::new(HMAC_SHA256, derived.as_ref())))
     }
 
-    /// The cookie for a new session, as a header. If `uses_tls`, browsers send it only by TLS.
+    /// Returns the `Set-Cookie` value for a new session. If `uses_tls` is set, browsers send the cookie only over TLS.
     pub(super) fn create(&self, key: &ApiKey, now: u64, uses_tls: bool) -> String {
         let expires_at = now + SESSION_SECONDS;
         let signature = URL_SAFE_NO_PAD.encode(sign(&self.0, &signed_payload(expires_at, key)));
@@ -39,7 +39,7 @@ impl AdminSessions {
         )
     }
 
-    /// The key of a request's session.
+    /// Returns the API key of the request's session.
     pub(super) fn find<'a>(
         &self,
         keys: &'a [ApiKey],
@@ -57,7 +57,7 @@ impl AdminSessions {
     }
 }
 
-/// The end and the key, which a cookie proves.
+/// The bytes that the signature covers: the expiry time and the key's hash.
 fn signed_payload(expires_at: u64, key: &ApiKey) -> Vec<u8> {
     [expires_at.to_be_bytes().as_slice(), &key.hash].concat()
 }
@@ -88,7 +88,10 @@ mod tests {
         assert!(!cookie.contains("second-key-of-it"));
         let request = request(&cookie);
         assert!(other.find(&all, &request, 1001) == Some(&all[1]));
-        assert!(other.find(&all, &request, 1000 + SESSION_SECONDS).is_none(), "it is over");
+        assert!(
+            other.find(&all, &request, 1000 + SESSION_SECONDS).is_none(),
+            "the session has expired"
+        );
         assert!(other.find(&all[..1], &request, 1001).is_none(), "its key was removed");
         let standalone = AdminSessions::new(None);
         assert!(standalone.find(&all, &request, 1001).is_none(), "another secret");

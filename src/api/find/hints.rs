@@ -1,4 +1,4 @@
-//! Why messages to a user or a channel may not arrive: a sentence for each reason that the node can see.
+//! Hints on why messages to a user or a channel may not arrive: one sentence for each reason that the node can detect.
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -11,12 +11,12 @@ use crate::api::report::{KeyPlacement, NodeReport};
 use crate::config::Namespace;
 use crate::protocol::ids::NodeName;
 
-/// A client with more unread bytes reads slowly.
+/// A client with a larger backlog counts as a slow consumer.
 const SLOW_BACKLOG_BYTES: u64 = 16 * 1024;
-/// Incidents of one user that are worth a hint.
+/// Maximum number of a user's incidents that get a hint.
 pub(super) const INCIDENTS_MAX: usize = 5;
 
-/// The parts of a connection's description that matter here.
+/// The fields of a connection's description that the hints use.
 #[derive(Deserialize)]
 struct ConnectionInfo {
     node: String,
@@ -31,27 +31,27 @@ struct ConnectionState {
     channels: BTreeMap<String, IgnoredAny>,
 }
 
-/// Hints about the node that decides.
+/// Hints about the owner.
 pub(super) fn for_owner(placement: &KeyPlacement, nodes: &[NodeReport]) -> Vec<String> {
     let Some(owner) = &placement.owner else {
-        return vec!["No node decides for this name, because too few nodes are there.".to_owned()];
+        return vec!["This name has no owner, because too few nodes are up.".to_owned()];
     };
     let owner = nodes.iter().find(|node| node.incarnation == owner.incarnation);
     let owner = owner.filter(|node| is_unavailable(node));
     owner
-        .map(|node| format!("{}, which decides for this name, doesn't serve now.", node.name))
+        .map(|node| format!("{}, the owner of this name, isn't serving.", node.name))
         .into_iter()
         .collect()
 }
 
-/// Hints about nodes that didn't answer.
+/// A hint about nodes that didn't respond.
 pub(super) fn for_missing_nodes(missing: &[String]) -> Option<String> {
     let names = missing.join(", ");
     (!missing.is_empty())
-        .then(|| format!("Clients of {names} aren't counted, because it didn't answer."))
+        .then(|| format!("Clients on {names} aren't counted, because no response arrived."))
 }
 
-/// Hints about the connections of a user; `kept`: whether inboxes have a history.
+/// Hints about the connections of a user. `kept` says whether inboxes have a history.
 pub(super) fn for_user(
     user: &str,
     connections: &[Box<RawValue>],
@@ -63,14 +63,14 @@ pub(super) fn for_user(
                 format!("{user} isn't connected. Messages wait in the inbox until they expire.")
             }
             false => format!(
-                "{user} isn't connected, and the inbox keeps nothing: messages of now are lost."
+                "{user} isn't connected, and the inbox has no history: messages sent now are lost."
             ),
         }];
     }
     let connections = connections.iter().filter_map(|it| serde_json::from_str(it.get()).ok());
     let connections: Vec<ConnectionInfo> = connections.collect();
     let mut channels = connections.iter().flat_map(|it| it.state.channels.keys());
-    // The inbox is among them.
+    // The subscriptions include the inbox.
     let only_inbox = channels.all(|channel| channel.starts_with('#'));
     let only_inbox = only_inbox.then(|| {
         format!("{user} is subscribed to no channel, so only messages to the inbox arrive.")
@@ -78,7 +78,7 @@ pub(super) fn for_user(
     let slow = connections.iter().filter(|it| it.unread_bytes > SLOW_BACKLOG_BYTES);
     let slow = slow.map(|ConnectionInfo { node, client, unread_bytes, .. }| {
         let kib = unread_bytes / 1024;
-        format!("The client {client} on {node} reads slowly: {kib} KiB wait for it.")
+        format!("The client {client} on {node} is a slow consumer: its backlog is {kib} KiB.")
     });
     slow.chain(only_inbox).collect()
 }
@@ -87,11 +87,11 @@ pub(super) fn for_user(
 pub(super) fn for_channel(clients: u64, options: &Namespace) -> Vec<String> {
     let mut hints = Vec::new();
     if clients == 0 {
-        hints.push("Nobody is subscribed to the channel.".to_owned());
+        hints.push("The channel has no subscribers.".to_owned());
     }
     if !options.options().is_stream() {
         hints.push(
-            "The channel keeps no history: clients miss what comes while they are away.".to_owned(),
+            "The channel has no history: clients miss messages while they are offline.".to_owned(),
         );
     } else if !options.recovery {
         hints.push(
@@ -107,7 +107,7 @@ pub(super) fn for_channel(clients: u64, options: &Namespace) -> Vec<String> {
     hints
 }
 
-/// A refusal, or the end of a connection, with the node where it happened.
+/// Describes a refusal or a closed connection, with the node where it happened.
 pub(super) fn for_incident((node, incident): &(NodeName, UserIncident)) -> String {
     let UserIncident { ms_ago, times, text } = incident;
     let ago = match ms_ago / 1000 {
@@ -139,7 +139,7 @@ mod tests {
         assert!(for_user("alice", &[connection(10, "#alice")], true)[0].contains("no channel"));
         let slow = [connection(10, "#alice"), connection(100 << 10, "chat:a")];
         let slow = for_user("alice", &slow, true);
-        assert_eq!(slow, ["The client c on n2 reads slowly: 100 KiB wait for it."]);
+        assert_eq!(slow, ["The client c on n2 is a slow consumer: its backlog is 100 KiB."]);
         assert!(for_user("alice", &[], true)[0].contains("wait in the inbox"));
         assert!(for_user("alice", &[], false)[0].contains("are lost"));
     }
@@ -147,8 +147,8 @@ mod tests {
     #[test]
     fn channel_hints_depend_on_subscribers_and_options() {
         let mut options = Namespace { allow_subscribe: true, ..Namespace::default() };
-        assert!(for_channel(0, &options)[0].contains("Nobody"));
-        assert!(for_channel(1, &options)[0].contains("keeps no history"));
+        assert!(for_channel(0, &options)[0].contains("no subscribers"));
+        assert!(for_channel(1, &options)[0].contains("has no history"));
         (options.history_size, options.history_ttl) = (5, std::time::Duration::from_secs(9));
         assert!(for_channel(1, &options)[0].contains("`recovery`"));
         options.recovery = true;

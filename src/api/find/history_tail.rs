@@ -1,4 +1,4 @@
-//! The last publications of a channel or an inbox, for people.
+//! The latest publications of a channel or an inbox, as shown by `find`.
 use serde::Serialize;
 
 use crate::api::channels::unexpected_reply;
@@ -10,22 +10,22 @@ use crate::delivery::event::HistoryQuery;
 use crate::protocol::channel::Channel;
 use crate::protocol::peer::{Query, Response};
 
-/// The publications that are shown.
+/// Maximum number of publications shown.
 const PUBLICATIONS_MAX: u32 = 5;
-/// Their bytes, unless a single one has more.
+/// Maximum total size of the publications, unless a single one is larger.
 const BYTES_MAX: u32 = 64 * 1024;
 
-/// The end of a history.
+/// The tail of a history.
 #[derive(Serialize)]
 pub(super) struct HistoryTail {
     /// The offset of the last publication.
     pub(super) offset: u64,
-    /// The last publications, the latest first.
+    /// The latest publications, newest first.
     publications: Encoded,
 }
 
 impl OwnerClient {
-    /// The end of a history; `None` if the channel keeps none.
+    /// Returns the tail of a channel's history, or `None` if the channel has no history.
     pub(super) async fn history_tail(
         &self,
         channel: Channel,

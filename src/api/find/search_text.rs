@@ -1,26 +1,26 @@
-//! The text that somebody looks for, as people type it: without capitals and accents. Keyboards also write an accented
-//! letter in two ways, as one character, or as the letter with a mark behind it.
+//! Case- and accent-insensitive name search. It also accepts both Unicode forms of an accented letter: precomposed, or
+//! the base letter followed by a combining mark.
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
 use crate::delivery::pattern::escape;
 use crate::protocol::channel::CHANNEL_BYTES_MAX;
 
-/// Letters by which nodes choose names, so that the pattern doesn't get too long.
+/// Maximum number of characters that go into the pattern, which bounds its length.
 const PATTERN_CHARS_MAX: usize = 12;
-/// A mark behind a letter, or none.
+/// A pattern for an optional combining mark.
 const COMBINING_MARK: &str = "{,[\u{300}-\u{36f}]}";
 
-/// A part of a name.
+/// A substring to search for in names.
 pub(super) struct SearchText {
-    /// The text without capitals and accents; `None` if it is a pattern.
+    /// The text in lower case and without accents. `None` if the text is a glob pattern.
     folded: Option<String>,
-    /// Nodes compare names with this. It also fits some that don't have the text.
+    /// The glob by which nodes preselect names. It can yield false positives.
     pub(super) pattern: String,
 }
 
 impl SearchText {
-    /// `*`, `?` and brackets have the meaning that `channels` gives them. `None` if no name has such a text.
+    /// `*`, `?` and brackets mean the same as in the `channels` method. Returns `None` if no name can match.
     pub(super) fn new(text: &str) -> Option<Self> {
         if text.contains(['*', '?', '[', '{', '\\']) {
             let pattern = format!("*{text}*");
@@ -30,7 +30,7 @@ impl SearchText {
         let letters = folded.chars().take(PATTERN_CHARS_MAX).map(|letter| match letter {
             'a'..='z' => format!("[{letter}{}À-ỿ]{COMBINING_MARK}", letter.to_ascii_uppercase()),
             _ if letter.is_alphabetic() => format!("?{COMBINING_MARK}"),
-            // Inboxes have it in another form.
+            // Inbox names encode a comma differently.
             ',' => "*".to_owned(),
             _ => escape(letter.encode_utf8(&mut [0; 4])),
         });
@@ -38,13 +38,13 @@ impl SearchText {
         Some(Self { folded: Some(folded), pattern })
     }
 
-    /// Whether a name has the text in it.
+    /// Whether the name contains the text.
     pub(super) fn matches(&self, name: &str) -> bool {
         self.folded.as_ref().is_none_or(|needle| fold(name).contains(needle))
     }
 }
 
-/// A text in small letters without accents.
+/// Converts to lower case and strips accents.
 fn fold(text: &str) -> String {
     let lowercase = text.nfd().flat_map(char::to_lowercase);
     lowercase.filter(|letter| !is_combining_mark(*letter)).collect()

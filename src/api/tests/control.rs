@@ -9,15 +9,15 @@ use crate::protocol::peer::{
 use crate::protocol::user::{TokenRevocation, UserChange};
 
 const CLIENT: &str = "000000000000000000000000000000ab";
-/// The same, as PostgreSQL gives it back.
+/// The same id in UUID format, as PostgreSQL returns it.
 const UUID: &str = "00000000-0000-0000-0000-0000000000ab";
 const NODE: Incarnation = Incarnation(7);
 
-/// The scripted node's answer to an order: it has one connection of each user.
+/// The scripted node's reply to a control command. Each user has one connection.
 pub(super) fn control_reply(command: &ControlCommand) -> Reply {
     let channel = || Channel::parse("chat:a").expect("a name");
     let (found, unresponsive) = match command {
-        // A node with connections of this user doesn't answer.
+        // A node with connections of this user doesn't respond.
         ControlCommand::Connections { user, .. } if user.as_str() == "#unheard" => {
             return Reply::Failed(ErrorCode::Internal);
         }
@@ -25,7 +25,7 @@ pub(super) fn control_reply(command: &ControlCommand) -> Reply {
             selector: ConnectionSelector { client: Some(ClientId(1)), .. },
             ..
         } => (ControlResult::Connections(vec![]), vec![]),
-        // There are very many clients without a user.
+        // The number of anonymous clients exceeds the limit.
         ControlCommand::Connections { user, action: ConnectionAction::Count, .. }
             if user.is_anonymous() =>
         {
@@ -52,7 +52,7 @@ pub(super) fn control_reply(command: &ControlCommand) -> Reply {
     Reply::Control { results: vec![(NODE, found)], unresponsive }
 }
 
-/// The order that the API gave last, and the connections that it is for.
+/// The selection and the action of the API's last control command.
 fn last_command(node: &Node) -> (ConnectionSelector, ConnectionAction) {
     match node.take_requests().pop() {
         Some((inbox, RequestKind::Control(command))) => match &*command {
@@ -62,7 +62,7 @@ fn last_command(node: &Node) -> (ConnectionSelector, ConnectionAction) {
             }
             other => panic!("not for connections: {other:?}"),
         },
-        other => panic!("no order, but {other:?}"),
+        other => panic!("expected a control command, got {other:?}"),
     }
 }
 
@@ -137,12 +137,12 @@ async fn calls_become_control_commands_for_the_selected_connections() {
     let data = Payload::Bytes(b"\x08\x01\xff").to_internal().expect("any bytes");
     let subscription = Subscription { data, ..Subscription::new(plain()) };
     assert_eq!(last_command(&node), (one(), ConnectionAction::Subscribe(subscription.into())));
-    // Only the connections of now: what a user's record names has no end.
+    // Applies only to current connections, because subscriptions in a user's record never expire.
     let call = json!({"user": "u", "channel": "plain", "expire_at": 99});
     assert_eq!(node.call("subscribe", call).await, json!({"result": {}}));
     let requests = node.take_requests();
     let [(_, RequestKind::Control(command))] = &requests[..] else {
-        panic!("asked for {requests:?}")
+        panic!("unexpected requests: {requests:?}")
     };
     let ControlCommand::Connections {
         selector: selection,
@@ -170,7 +170,7 @@ async fn an_empty_user_id_stands_for_anonymous_clients() {
         assert!(reply["result"].is_object(), "{method}: {reply}");
         let requests = node.take_requests();
         let [(_, RequestKind::Control(command))] = &requests[..] else {
-            panic!("{method} asked for {requests:?}")
+            panic!("{method} sent unexpected requests: {requests:?}")
         };
         let ControlCommand::Connections { user, .. } = &**command else { panic!("{command:?}") };
         assert!(user.is_anonymous());
@@ -217,7 +217,7 @@ async fn a_revocation_is_a_change_to_the_user_record() {
         }
         _ => false,
     });
-    assert!(all, "tokens of this second are among them");
+    assert!(all, "tokens issued in the current second are included");
 }
 
 #[tokio::test(start_paused = true)]
@@ -268,7 +268,7 @@ async fn calls_with_invalid_parameters_are_refused() {
         ("revoke_token", json!({"user": "u"}), 107, "one of `uid`"),
         ("revoke_token", json!({"user": "u", "uid": "t", "client": CLIENT}), 107, "one of `uid`"),
         ("revoke_token", json!({"user": "u", "uid": "t".repeat(256)}), 106, "256 bytes"),
-        ("revoke_token", json!({"user": "u", "uid": "t", "expire_at": 5}), 107, "is over"),
+        ("revoke_token", json!({"user": "u", "uid": "t", "expire_at": 5}), 107, "in the past"),
         ("invalidate_user_tokens", json!({"user": "u", "channel": "c"}), 107, "`channel`"),
         (
             "invalidate_user_tokens",
@@ -286,7 +286,7 @@ async fn calls_with_invalid_parameters_are_refused() {
         let (actual, message) = node.call_err(method, call).await;
         assert!(
             actual == code && message.contains(expected),
-            "{actual} {message}; wanted {code} {expected}"
+            "{actual} {message}; expected {code} {expected}"
         );
     }
 }
@@ -297,7 +297,7 @@ async fn too_many_anonymous_clients_are_not_listed() {
     for method in ["connections", "user_channels"] {
         let (code, expected) = node.call_err(method, json!({"user": ""})).await;
         assert!(
-            code == 106 && expected.contains("1001 clients have no user"),
+            code == 106 && expected.contains("1001 clients are anonymous"),
             "{method}: {code} {expected}"
         );
     }

@@ -1,14 +1,14 @@
-//! Calls that arrive while a node leaves, and the call that asks it to.
+//! Tests of the `drain` method, and of calls that arrive during a drain.
 use futures_util::FutureExt as _;
 
 use super::*;
 
 const OUTCOME: DrainOutcome = DrainOutcome { slots_left: 2, connections_left: 1 };
 
-/// Whether the answer to a call closes its connection.
+/// Whether the response to a call closes its connection.
 async fn closes(node: &Node, path: &str) -> bool {
     let request = Request::get(path).header("x-api-key", KEY).body(Body::empty());
-    let (_, headers, _) = node.send(request.expect("a sound request")).await;
+    let (_, headers, _) = node.send(request.expect("a valid request")).await;
     headers.get(header::CONNECTION).is_some_and(|connection| connection == "close")
 }
 
@@ -33,9 +33,9 @@ async fn a_closed_node_refuses_new_calls() {
     let (status, _) = node.post("publish", r#"{"channel": "plain", "data": 1}"#).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     let row = node.api.call_for_row("publish", br#"{"channel": "plain", "data": 1}"#, "k").await;
-    assert!(row.is_err_and(|error| error.is_temporary()), "its row must stay");
+    assert!(row.is_err_and(|error| error.is_temporary()), "the outbox row must be retried");
     assert!(node.take_requests().is_empty());
-    assert!(closes(&node, "/healthz").await, "others are answered");
+    assert!(closes(&node, "/healthz").await, "GET requests are still served");
 }
 
 #[tokio::test(start_paused = true)]
@@ -44,7 +44,7 @@ async fn the_caller_of_drain_gets_the_outcome() {
     let mut caller = std::pin::pin!(node.call("drain", json!({})));
     assert!(caller.as_mut().now_or_never().is_none(), "the node has left already");
     node.drain_state.requested().await;
-    // The node doesn't wait for a caller that waits for it.
+    // The drain doesn't wait for a call that waits for the drain.
     node.drain_state.calls_completed().await;
     node.drain_state.advance_to(DrainStage::Left(OUTCOME));
     assert!(node.drain_state.requesters_notified().now_or_never().is_none());
@@ -67,7 +67,7 @@ async fn a_drain_continues_if_its_caller_disconnects() {
 async fn a_drain_waits_for_calls_in_flight() {
     let node = node();
     let mut call = std::pin::pin!(node.call("publish", json!({"channel": "plain", "data": 1})));
-    assert!(call.as_mut().now_or_never().is_none(), "the cores haven't had their turn");
+    assert!(call.as_mut().now_or_never().is_none(), "the state machine hasn't run yet");
     assert!(node.drain_state.calls_completed().now_or_never().is_none());
     call.await;
     assert!(node.drain_state.calls_completed().now_or_never().is_some());
@@ -77,7 +77,7 @@ async fn a_drain_waits_for_calls_in_flight() {
 async fn drain_requires_a_key_and_takes_no_parameters() {
     let node = node();
     assert_eq!(node.call_err("drain", json!({"nodes": "all"})).await.0, 107);
-    let keyless = Request::post("/api/drain").body(Body::empty()).expect("a sound request");
+    let keyless = Request::post("/api/drain").body(Body::empty()).expect("a valid request");
     assert_eq!(node.send(keyless).await.0, StatusCode::UNAUTHORIZED);
     assert_eq!(node.get("/api/drain").await.0, StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(node.drain_state.stage(), DrainStage::Running);

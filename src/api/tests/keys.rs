@@ -1,4 +1,4 @@
-//! Keys with a name and rights.
+//! Tests of named API keys and their rights.
 use super::*;
 use crate::config::{ApiKeys, value::Raw, value::SettingValue as _};
 
@@ -12,14 +12,14 @@ fn node_with_rights() -> Node {
         r#"[{{name = "dashboard", rights = ["read"], sha256 = "{READER_HASH}"}}, {{name = "shop", rights = ["publish", "read"], secret = "{SHOP}"}}]"#
     );
     let mut config = config();
-    config.api.keys = ApiKeys::read(Raw::Text(&keys)).expect("sound keys");
+    config.api.keys = ApiKeys::read(Raw::Text(&keys)).expect("valid keys");
     node_with(&config, Vec::new())
 }
 
 impl Node {
     async fn post_as(&self, key: &str, path: &str, body: Value) -> (StatusCode, Value) {
         let request = Request::post(path).header("x-api-key", key).body(body.to_string().into());
-        let (status, _, body) = self.send(request.expect("a sound request")).await;
+        let (status, _, body) = self.send(request.expect("a valid request")).await;
         (status, serde_json::from_str(&body).expect("JSON"))
     }
 }
@@ -29,7 +29,7 @@ async fn a_key_allows_only_the_methods_of_its_rights() {
     let node = node_with_rights();
     let publication = || json!({"channel": "plain", "data": 1});
     let allowed = node.post_as(READER, "/api/user_status", json!({"user": ""})).await;
-    assert_eq!(allowed.1["error"]["code"], 107, "the call was read");
+    assert_eq!(allowed.1["error"]["code"], 107, "the call was authorized and parsed");
     let (status, reply) = node.post_as(READER, "/api/publish", publication()).await;
     assert_eq!((status, &reply["error"]["code"]), (StatusCode::OK, &json!(103)));
     let expected =
@@ -59,7 +59,7 @@ async fn rights_are_enforced_for_every_form_of_call() {
         publisher.api.keys = ApiKeys::read(Raw::Text(&format!(
             r#"[{{name = "p", rights = ["publish"], secret = "{SHOP}"}}]"#
         )))
-        .expect("a sound key");
+        .expect("a valid key");
         let node = node_with(&publisher, Vec::new());
         let (_, reply) = node.post_as(SHOP, &format!("/api/{method}"), call).await;
         assert_eq!(reply["error"]["code"], 103, "{method}");

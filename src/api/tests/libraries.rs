@@ -1,9 +1,9 @@
-//! Requests in the form in which libraries of backends send them, and the answers that these libraries need.
+//! Compatibility tests: requests as Centrifugo's backend libraries send them, and the responses that they expect.
 use super::*;
 use crate::protocol::payload::NESTING_MAX;
 use crate::protocol::peer::ControlCommand;
 
-/// A request in the words of a library, and the answer that it must get.
+/// A library's verbatim request, and the expected response.
 struct Golden {
     library: &'static str,
     path: &'static str,
@@ -42,7 +42,7 @@ const GOLDEN: [Golden; 17] = [
         response: r#"{"result":{}}"#,
     },
     Golden {
-        library: "a PHP script encodes all that it knows",
+        library: "a PHP script sends all fields, even empty ones",
         path: "/api/publish",
         key: API_KEY_HEADER,
         body: r#"{"channel":"chat:a","data":{"t":1},"tags":[],"idempotency_key":"","b64data":"","delta":false,"version":0,"version_epoch":""}"#,
@@ -63,7 +63,7 @@ const GOLDEN: [Golden; 17] = [
         response: PUBLISHED,
     },
     Golden {
-        library: "phpcent 5 gives a method without fields an array",
+        library: "phpcent 5 sends an empty array as parameters",
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"method":"info","params":[]}"#,
@@ -129,21 +129,21 @@ const GOLDEN: [Golden; 17] = [
         response: PUBLISHED,
     },
     Golden {
-        library: "Laravel's broadcaster sends lines of its own kind",
+        library: "Laravel's broadcaster ends lines with CRLF",
         path: "/api",
         key: AUTHORIZATION,
         body: "{\"method\":\"presence_stats\",\"params\":{\"channel\":\"chat:a\"}}\r\n",
         response: STATS,
     },
     Golden {
-        library: "Centrifugo.AspNetCore writes names as .NET does",
+        library: "Centrifugo.AspNetCore capitalizes field names",
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"Method":"Publish","Params":{"Channel":"chat:a","Data":{"Text":"hi"}}}"#,
         response: PUBLISHED,
     },
     Golden {
-        library: "a script numbers its commands and has the key in the address",
+        library: "a script numbers its commands and passes the key in the URL",
         path: "/api?api_key=0123456789abcdef",
         key: ("x-api-key", ""),
         body: r#"{"id":7,"method":"presence_stats","params":{"channel":"chat:a"}}"#,
@@ -260,7 +260,7 @@ async fn an_unknown_connection_id_matches_nothing() {
         assert!(reply.get("error").is_none(), "{method}: {reply}");
         let requests = node.take_requests();
         let [(_, RequestKind::Control(command))] = &requests[..] else {
-            panic!("one order is enough: {requests:?}")
+            panic!("expected one control command: {requests:?}")
         };
         let ControlCommand::Connections { selector: selection, .. } = &**command else {
             panic!("{command:?}")
@@ -292,7 +292,7 @@ async fn all_commands_are_parsed_before_any_is_run() {
         let (actual, text) = post(&node, "/api", API_KEY_HEADER, &body).await;
         assert!(
             actual == status && text.contains(expected),
-            "{actual} {text}; wanted {status} {expected}"
+            "{actual} {text}; expected {status} {expected}"
         );
     }
     assert!(node.take_requests().is_empty());
@@ -310,7 +310,7 @@ async fn a_full_batch_of_publications_keeps_its_order() {
     assert_eq!((status, text.lines().count()), (200, BATCH_COMMANDS_MAX));
     let published = node.take_requests().into_iter().map(|(_, kind)| match kind {
         RequestKind::Fanout(message) => message.data.clone(),
-        other => panic!("asked for {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     });
     assert!(published.eq(numbers.map(|n| n.to_string())));
 }

@@ -1,4 +1,5 @@
-//! The table of methods, which becomes the OpenAPI document, says what the server reads and answers.
+//! Checks that the method table, from which the OpenAPI document is generated, matches what the server reads and
+//! returns.
 use std::collections::BTreeSet;
 
 use super::*;
@@ -6,7 +7,7 @@ use crate::api::call::BATCH;
 use crate::api::methods::{ApiMethod, FieldKind, FieldSpec};
 use crate::api::params::REQUESTED_FIELDS;
 
-/// A value of this kind that every field takes.
+/// A sample value that every field of this kind accepts.
 fn sample(kind: FieldKind) -> Value {
     match kind {
         FieldKind::BoundedText(32) => json!("000000000000000000000000000000ab"),
@@ -32,7 +33,7 @@ fn parameters(method: &ApiMethod) -> impl Iterator<Item = &'static FieldSpec> + 
     method.params.iter().copied().flatten()
 }
 
-/// The names of all fields, also of those in objects.
+/// Collects the names of all fields, including nested ones.
 fn names<'a>(fields: impl Iterator<Item = &'a FieldSpec>, into: &mut BTreeSet<String>) {
     for field in fields {
         into.insert(field.name.to_owned());
@@ -42,7 +43,7 @@ fn names<'a>(fields: impl Iterator<Item = &'a FieldSpec>, into: &mut BTreeSet<St
     }
 }
 
-/// Whether a value is of this kind, without fields that the table doesn't name.
+/// Whether a value is of this kind and has no undeclared fields.
 fn conforms(kind: FieldKind, value: &Value) -> bool {
     let has_fields = |fields: &'static [FieldSpec]| {
         let Some(object) = value.as_object() else { return false };
@@ -81,7 +82,7 @@ async fn the_method_table_lists_exactly_the_parameters_that_are_read() {
         REQUESTED_FIELDS.take();
         let all = object(parameters(method));
         node.call(method.name, all.clone()).await;
-        // Some fields exclude others, and then the rest isn't read.
+        // Some fields are mutually exclusive, and the handler then stops before it reads the rest.
         for field in parameters(method).filter(|field| !field.required) {
             let mut minimal = object(parameters(method).filter(|field| field.required));
             minimal[field.name] = all[field.name].clone();
@@ -91,7 +92,7 @@ async fn the_method_table_lists_exactly_the_parameters_that_are_read() {
         names(parameters(method), &mut declared);
         assert_eq!(REQUESTED_FIELDS.take(), declared, "{}", method.name);
         for field in parameters(method).filter(|field| field.required) {
-            // A token has one name.
+            // Only one field may identify a token.
             let omitted = [field.name, "client", "session"];
             let incomplete = parameters(method).filter(|field| !omitted.contains(&field.name));
             let incomplete = object(incomplete);
@@ -134,7 +135,7 @@ async fn the_method_table_lists_exactly_the_fields_that_are_returned() {
 async fn the_document_needs_no_key_and_has_every_method() {
     let node = node();
     let request = Request::get("/api/openapi.json").body(Body::empty());
-    let (status, headers, text) = node.send(request.expect("a sound request")).await;
+    let (status, headers, text) = node.send(request.expect("a valid request")).await;
     assert!(status == StatusCode::OK && headers[header::CONTENT_TYPE] == "application/json");
     let document: Value = serde_json::from_str(&text).expect("JSON");
     let paths = document["paths"].as_object().expect("an object");
@@ -160,10 +161,6 @@ async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unkno
         let reply = node.call(method.name, call).await;
         let refused = reply["error"]["message"].as_str().is_some_and(|it| it.contains("unheard"));
         let listed = strict.contains(&format!("`{}`", method.name));
-        assert_eq!(
-            refused, listed,
-            "docs/server-api.md, fields that aren't served: {}",
-            method.name
-        );
+        assert_eq!(refused, listed, "docs/server-api.md, unsupported fields: {}", method.name);
     }
 }

@@ -1,7 +1,7 @@
-//! Calls for the rows of a backend's table.
+//! Tests of the calls that are made for outbox rows.
 use super::*;
 
-/// The methods that rows may call. Each other one is refused, also those to come.
+/// The methods that rows may call. All others, including future ones, must be refused.
 const ALLOWED: [&str; 12] = [
     "publish",
     "broadcast",
@@ -22,8 +22,8 @@ async fn rows_can_only_send_messages_and_change_user_state() {
     let node = node();
     for name in methods::all().map(|method| method.name).chain(["batch"]) {
         let result = node.api.call_for_row(name, b"{}", "k").await;
-        // Allowed ones lack their parameters here.
-        let code = result.expect_err("nothing is possible without parameters").code();
+        // The allowed methods fail here because their parameters are missing.
+        let code = result.expect_err("every method fails without parameters").code();
         let refused = code == ErrorCode::PermissionDenied;
         assert_eq!(refused, !ALLOWED.contains(&name), "{name}: {code:?}");
     }

@@ -1,7 +1,7 @@
 //! Tests of `publish` and `broadcast`.
 use super::*;
 
-/// The idempotency key of the last publication that the owner was asked for.
+/// The deduplication key of the last publication that was sent to the owner.
 fn last_key(node: &Node) -> Option<Arc<str>> {
     match node.take_requests().pop() {
         Some((_, RequestKind::Operation(peer::OperationBody::Publish { key, .. }))) => key,
@@ -90,10 +90,10 @@ async fn invalid_publications_are_refused() {
         let (actual, message) = node.call_err("publish", call).await;
         assert!(
             actual == code && message.contains(expected),
-            "{actual} {message}; wanted {code} {expected}"
+            "{actual} {message}; expected {code} {expected}"
         );
     }
-    assert_eq!(node.take_requests().len(), 1, "only the one that the core refuses");
+    assert_eq!(node.take_requests().len(), 1, "only the call that the state machine refuses");
     node.call("publish", json!({"channel": "plain", "data": 1, "skip_history": true})).await;
 }
 

@@ -1,11 +1,11 @@
-//! `rpc`, with a backend on loopback.
+//! Tests of `rpc`, with a backend on the loopback interface.
 use super::*;
 use crate::api::params::Params;
 use crate::config::value::{Raw, SettingValue as _};
 use crate::config::{HookList, HookName};
 use crate::hooks::{HookStats, Hooks};
 
-/// The backend's answer to a method.
+/// The backend's response to a call.
 async fn respond(request: String) -> String {
     let request: Value = serde_json::from_str(&request).expect("JSON");
     match request["method"].as_str() {
@@ -19,7 +19,7 @@ async fn respond(request: String) -> String {
     .to_string()
 }
 
-/// Hooks of which one answers methods.
+/// Starts the backend, and returns hooks that use it for `rpc`.
 pub(super) fn hooks() -> Hooks {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.set_nonblocking(true).expect("a socket");
@@ -45,7 +45,7 @@ async fn the_backend_handles_rpc_calls() {
     });
     assert_eq!(reply, json!({"result": {"data": request}}));
     let reply = node.call("rpc", json!({"method": "order", "data": [1]})).await;
-    assert_eq!(reply["result"]["data"]["data"], json!([1]), "the name that clients know");
+    assert_eq!(reply["result"]["data"]["data"], json!([1]), "the parameter name that clients use");
     assert_eq!(node.call("rpc", json!({"method": "bytes"})).await["result"]["data"], "AP8=");
     assert_eq!(node.call("rpc", json!({"method": "nothing"})).await, json!({"result": {}}));
     for (method, code, message) in [
@@ -62,7 +62,7 @@ async fn the_backend_handles_rpc_calls() {
 async fn without_a_backend_there_are_no_methods() {
     let api = node().api.reconfigured(&config(), Hooks::default());
     let call = Params::parse(br#"{"method": "order"}"#).expect("an object");
-    let error = api.rpc(call).await.err().expect("nobody answers");
+    let error = api.rpc(call).await.err().expect("no backend is configured");
     assert_eq!(error.code(), ErrorCode::MethodNotFound);
     assert!(error.to_string().contains("`client.rpc_hook` isn't set"), "{error}");
 }

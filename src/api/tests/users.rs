@@ -4,12 +4,13 @@ use crate::protocol::channel::Channel;
 use crate::protocol::user::UserChange;
 
 fn last_change(node: &Node) -> (String, UserChange) {
-    // After a change of a subscription, the API also waits until connections heed it, and ends those of clients.
+    // After a subscription change, the API also waits until the connections apply it, and removes client-side
+    // subscriptions.
     let is_follow_up =
         |kind: &RequestKind| matches!(kind, RequestKind::AwaitApplied(_) | RequestKind::Control(_));
     match node.take_requests().into_iter().rfind(|(_, kind)| !is_follow_up(kind)) {
         Some((inbox, RequestKind::Operation(peer::OperationBody::User(change)))) => (inbox, change),
-        other => panic!("nothing was changed, but {other:?}"),
+        other => panic!("expected a change, got {other:?}"),
     }
 }
 
@@ -43,7 +44,7 @@ async fn attributes_are_read_by_key_or_all() {
     node.call("session_get", json!({"user": "alice", "key": "k"})).await;
     let keys = node.take_requests().into_iter().map(|(_, kind)| match kind {
         RequestKind::Read(Query::Attributes(key)) => key,
-        other => panic!("asked for {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     });
     assert_eq!(keys.collect::<Vec<_>>(), [None, Some("k".into())]);
 }
@@ -71,7 +72,7 @@ async fn invalid_calls_about_users_are_refused() {
         let (actual, message) = node.call_err(method, call).await;
         assert!(
             actual == code && message.contains(expected),
-            "{actual} {message}; wanted {code} {expected}"
+            "{actual} {message}; expected {code} {expected}"
         );
     }
     assert_eq!(node.take_requests().len(), 0);

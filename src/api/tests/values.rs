@@ -1,14 +1,14 @@
-//! Values, with a core that keeps them in a map.
+//! Tests of the methods for values, against a state machine that stores them in a map.
 use super::*;
 use crate::api::values::VALUES_READ_BYTES_MAX;
 use crate::protocol::value::*;
 
-/// The values of the scripted core. Time stands still for them.
+/// The values of the scripted state machine. Their TTLs never run down.
 #[derive(Default)]
 pub(super) struct FakeStore(BTreeMap<ValueKey, Option<StoredValue>>);
 
 impl FakeStore {
-    /// The reply, if the request is about values.
+    /// Returns the reply if the request is about values.
     pub(super) fn reply(&mut self, kind: &RequestKind) -> Option<Reply> {
         match kind {
             RequestKind::Read(Query::Values(ValueQuery::Read(key))) => {
@@ -35,7 +35,7 @@ impl FakeStore {
     }
 }
 
-/// Makes calls about one key, and compares their results.
+/// Runs the calls on one key, and checks their results.
 async fn assert_results(node: &Node, calls: &[(&str, Value, Value)]) {
     for (method, body, result) in calls {
         let mut body = body.clone();

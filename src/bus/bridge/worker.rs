@@ -1,4 +1,4 @@
-//! The task that publishes the messages of processes to channels, and subscribes to channels for processes.
+//! The bridge's worker task. It publishes bus messages to channels, and subscribes to channels on behalf of processes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,43 +19,43 @@ use crate::protocol::message::Message;
 use crate::protocol::payload::{self, Payload};
 use crate::protocol::peer::OperationBody;
 
-/// The tag that names the protocol of the process that has published.
+/// The tag that names the protocol of the publishing process.
 const VIA_TAG: &str = "via";
-/// Publications that may wait for their answers. Each has at most `message_max` bytes.
+/// Maximum number of unacknowledged publications. Each has at most `message_max` bytes.
 const IN_FLIGHT_MAX: usize = 256;
-/// How many replies and deliveries are taken out of the mailbox at once.
+/// Maximum number of replies and deliveries received from the mailbox at once.
 const BATCH_SIZE: usize = 256;
-/// The log tells of messages that weren't shared once in this time.
+/// Minimum interval between log entries about messages that weren't shared.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The number of all requests but subscriptions, whose numbers are higher.
+/// The request number of all publish requests. Subscriptions have higher numbers.
 const PUBLISH_REQUEST_NUMBER: u64 = 0;
 
 /// A subscription to a channel.
 #[derive(Clone, Copy, Debug)]
 struct Subscription {
     options: ChannelOptions,
-    /// The number of its request.
+    /// The number of the subscribe request.
     request_number: u64,
 }
 
-/// A subscription that its channel's owner hasn't answered yet.
+/// A subscription that the channel's owner hasn't confirmed yet.
 #[derive(Debug)]
 struct PendingSubscription {
     channel: Channel,
-    /// So many changes of subscribers don't wait for it.
+    /// The number of earlier subscriber changes, which don't depend on this subscription.
     preceding_changes: u64,
 }
 
-/// See the module.
+/// The state of the worker task.
 pub(super) struct BridgeWorker {
     bus: Bus,
     namespace: SharedNamespace,
     client: ClientId,
     subscriptions: BTreeMap<Channel, Subscription>,
-    /// By the number of the request.
+    /// Keyed by request number.
     pending: BTreeMap<u64, PendingSubscription>,
     last_request_number: u64,
-    /// How many changes of subscribers it has taken from the desk.
+    /// The number of subscriber changes taken from the queue.
     change_count: u64,
     in_flight: usize,
     last_logged: Option<Instant>,
@@ -78,7 +78,7 @@ impl BridgeWorker {
         }
     }
 
-    /// Runs until the cores end.
+    /// Runs until the state machines stop.
     pub(super) async fn run(mut self, wake: Arc<Notify>) {
         let mut messages = Vec::with_capacity(BATCH_SIZE);
         loop {
@@ -88,7 +88,7 @@ impl BridgeWorker {
                     return;
                 },
             }
-            // Before the deliveries, because some of them may come from behind the gap.
+            // Handle an overflow before the deliveries, because some of them may come after the gap.
             if self.namespace.mailbox.take_overflowed() {
                 self.in_flight = 0;
                 for channel in self.subscriptions.keys().cloned().collect::<Vec<_>>() {
@@ -112,10 +112,11 @@ impl BridgeWorker {
             ShardMessage::Reply { number: PUBLISH_REQUEST_NUMBER, reply } => {
                 self.in_flight = self.in_flight.saturating_sub(1);
                 if let Reply::Failed(code) = reply {
-                    // Those behind it would hold their publishers up for as long as the fault lasts.
+                    // Drop the queued messages, too. They would block their publishers for as long as the failure
+                    // lasts.
                     let dropped = self
                         .with_queue(|bridge| std::iter::from_fn(|| bridge.pop_message()).count());
-                    let reason = format!("the channel's owner didn't take it: {code:?}");
+                    let reason = format!("the channel's owner didn't accept the message: {code:?}");
                     self.record_unshared(1 + dropped.unwrap_or(0) as u64, &reason);
                 }
             }
@@ -131,12 +132,12 @@ impl BridgeWorker {
                 DeliveryBody::StreamLost => self.handle_gap(&delivery.channel).await,
                 _ => {}
             },
-            // Only connections of users are asked for it.
+            // Only user connections receive echo requests.
             ShardMessage::Echo { .. } => {}
         }
     }
 
-    /// Hands a publication to the processes of this node that have subscribed to its channel.
+    /// Delivers a publication to the local processes that are subscribed to its channel.
     fn deliver(&self, channel: &Channel, publication: &Message) {
         let (name, via) = (channel.as_str().as_bytes(), publication.tags.get(VIA_TAG));
         let mut data = Vec::new();
@@ -160,7 +161,7 @@ impl BridgeWorker {
         }
     }
 
-    /// Cuts off the processes that have subscribed to a channel, because they may have missed publications.
+    /// Disconnects the processes that are subscribed to a channel, because they may have missed publications.
     async fn handle_gap(&mut self, channel: &Channel) {
         for shared in self.namespace.spaces {
             let (topic, state) =
@@ -241,17 +242,21 @@ impl BridgeWorker {
         }
     }
 
-    /// The request that publishes a message, or why there is none.
+    /// Builds the request that publishes a message, or returns why that is impossible.
     fn publish_request(&self, message: &BusMessage) -> Result<Request, String> {
-        let channel = parse_channel(message.name()).ok_or("its name is no name of a channel")?;
+        let channel =
+            parse_channel(message.name()).ok_or("the name is not a valid channel name")?;
         let (options, bytes_max) =
-            (self.namespace.channel_options)(&channel).ok_or("its namespace is gone")?;
+            (self.namespace.channel_options)(&channel).ok_or("the namespace doesn't exist")?;
         let shared = self.namespace.spaces.iter().find(|it| it.space == message.space());
         let found =
             shared.and_then(|shared| Some((shared.via, (shared.extract_data)(message.payload())?)));
-        let (via, data) = found.ok_or("its data is no string")?;
+        let (via, data) = found.ok_or("the data is not a string")?;
         if data.len() > bytes_max {
-            return Err(format!("it has {} bytes, and `message_max` is {bytes_max}", data.len()));
+            return Err(format!(
+                "the data has {} bytes, but `message_max` is {bytes_max}",
+                data.len()
+            ));
         }
         let message = Arc::new(Message {
             data: Payload::Bytes(data).to_internal().map_err(|error| error.to_string())?,
@@ -259,7 +264,8 @@ impl BridgeWorker {
             tags: [(VIA_TAG.to_owned(), via.to_owned())].into(),
             time_ms: (self.namespace.wall_clock)().as_millis() as u64,
         });
-        // The owner answers both, so no more is on its way than the cluster takes.
+        // The owner replies to both kinds of request, which limits the in-flight messages to what the cluster can
+        // handle.
         let kind = match options.is_stream() {
             true => RequestKind::Operation(OperationBody::Publish { message, key: None }),
             false => RequestKind::Fanout(message),
@@ -275,7 +281,7 @@ impl BridgeWorker {
         kind: RequestKind,
     ) {
         let request = Request { id: self.request_id(number), channel, options, kind };
-        // If the cores are gone, the mailbox ends, and this task with it.
+        // If the state machines have stopped, the mailbox closes and this task exits.
         let _stopped = self.namespace.engine.push(Event::Request(request)).await;
     }
 

@@ -1,4 +1,4 @@
-//! How the switchboard follows the other nodes through time: it meets them, waits for them, and gives them up.
+//! Peer lifecycle in the router: adds new peers, buffers messages for missing ones, and expires them.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,32 +8,32 @@ use super::peer::BusPeer;
 use super::{BusPacket, Router};
 use crate::protocol::ids::Incarnation;
 
-/// How long a node that starts waits to learn who all members are. Its seeds may be down.
+/// How long a starting node waits to discover all members. Its seeds may be down.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long messages wait for a node that is missing. It may only have stood still, or have been cut off.
+/// How long messages are buffered for a missing peer. It may only be stalled or partitioned.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many nodes that were given up are remembered, so that one that comes back has no word taken twice.
+/// Maximum number of expired peers to remember, so that no message of a returning peer is processed twice.
 const FORMER_PEERS_MAX: usize = 1_024;
 
-/// The other nodes that have a bus.
+/// The other nodes that run a bus.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BusMembers {
-    /// Those that live.
+    /// The live peers.
     pub peers: BTreeSet<Incarnation>,
-    /// Whether this node has no reason to think that there are more.
+    /// Whether this node has no reason to expect further members.
     pub is_complete: bool,
 }
 
-/// A node that has been missing for long. Neither messages nor subscriptions are kept for it.
+/// A peer that has been missing for too long. Neither messages nor subscriptions are kept for it.
 #[derive(Debug)]
 pub(super) struct FormerPeer {
     peer: BusPeer,
-    /// How many messages this node had published when it gave the other up.
+    /// The number of messages that this node had published when the peer expired.
     published: u64,
 }
 
 impl Router {
-    /// Sets who the other nodes are.
+    /// Updates the set of peers.
     pub fn set_members(&mut self, members: &BusMembers, now: Instant) {
         self.startup_buffer.expire(now);
         for (node, peer) in &mut self.peers {
@@ -54,7 +54,7 @@ impl Router {
         self.update_synced_round();
     }
 
-    /// Whether [`Self::letters`] may have something to do, now or later.
+    /// Whether [`Self::letters`] may have work to do, now or later.
     pub fn has_pending_work(&self) -> bool {
         let has_pending_work = |it: &BusPeer| {
             !it.channel.is_idle() || it.acked_round < self.round || it.missing_since.is_some()
@@ -64,8 +64,8 @@ impl Router {
             || self.peers.values().any(has_pending_work)
     }
 
-    /// Lets time pass, and returns the letters that are due. Call it after each change, and often while the switchboard
-    /// is busy.
+    /// Advances the timers and returns the packets that are due. Call it after each change, and periodically while
+    /// [`Self::has_pending_work`] is true.
     pub fn poll_packets(&mut self, now: Instant) -> Vec<(Incarnation, BusPacket)> {
         self.discovery_deadline.take_if(|deadline| now >= *deadline);
         self.startup_buffer.expire(now);
@@ -73,7 +73,7 @@ impl Router {
         let mut packets = Vec::new();
         for (node, peer) in &mut self.peers {
             if peer.is_overflowing(|| !self.memory.has_unsent_capacity(0)) {
-                // Once is enough while it confirms nothing.
+                // Log only once while the peer acknowledges nothing.
                 if peer.channel.acked() > 0 {
                     tracing::warn!(%node, "bus.messages_dropped");
                 }

@@ -1,4 +1,4 @@
-//! Another node, as the bus sees it: the line to it, what it has told, and whether it keeps up.
+//! The bus's state for one peer: the reliable channel to it, its subscriptions, and its health.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,23 +9,23 @@ use crate::bus::BusSpace;
 use crate::mutant::{Rule, without};
 use crate::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
 
-/// How long a node may take to answer, or to confirm anything. After that, nobody waits for it. Socket.IO gives up after
-/// 5 s.
+/// How long a peer may take to acknowledge a sync round or any message. After that, nothing waits for it. Socket.IO
+/// times out after 5 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// With more bytes waiting for a node, publishers wait.
+/// Publishers wait while a peer's backlog exceeds this size.
 const BACKPRESSURE_BYTES: usize = 16 << 20;
-/// With more bytes waiting for a node that is stuck or missing, they are given up.
+/// The backlog of a stalled or missing peer is dropped above this size.
 const STALLED_BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// With more, they are given up in any case. Only many of the longest messages at once come so far.
+/// Any backlog is dropped above this size. Only a burst of the largest messages can reach it.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// Stands for the first two while the node is short of memory.
+/// Replaces `BACKPRESSURE_BYTES` and `STALLED_BACKLOG_BYTES_MAX` while the node is low on memory.
 const LOW_MEMORY_BACKLOG_BYTES: usize = 1 << 20;
-/// Bytes that a link is expected to carry in a millisecond. Words aren't repeated while they may be on their way.
+/// Assumed throughput of a link. Messages aren't retransmitted while they may still be in transit.
 const BYTES_PER_MS: usize = 8 << 10;
-/// The pause before words are repeated doubles so often, so that copies don't fill the queue of a slow link.
+/// How often the retransmission timeout doubles. The backoff keeps duplicates from filling the queue of a slow link.
 const BACKOFF_EXPONENT_MAX: u32 = 2;
 
-/// How much this node knows of the other one's subscriptions.
+/// How much of the peer's subscription snapshot this node has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SnapshotState {
     Pending,
@@ -33,35 +33,37 @@ pub(super) enum SnapshotState {
     Complete,
 }
 
-/// See the module.
+/// The state of one peer.
 #[derive(Debug)]
 pub(super) struct BusPeer {
     pub(super) channel: ReliableChannel<PeerMessage>,
-    /// Whether this node has said anything. Nodes whose buses nobody uses exchange no letters.
+    /// Whether this node has opened the channel by sending its snapshot. Nodes with unused buses exchange no packets.
     pub(super) is_open: bool,
-    /// Since when it is no member.
+    /// Since when the peer has not been a member.
     pub(super) missing_since: Option<Instant>,
     pub(super) snapshot_state: SnapshotState,
-    /// How many topics have subscribers there, by space.
+    /// The number of topics with subscribers on the peer, by topic space.
     pub(super) topic_counts: [usize; BusSpace::ALL.len()],
-    /// The last round of this node that it has answered.
+    /// The last sync round of this node that the peer has acknowledged.
     pub(super) acked_round: u64,
-    /// Since when a question waits for its answer. There is one at a time.
+    /// When the outstanding sync request was sent. At most one is outstanding.
     sync_requested_at: Option<Instant>,
-    /// Whether that answer is overdue.
+    /// Whether the acknowledgement of that request is overdue.
     is_unresponsive: bool,
-    /// Its own last round.
+    /// The peer's own latest sync round.
     remote_round: u64,
-    /// What the first word of the line says.
+    /// The loss report that the first message on the channel carries.
     loss_report: LossReport,
-    /// The line has a message that isn't confirmed until so many words are.
+    /// The sequence number after the last message with a payload. A payload is unacknowledged until this many messages
+    /// are acknowledged.
     messages_end_seq: u64,
-    /// The bytes of this node's subscriptions, when it last told all. They are no sign of a slow node.
+    /// Size of the last subscription snapshot sent. It doesn't count as backlog, because it is no sign of a slow peer.
     snapshot_bytes: usize,
-    /// Since when it has confirmed nothing though it should have, and how many words it had confirmed then.
+    /// Since when the peer has acknowledged nothing despite a backlog, and its number of acknowledged messages at that
+    /// time.
     last_progress: Option<(Instant, u64)>,
     is_stalled: bool,
-    /// How often words were repeated since then.
+    /// The number of retransmissions since then, capped at `BACKOFF_EXPONENT_MAX`.
     backoff_exponent: u32,
 }
 
@@ -86,14 +88,14 @@ impl BusPeer {
         }
     }
 
-    /// Begins the line, unless that is done.
+    /// Opens the channel, unless it is already open.
     pub(super) fn open(&mut self, table: &SubscriptionTable) {
         if !std::mem::replace(&mut self.is_open, true) {
             self.send_snapshot(self.loss_report, table);
         }
     }
 
-    /// Tells all subscriptions of this node.
+    /// Sends a snapshot of all local subscriptions.
     pub(super) fn send_snapshot(&mut self, loss_report: LossReport, table: &SubscriptionTable) {
         self.channel.push(PeerMessage::SnapshotBegin(loss_report));
         self.snapshot_bytes = 0;
@@ -102,12 +104,12 @@ impl BusPeer {
             self.channel.push(message);
         }
         self.channel.push(PeerMessage::SnapshotEnd);
-        // An earlier line may have ended with a question or an answer in it.
+        // A reset may have dropped a sync request or acknowledgement.
         self.channel.push(PeerMessage::SyncAck(self.remote_round));
         self.sync_requested_at = None;
     }
 
-    /// Drops what waits, and prepares a line with this number. Returns whether messages were dropped.
+    /// Drops the backlog and resets the channel to this generation. Returns whether payloads were dropped.
     pub(super) fn reset(&mut self, generation: u64) -> bool {
         let acked = self.channel.acked();
         if acked > 0 {
@@ -115,7 +117,7 @@ impl BusPeer {
         }
         let drops_messages = acked < self.messages_end_seq;
         self.loss_report.dropped_messages |= drops_messages;
-        // The new line asks anew. That gives a node that is stuck no new time to answer.
+        // The new channel repeats the sync request. That must not extend the timeout of a stalled peer.
         self.is_unresponsive |= self.is_stalled && self.sync_requested_at.is_some();
         self.channel.reset(generation);
         (self.is_open, self.messages_end_seq, self.snapshot_bytes) = (false, 0, 0);
@@ -123,18 +125,18 @@ impl BusPeer {
         drops_messages
     }
 
-    /// Notes for the next greeting that messages weren't sent.
+    /// Records for the next snapshot that messages weren't sent.
     pub(super) fn mark_messages_dropped(&mut self) {
         self.loss_report.dropped_messages = true;
     }
 
-    /// Notes for the next greeting that its subscriptions are needed again.
+    /// Discards the peer's subscriptions, so that the next snapshot requests them again.
     pub(super) fn forget_subscriptions(&mut self) {
         self.loss_report.lost_subscriptions = !without(Rule::BusResyncsSubscriptions);
         (self.snapshot_state, self.topic_counts) = (SnapshotState::Pending, Default::default());
     }
 
-    /// It is a member again, and gets its time anew.
+    /// Marks the peer as a member. If it was missing, its timeouts restart.
     pub(super) fn mark_present(&mut self, now: Instant) {
         if self.missing_since.take().is_some() {
             self.sync_requested_at = self.sync_requested_at.map(|_| now);
@@ -163,7 +165,7 @@ impl BusPeer {
         }
     }
 
-    /// Whether it gets the messages of a space.
+    /// Whether the peer receives the messages of a topic space.
     pub(super) fn is_interested(&self, space: BusSpace) -> bool {
         let is_interest_unknown =
             self.snapshot_state != SnapshotState::Complete && !without(Rule::BusSendsToUnannounced);
@@ -171,17 +173,17 @@ impl BusPeer {
         (is_interest_unknown || self.topic_counts[space as usize] > 0) && !is_excluded
     }
 
-    /// Whether it is a member that answers in time.
+    /// Whether the peer is a member and acknowledges sync rounds in time.
     pub(super) fn is_responsive(&self) -> bool {
         self.missing_since.is_none() && !self.is_unresponsive
     }
 
-    /// Whether publishers must wait for it.
+    /// Whether publishers must wait for the peer.
     pub(super) fn needs_backpressure(&self, is_low_on_memory: impl Fn() -> bool) -> bool {
         self.is_healthy() && self.backlog_exceeds(BACKPRESSURE_BYTES, is_low_on_memory)
     }
 
-    /// Whether too much waits for it.
+    /// Whether the peer's backlog must be dropped.
     pub(super) fn is_overflowing(&self, is_low_on_memory: impl Fn() -> bool) -> bool {
         match self.is_healthy() {
             true => self.backlog_exceeds(BACKLOG_BYTES_MAX, || false),
@@ -189,7 +191,7 @@ impl BusPeer {
         }
     }
 
-    /// Asks it for an answer to `round` if need be, and returns the letters that are due.
+    /// Sends a sync request for `round` if needed, and returns the packets that are due.
     pub(super) fn poll_packets(
         &mut self,
         round: u64,

@@ -1,4 +1,4 @@
-//! What the switchboard does with the words of other nodes.
+//! Handles packets and messages from peers.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use crate::mutant::{Rule, without};
 use crate::protocol::ids::Incarnation;
 
 impl Router {
-    /// Takes a letter. One of a node that isn't known yet is dropped: that node repeats it.
+    /// Handles a packet. A packet from an unknown node is dropped; that node will retransmit it.
     pub fn handle_packet(
         &mut self,
         from: Incarnation,
@@ -61,7 +61,7 @@ impl Router {
                 let topics = &mut peer.topic_counts[space as usize];
                 *topics = *topics + usize::from(subscribers > 0) - usize::from(existed);
             }
-            // If this node has forgotten the beginning, the rest isn't all.
+            // If this node has discarded the start of the snapshot, the rest is incomplete.
             PeerMessage::SnapshotEnd if peer.snapshot_state == SnapshotState::Receiving => {
                 peer.snapshot_state = SnapshotState::Complete
             }
@@ -72,7 +72,7 @@ impl Router {
                 _ = self.deliver(&message.tracked(&self.memory), local)
             }
             PeerMessage::Early { message, age_ms } => {
-                // It isn't for subscribers that have all come after it.
+                // Skip the message if all local subscribers subscribed after it was published.
                 let subscribed_for = now - self.subscribed_since[message.space() as usize];
                 if subscribed_for >= Duration::from_millis(age_ms) {
                     self.deliver(&message.tracked(&self.memory), local);

@@ -1,5 +1,5 @@
-//! The messages of a node's first seconds. A node that starts may not know yet that there are others: it has no seeds,
-//! and they haven't dialled it again. It sends them these messages when it meets them.
+//! Buffers the messages published in a node's first seconds. A starting node may not know yet that it has peers: it has
+//! no seeds, and they haven't reconnected to it. It replays the buffer to each peer that it discovers.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use super::wire::PeerMessage;
 use crate::bus::BusMessage;
 use crate::mutant::{Rule, without};
 
-/// How long after its start a node keeps messages. Others dial a missing node again within this time.
+/// How long after startup a node buffers messages. Peers reconnect to a missing node within this time.
 const BUFFERING_PERIOD: Duration = Duration::from_secs(10);
-/// Beyond so many bytes, the oldest messages go.
+/// Above this size, the oldest messages are dropped.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
-/// What a message takes beside its bytes.
+/// Memory overhead per message.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// See the module.
+/// The messages published since startup.
 #[derive(Debug, Default)]
 pub(super) struct StartupBuffer {
-    /// `None` once the time is over.
+    /// `None` once the buffering period is over.
     expires_at: Option<Instant>,
-    /// Each with the time of its publication.
+    /// Each message with the time at which it was published.
     messages: VecDeque<(Instant, BusMessage)>,
     bytes: usize,
 }
@@ -63,7 +63,7 @@ impl StartupBuffer {
         self.messages.is_empty()
     }
 
-    /// The words for a node that this one meets now.
+    /// Returns the messages to send to a newly discovered peer.
     pub(super) fn replay(&self, now: Instant) -> impl Iterator<Item = PeerMessage> {
         self.messages.iter().map(move |(published_at, message)| PeerMessage::Early {
             message: message.clone(),

@@ -1,4 +1,4 @@
-//! Who listens to which topic: the subscribers of this node, and how many each other node has.
+//! The subscription table: for each topic, the local subscribers and the subscriber count of each peer.
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -12,9 +12,9 @@ use crate::bus::{BusError, BusSpace, BusTopic, NAME_BYTES_MAX, PatternMatcher, T
 use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use crate::protocol::ids::Incarnation;
 
-/// About how many bytes a topic takes beside its name.
+/// Approximate memory overhead of a topic, in addition to its name.
 const TOPIC_BYTES: usize = 320;
-/// The same for a subscription, here and in its subscriber.
+/// Approximate memory overhead of a subscription, in this table and in its subscriber.
 const SUBSCRIPTION_BYTES: usize = 96;
 
 /// The subscribers of one topic.
@@ -22,13 +22,13 @@ const SUBSCRIPTION_BYTES: usize = 96;
 pub(super) struct TopicSubscribers {
     pub(super) local: BTreeSet<SubscriberKey>,
     pub(super) remote: SmallVec<[RemoteCount; 1]>,
-    /// How many messages for one subscriber this node has published.
+    /// The round-robin position across nodes, for messages to one subscriber.
     pub(super) next_turn: u64,
-    /// The subscriber here that has got the last such message.
+    /// The local subscriber that received the last such message.
     last_served: Option<SubscriberKey>,
 }
 
-/// The subscribers of a topic at another node.
+/// The subscriber count of a topic on one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteCount {
     pub(super) node: Incarnation,
@@ -36,13 +36,13 @@ pub(super) struct RemoteCount {
 }
 
 impl TopicSubscribers {
-    /// How many there are here, and on the nodes that count.
+    /// The number of local subscribers plus those on the peers that the predicate accepts.
     pub(super) fn count(&self, is_counted: impl Fn(Incarnation) -> bool) -> u64 {
         let counted = self.remote.iter().filter(|remote| is_counted(remote.node));
         self.local.len() as u64 + counted.map(|remote| u64::from(remote.subscribers)).sum::<u64>()
     }
 
-    /// The subscriber of this node whose turn it is.
+    /// Returns the next local subscriber in round-robin order.
     pub(super) fn next_local(&mut self) -> Option<SubscriberKey> {
         let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.local.range((after, Bound::Unbounded)).next();
@@ -63,13 +63,13 @@ impl TopicSubscribers {
 
 type TopicsByName = BTreeMap<Bytes, TopicSubscribers>;
 
-/// See the module.
+/// The subscribers of all topics in the cluster.
 #[derive(Debug)]
 pub(super) struct SubscriptionTable {
-    /// By space and kind.
+    /// Indexed by topic space and kind.
     topics: [[TopicsByName; TopicKind::ALL.len()]; BusSpace::ALL.len()],
     pub(super) matchers: [PatternMatcher; BusSpace::ALL.len()],
-    /// The subscriptions of this node, by space.
+    /// The number of local subscriptions, by topic space.
     pub(super) subscriptions: [u64; BusSpace::ALL.len()],
     memory_tracker: MemoryTracker,
 }
@@ -93,7 +93,7 @@ impl SubscriptionTable {
         self.topics[topic.space as usize][topic.kind as usize].get_mut(topic.name)
     }
 
-    /// The subscribers of a name, and then those of each pattern that fits it.
+    /// The subscribers of a name, followed by those of each matching pattern.
     pub(super) fn matching<'a>(
         &'a self,
         space: BusSpace,
@@ -107,7 +107,7 @@ impl SubscriptionTable {
         exact.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
     }
 
-    /// Adds a subscription that this node doesn't have yet. Returns the topic's name as the table keeps it.
+    /// Adds a new local subscription. Returns the table's shared copy of the topic's name.
     pub(super) fn add(
         &mut self,
         key: SubscriberKey,
@@ -127,7 +127,7 @@ impl SubscriptionTable {
         }
         let name = known.unwrap_or_else(|| Bytes::copy_from_slice(topic.name));
         let is_new = topics.entry(name.clone()).or_default().local.insert(key);
-        debug_assert!(is_new, "a subscriber knows its own topics");
+        debug_assert!(is_new, "a subscriber never subscribes to a topic twice");
         self.subscriptions[topic.space as usize] += 1;
         Ok(name)
     }
@@ -140,8 +140,8 @@ impl SubscriptionTable {
         }
     }
 
-    /// Notes how many subscribers a topic has at another node. Returns whether it had any there before. That node has
-    /// taken them, so they count in the memory of this one even if it is short.
+    /// Sets the subscriber count of a topic on a peer. Returns whether the peer had subscribers before. The peer has
+    /// already accepted the subscriptions, so they are charged to this node's memory even if it is low.
     pub(super) fn set_remote(&mut self, topic: BusTopic<'_>, count: RemoteCount) -> bool {
         let topics = &mut self.topics[topic.space as usize][topic.kind as usize];
         let subscribers = topics.entry(Bytes::copy_from_slice(topic.name)).or_insert_with(|| {
@@ -153,7 +153,7 @@ impl SubscriptionTable {
             self.memory_tracker.sub(size_of::<RemoteCount>());
         }
         if count.subscribers > 0 {
-            // In the order of the nodes, so that a change doesn't disturb whose turn it is.
+            // Sorted by node, so that an update doesn't disturb the round-robin order.
             let index = subscribers.remote.partition_point(|remote| remote.node < count.node);
             subscribers.remote.insert(index, count);
             self.memory_tracker.add(size_of::<RemoteCount>());
@@ -162,7 +162,7 @@ impl SubscriptionTable {
         existed
     }
 
-    /// Forgets the subscribers of another node.
+    /// Removes all subscriber counts of a peer.
     pub(super) fn remove_node(&mut self, node: Incarnation) {
         for topics in self.topics.iter_mut().flatten() {
             topics.retain(|name, subscribers| {
@@ -177,13 +177,13 @@ impl SubscriptionTable {
         }
     }
 
-    /// All subscribers of this node, once for each subscription.
+    /// All local subscribers, once per subscription.
     pub(super) fn local_subscribers(&self) -> impl Iterator<Item = SubscriberKey> {
         let subscribers = self.topics.iter().flatten().flat_map(BTreeMap::values);
         subscribers.flat_map(|subscribers| subscribers.local.iter().copied())
     }
 
-    /// Tells how many subscribers a topic has here.
+    /// Builds the message that reports a topic's local subscriber count.
     pub(super) fn count_message(
         &self,
         BusTopic { space, kind, name }: BusTopic<'_>,
@@ -196,7 +196,7 @@ impl SubscriptionTable {
         }
     }
 
-    /// The same for all topics that have subscribers here.
+    /// Builds such a message for each topic that has local subscribers.
     pub(super) fn count_messages(&self) -> impl Iterator<Item = PeerMessage> {
         let sets =
             BusSpace::ALL.into_iter().flat_map(|space| TopicKind::ALL.map(|kind| (space, kind)));

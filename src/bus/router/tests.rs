@@ -1,4 +1,4 @@
-//! Messages that are published before two nodes have exchanged their subscriptions.
+//! Tests of messages that are published before two nodes have exchanged their subscriptions.
 use std::time::Duration;
 
 use super::*;
@@ -16,11 +16,11 @@ impl LocalSubscribers for Received {
     }
 
     fn report_gap(&mut self, key: SubscriberKey) {
-        panic!("{key:?} is told of a gap");
+        panic!("{key:?} was notified of a gap");
     }
 }
 
-/// Two nodes that have just started, and don't know each other. One of them has a subscriber.
+/// Two newly started nodes that haven't discovered each other. One of them has a subscriber.
 struct Pair {
     publisher: Router,
     subscriber: Router,
@@ -34,7 +34,7 @@ impl Pair {
         let [publisher, mut subscriber] =
             [(); 2].map(|()| Router::new(MemoryBudget::default(), now));
         let topic = BusTopic::name(BusSpace::Redis, b"news");
-        subscriber.subscribe(SubscriberKey(0), topic, now).expect("room for a subscription");
+        subscriber.subscribe(SubscriberKey(0), topic, now).expect("capacity for a subscription");
         Self { publisher, subscriber, received: Received::default(), now }
     }
 
@@ -50,7 +50,7 @@ impl Pair {
         self.publisher.publish(&message.expect("a short message"), self.now, &mut self.received);
     }
 
-    /// Two round trips between the nodes.
+    /// Runs two round trips between the nodes.
     fn exchange(&mut self) {
         for _ in 0..2 {
             for (_, packet) in self.publisher.poll_packets(self.now) {

@@ -1,4 +1,5 @@
-//! What the buses of two nodes say to each other. Nodes of different releases read it: `tests/golden/bus-4.txt`.
+//! The wire format between the buses of two nodes. It must stay compatible across releases; see
+//! `tests/golden/bus-4.txt`.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -6,39 +7,39 @@ use crate::bus::{BusMessage, BusSpace, TopicKind};
 use crate::protocol::msgpack;
 use crate::reliable_channel::{ChannelMessage, Packet};
 
-/// One word of a line.
+/// A message on the reliable channel between two buses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum PeerMessage {
-    /// The subscriptions that the sender has told are void. It tells all of them now, up to `SnapshotEnd`.
+    /// Invalidates the sender's earlier subscription counts. A full snapshot follows, up to `PeerMessage::SnapshotEnd`.
     #[serde(rename = "Begin")]
     SnapshotBegin(LossReport),
-    /// So many subscribers a topic has at the sender.
+    /// The number of subscribers of a topic on the sender.
     Count { space: BusSpace, kind: TopicKind, name: Bytes, subscribers: u32 },
-    /// The sender has told all its subscriptions.
+    /// Ends the snapshot of the sender's subscriptions.
     #[serde(rename = "Told")]
     SnapshotEnd,
-    /// Asks for an `SyncAck` with this round.
+    /// Requests a `PeerMessage::SyncAck` for this sync round.
     #[serde(rename = "Ask")]
     SyncRequest(u64),
-    /// The sender has taken all words before the `SyncRequest` of this round.
+    /// The sender has processed all messages before the `PeerMessage::SyncRequest` of this round.
     #[serde(rename = "Answer")]
     SyncAck(u64),
-    /// For all subscribers.
+    /// A message for all subscribers.
     #[serde(rename = "All")]
     Broadcast(BusMessage),
-    /// The same, but it was published before the sender knew the receiver.
+    /// Like `PeerMessage::Broadcast`, but published before the sender discovered the receiver.
     Early { message: BusMessage, age_ms: u64 },
-    /// For one subscriber. If the receiver has none any more, it hands the message on, at most `hops_left` times.
+    /// A message for one subscriber. A receiver that has none left forwards it, until the hop limit is reached.
     #[serde(rename = "One")]
     Anycast { message: BusMessage, hops_left: u8 },
 }
 
-/// What a node has lost of a line before it begins another.
+/// What the sender lost when it reset the reliable channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossReport {
-    /// It has dropped messages for the receiver.
+    /// The sender dropped messages for the receiver.
     pub(super) dropped_messages: bool,
-    /// It has forgotten the receiver's subscriptions.
+    /// The sender discarded the receiver's subscriptions.
     pub(super) lost_subscriptions: bool,
 }
 
@@ -54,7 +55,7 @@ impl PeerMessage {
 }
 
 impl ChannelMessage for PeerMessage {
-    /// With its place in the queue, which is larger than its head in a letter.
+    /// Includes the queue entry, which is larger than the message's header in a packet.
     fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -64,17 +65,17 @@ impl ChannelMessage for PeerMessage {
     }
 }
 
-/// A letter from one bus to another. It may get lost, be late, or come twice.
+/// A packet from one bus to another. It may be lost, delayed or duplicated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BusPacket(pub(super) Packet<PeerMessage>);
 
 impl BusPacket {
-    /// The letter as MessagePack.
+    /// Encodes the packet as MessagePack.
     pub fn encode(&self) -> Result<Bytes, rmp_serde::encode::Error> {
         rmp_serde::to_vec(&self.0).map(Bytes::from)
     }
 
-    /// Reads a letter.
+    /// Decodes a packet.
     pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
         msgpack::decode(bytes).map(Self)
     }

@@ -1,4 +1,4 @@
-//! `orbweb config check`: reads a configuration as `orbweb serve` does, with all files that it names.
+//! `orbweb config check`: loads a configuration as `orbweb serve` does, including all files that it references.
 use std::io::Write;
 use std::path::Path;
 
@@ -29,10 +29,10 @@ pub(in crate::cli) fn check(
         .map_err(|error| config_error(format!("a node doesn't start with {subject}: {error:#}")))?;
     if has_known_secrets {
         return Err(config_error(format!(
-            "{subject} has secrets that everybody knows: replace them before others can reach the node"
+            "{subject} has publicly known secrets: replace them before others can reach the node"
         )));
     }
-    writeln!(out, "{subject} is sound")?;
+    writeln!(out, "{subject} is valid")?;
     Ok(())
 }
 
@@ -40,7 +40,7 @@ fn config_error(message: String) -> anyhow::Error {
     ConfigError::Invalid(vec![Problem::Conflict(message)]).into()
 }
 
-/// The configuration of a file and flags, without the environment.
+/// Loads the configuration from a file and flags, ignoring environment variables.
 fn load_without_env(file: &Path, flags: &ServeFlags, env: &ProcessEnv) -> anyhow::Result<Config> {
     let mut flags = flags.clone();
     flags.file.config = Some(file.to_owned());

@@ -1,5 +1,5 @@
-//! Checks the certificates and keys that a configuration names, as a node does at its start. So a fault in them
-//! counts as a wrong configuration, and is told by the names of the settings.
+//! Checks the configured certificates and keys as a node does at startup. A problem in them then counts as a
+//! configuration error, and is reported with the name of its setting.
 use std::fs::metadata;
 use std::io;
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use crate::peers::identity::Validity;
 use crate::peers::{OperatorPem, TlsError};
 use crate::protocol::time::wall_time;
 
-/// Longest certificate file in bytes that a node takes.
+/// The maximum size in bytes of a certificate file that a node accepts.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Fails if a node wouldn't start with them. Returns warnings of certificates with which it starts, though others
-/// refuse them.
+/// Fails if a node wouldn't start with these credentials. Returns warnings for certificates with which it starts, but
+/// which peers or clients refuse.
 pub(in crate::cli) fn check(config: &Config) -> Result<Vec<String>, ConfigError> {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
     for result in [
@@ -54,7 +54,7 @@ fn check_client_tls(config: &Config) -> Result<Option<String>, Problem> {
         .map(|problem| format!("`client.tls.cert`: the certificate {problem}; clients refuse it")))
 }
 
-/// The keys of tokens, except those that another server publishes: nobody is asked.
+/// Checks the token keys. Skips those from `token.jwks_url`, because the check makes no network requests.
 fn check_token_keys(config: &Config) -> Result<Option<String>, Problem> {
     let mut offline = config.clone();
     offline.token.jwks_url = None;
@@ -64,14 +64,14 @@ fn check_token_keys(config: &Config) -> Result<Option<String>, Problem> {
     }
 }
 
-/// The database isn't asked.
+/// Checks the outbox settings without connecting to the database.
 fn check_outbox(config: &Config) -> Result<Option<String>, Problem> {
     outbox_settings(config).map_err(|error| Problem::Conflict(error.to_string()))?;
     Ok(None)
 }
 
-/// The bytes of a file that a setting names. `None` if none is named, or if it is a pipe, which only the node may
-/// read: it gives its content once.
+/// Reads the file that a setting references. Returns `None` if the setting is unset or the file is a pipe. A pipe can
+/// be read only once, so it is left for the node.
 fn read((key, path): (&'static str, &Option<PathBuf>)) -> Result<Option<Vec<u8>>, Problem> {
     let Some(file) = path else { return Ok(None) };
     let read = || match metadata(file)? {
@@ -84,7 +84,7 @@ fn read((key, path): (&'static str, &Option<PathBuf>)) -> Result<Option<Vec<u8>>
     read().map_err(|error| invalid_file(key, path, error.to_string()))
 }
 
-/// All files, or the first problem with one.
+/// Returns the contents of all files, or the first problem.
 fn collect_files<const N: usize>(
     files: [Result<Option<Vec<u8>>, Problem>; N],
 ) -> Result<[Option<Vec<u8>>; N], Problem> {
@@ -99,7 +99,7 @@ fn invalid_file(key: &'static str, path: &Option<PathBuf>, reason: String) -> Pr
     Problem::UnusableFile { key, path: path.clone().unwrap_or_default(), reason }
 }
 
-/// An error of the links, with the file in which it is.
+/// Converts a link TLS error into a problem that names the affected file.
 fn tls_problem(error: TlsError, config: &Config) -> Problem {
     let tls = &config.tls;
     match error {

@@ -1,6 +1,6 @@
-//! Starts a node for a moment, to see whether it starts. It runs the code that `orbweb serve` runs, so it finds
-//! the same faults. The node is isolated: it listens on free loopback ports, connects to nobody, and writes nothing.
-//! The configured addresses are checked before, without binding them: a running node may hold them.
+//! A dry run: starts a node briefly to check that it starts. It runs the same code as `orbweb serve`, so it finds the
+//! same errors. The node is isolated: it listens on free loopback ports, opens no outbound connections and writes
+//! nothing. The configured addresses are checked first without binding their ports, which a running node may be using.
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::linger;
 use crate::node::{Environment, Node, check_workers_address};
 use crate::ports::PortListener;
 
-/// How long the parts of the node may take to end.
+/// The timeout for stopping the node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn dry_run(mut config: Config) -> anyhow::Result<()> {
@@ -30,7 +30,7 @@ pub(super) fn dry_run(mut config: Config) -> anyhow::Result<()> {
     })
 }
 
-/// Checks that this machine has the addresses, and that peers and PHP workers can be told one.
+/// Checks that the addresses belong to this machine, and that one can be advertised to peers and PHP workers.
 fn check_addresses(config: &Config) -> anyhow::Result<()> {
     let gatewayworker = &config.gatewayworker;
     for (key, address) in [
@@ -64,7 +64,7 @@ fn check_ip(key: &str, mut address: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves every listener to a free port of loopback.
+/// Moves every listener to a free loopback port.
 fn listen_on_free_ports(config: &mut Config) {
     let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     config.mesh_listen = config.mesh_address().map(|_| MeshListen(free));
@@ -79,20 +79,20 @@ fn listen_on_free_ports(config: &mut Config) {
         &mut ports.workerman.channel_listen,
         &mut ports.workerman.global_data_listen,
     ] {
-        // File permissions guard a Unix socket. A TCP port in its place would be open to all local users.
+        // A Unix socket is protected by file permissions. A TCP port in its place would be open to all local users.
         *listen = matches!(listen, Some(PortAddress::Tcp(_))).then_some(PortAddress::Tcp(free));
     }
 }
 
-/// Removes every server that a node contacts without a client's request. `credentials::check` has checked the
-/// settings of the outbox. `hooks` stays, so that its TLS setup is tried.
+/// Removes every server that a node contacts on its own initiative. `credentials::check` has already checked the outbox
+/// settings. `hooks` stays, so that its TLS setup is tested.
 fn remove_outbound_connections(config: &mut Config) {
     config.join.clear();
     config.token.jwks_url = None;
     config.outbox.database = None;
     config.traces.url = None;
     config.gatewayworker.registers.clear();
-    // The data in `data_dir` may hold events that the backend hasn't taken yet.
+    // `data_dir` may contain events that the backend hasn't received yet.
     config.events.hook = HookName::default();
     for app in &mut config.pusher.apps.0 {
         (app.webhooks, app.user_webhooks) = Default::default();

@@ -1,4 +1,4 @@
-//! `orbweb config import`: makes a configuration file from that of Centrifugo, and tells what has no equal.
+//! `orbweb config import`: converts a Centrifugo configuration, and reports the settings that have no equivalent.
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use crate::cli::secret::generate_secret;
 use crate::config::{ConfigError, ProcessEnv, import};
 use crate::sanitize::single_line;
 
-/// Exit code for a file that lacks something that clients or services will notice.
+/// The exit code if the new file is missing something that clients or backends will notice.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// Writes the new file to `file` or to `out`, and the notes to `err`.
@@ -36,7 +36,7 @@ pub(super) fn import(
             writeln!(err, "- {}", single_line(&note.to_string()))?;
         }
     }
-    // The same as `config check` tells.
+    // The same warnings as in `config check`.
     if let Some(config) = &imported.config {
         let as_warning = |error: ConfigError| vec![error.to_string()];
         let credential_warnings = credentials::check(config).unwrap_or_else(as_warning);
@@ -45,7 +45,7 @@ pub(super) fn import(
         }
     }
     if let Some(path) = file.map(Path::display) {
-        writeln!(out, "{path} is written, and only you can read it.")?;
+        writeln!(out, "Wrote {path}. Only you can read it.")?;
         writeln!(out, "Check it:      orbweb config check {path}")?;
         writeln!(out, "Start a node:  orbweb serve --config {path}")?;
     }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn the_exit_code_shows_whether_something_is_missing() {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         let old = dir.path().join("config.json");
         for (settings, code, expected) in [
             ("", ExitCode::SUCCESS, ""),
@@ -83,24 +83,24 @@ mod tests {
                 "token_hmac_secret_key": "0f3f5a2c9d7b4e61a8c0d2e4f6a8b0c20f3f5a2c9d7b4e61a8c0d2e4f6a8b0c2""#;
             let settings =
                 if settings.is_empty() { keys.to_owned() } else { format!("{keys}, {settings}") };
-            fs::write(&old, format!("{{{settings}}}")).expect("a writable folder");
+            fs::write(&old, format!("{{{settings}}}")).expect("a writable directory");
             let (mut out, mut err) = (Vec::new(), Vec::new());
             let env = ProcessEnv::default();
-            assert_eq!(import(&old, None, &env, &mut out, &mut err).expect("a sound file"), code);
+            assert_eq!(import(&old, None, &env, &mut out, &mut err).expect("a valid file"), code);
             let (out, err) = (text(out), text(err));
-            assert!(out.starts_with("# Made from config.json"), "{out}");
+            assert!(out.starts_with("# Generated from config.json"), "{out}");
             assert!(err.starts_with(expected) && err.is_empty() == expected.is_empty(), "{err}");
         }
     }
 
     #[test]
     fn a_new_file_is_private_and_never_overwrites_another() {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         let (old, new) = (dir.path().join("old.yaml"), dir.path().join("orbweb.toml"));
-        fs::write(&old, "http_api: {key: 0123456789abcdef}").expect("a writable folder");
+        fs::write(&old, "http_api: {key: 0123456789abcdef}").expect("a writable directory");
         let env = ProcessEnv::default();
         let run = || import(&old, Some(&new), &env, &mut Vec::new(), &mut Vec::new());
-        run().expect("a sound file");
+        run().expect("a valid file");
         assert_eq!(fs::metadata(&new).expect("a file").permissions().mode() & 0o777, 0o600);
         let error = run().expect_err("it exists").to_string();
         assert!(error.contains("orbweb.toml exists"), "{error}");

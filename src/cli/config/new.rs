@@ -1,4 +1,4 @@
-//! `orbweb config new`: writes a configuration file that works as it is, with fresh secrets.
+//! `orbweb config new`: writes a ready-to-use configuration file with fresh secrets.
 use std::fs::{OpenOptions, remove_file};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -32,10 +32,10 @@ pub(super) fn new(file: Option<&Path>, out: &mut dyn Write) -> anyhow::Result<()
 pub(super) fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
-        bail!("{} exists, and its secrets may be in use: name another file", path.display());
+        bail!("{} exists, and its secrets may be in use: choose another file", path.display());
     }
     let written = opened.and_then(|mut file| {
-        // Half a file would only be in the way of the next attempt.
+        // A partial file would block the next attempt.
         file.write_all(text.as_bytes()).inspect_err(|_| drop(remove_file(path)))
     });
     written.with_context(|| format!("cannot write {}", path.display()))

@@ -1,4 +1,4 @@
-//! One node of the demo: a child process that is started, killed, and asked whether it is ready.
+//! One node of the demo: a child process that is started, killed and polled for readiness.
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ use super::plan::NodePlan;
 use crate::cli::target::ApiClient;
 use crate::config::settings::ENV_PREFIX;
 
-/// How long a node may take until it is ready.
+/// The timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause between two checks whether a node is ready.
+/// The interval between readiness checks.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Bytes of a log that are shown when a node fails.
+/// The number of log bytes that are shown when a node fails.
 const LOG_TAIL_BYTES: usize = 2000;
 
 /// The data that all nodes of a demo share.
@@ -32,7 +32,7 @@ pub(super) struct DemoSetup {
 pub(super) struct DemoNode {
     pub(super) plan: NodePlan,
     child: Option<Child>,
-    /// When to start it again after it was killed.
+    /// When to restart the node after it was killed.
     pub(super) restart_at: Option<Instant>,
 }
 
@@ -45,9 +45,9 @@ impl DemoNode {
         format!("http://{}", self.plan.listen)
     }
 
-    /// Starts the process. Its standard input is a pipe that ends with this process.
+    /// Starts the process. Its standard input is a pipe that closes when this process exits.
     pub(super) fn start(&mut self, setup: &DemoSetup) -> anyhow::Result<()> {
-        let program = std::env::current_exe().context("cannot find the program itself")?;
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let log = File::options().create(true).append(true).open(self.log_path(setup))?;
         let mut command = Command::new(&program);
         command.args(self.plan.arguments(&setup.plans));
@@ -70,7 +70,7 @@ impl DemoNode {
         self.child.is_some()
     }
 
-    /// Kills the process, as a power cut would.
+    /// Kills the process, like a power failure.
     pub(super) fn kill(&mut self) -> io::Result<()> {
         match self.child.take() {
             Some(mut child) => child.kill().and_then(|()| child.wait()).map(drop),
@@ -78,15 +78,15 @@ impl DemoNode {
         }
     }
 
-    /// Asks the process to leave the cluster and end.
+    /// Asks the process to leave the cluster and exit.
     pub(super) fn stop(&self) {
         if let Some(child) = &self.child {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
     }
 
-    /// The exit status if the process has ended by itself; returned once.
+    /// Returns the exit status, once, if the process has exited on its own.
     pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
@@ -97,7 +97,7 @@ impl DemoNode {
         setup.log_dir.join(format!("{}.log", self.plan.name))
     }
 
-    /// The end of its log.
+    /// Returns the tail of the node's log.
     pub(super) fn log_tail(&self, setup: &DemoSetup) -> String {
         let log = std::fs::read(self.log_path(setup)).unwrap_or_default();
         let tail = &log[log.len().saturating_sub(LOG_TAIL_BYTES)..];
@@ -105,7 +105,7 @@ impl DemoNode {
     }
 }
 
-/// Waits until the node at a URL is ready. Returns how long that took, or `None` if it took too long.
+/// Waits until the node at a URL is ready. Returns the elapsed time, or `None` on timeout.
 pub(super) async fn wait_until_ready(url: String) -> Option<Duration> {
     let started_at = Instant::now();
     while started_at.elapsed() < READY_TIMEOUT {
@@ -116,7 +116,7 @@ pub(super) async fn wait_until_ready(url: String) -> Option<Duration> {
         {
             return Some(started_at.elapsed());
         }
-        // Polling, because a node tells nobody that it has become ready.
+        // Polls, because a node sends no notification when it becomes ready.
         sleep(READY_POLL_INTERVAL).await;
     }
     None

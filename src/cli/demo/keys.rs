@@ -1,26 +1,26 @@
-//! Reads single key presses: a terminal gives each one at once, other inputs give their bytes as they come.
+//! Reads single key presses. A terminal delivers each one immediately; other inputs deliver their bytes as they arrive.
 use crate::tasks;
 use std::io::{self, IsTerminal as _, Read as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
-/// Maximum number of keys that wait: more than anybody presses before the first one is handled.
+/// The maximum number of queued keys: more than a user can press before the first one is handled.
 const KEYS_LEN: usize = 16;
 
-/// Key presses on standard input, until it ends. Dropping this restores the terminal.
+/// The key presses on standard input, until EOF. Restores the terminal on drop.
 pub(in crate::cli) struct KeyPresses {
     presses: mpsc::Receiver<u8>,
     saved_termios: Option<Termios>,
 }
 
 impl KeyPresses {
-    /// Starts to listen.
+    /// Starts reading keys.
     pub(in crate::cli) fn listen() -> io::Result<Self> {
         let saved_termios =
             if io::stdin().is_terminal() { Some(disable_line_buffering()?) } else { None };
         let (sender, presses) = mpsc::channel(KEYS_LEN);
-        // Never joined: it hangs in a read until the process ends.
+        // The thread is never joined: it blocks in a read until the process exits.
         tasks::spawn_optional_thread("keys", move || {
             for key in io::stdin().lock().bytes() {
                 let Ok(key) = key else { return };
@@ -32,7 +32,7 @@ impl KeyPresses {
         Ok(Self { presses, saved_termios })
     }
 
-    /// Waits for the next key; for ever if the input has ended. Cancel-safe.
+    /// Waits for the next key. Never returns after EOF. Cancel-safe.
     pub(in crate::cli) async fn next(&mut self) -> u8 {
         match self.presses.recv().await {
             Some(key) => key,
@@ -44,13 +44,13 @@ impl KeyPresses {
 impl Drop for KeyPresses {
     fn drop(&mut self) {
         if let Some(saved_termios) = &self.saved_termios {
-            // Nothing is left to do if the terminal is gone.
+            // An error means that the terminal is gone, so there is nothing to restore.
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, saved_termios);
         }
     }
 }
 
-/// Makes the terminal hand over each key at once and not print it. Ctrl-C stays a signal.
+/// Disables the terminal's line buffering and echo, and returns the previous settings. Ctrl-C still raises a signal.
 fn disable_line_buffering() -> io::Result<Termios> {
     let saved_termios = tcgetattr(io::stdin())?;
     let mut modes = saved_termios.clone();

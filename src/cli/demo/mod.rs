@@ -1,5 +1,5 @@
-//! `orbweb demo`: runs a cluster of child processes on this machine, with a page on each, and a key
-//! that kills one. All of them end with the demo, however it ends.
+//! `orbweb demo`: runs a local cluster of child processes. Each node serves a demo page, and a key press kills a node.
+//! All nodes exit with the demo, however it exits.
 use crate::cli::CommandResult;
 use crate::tasks;
 use std::fs::DirBuilder;
@@ -22,19 +22,19 @@ mod plan;
 use child::{DemoNode, DemoSetup, wait_until_ready};
 use keys::KeyPresses;
 
-/// How long a killed node stays away.
+/// The delay before a killed node is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-/// How often the demo checks whether its nodes still run.
+/// The interval at which the demo checks whether its nodes are still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long nodes may take to end; afterwards they are killed.
+/// The time that nodes get to exit before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub(super) struct DemoFlags {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=20))]
     nodes: u16,
-    /// End by itself after this time
+    /// Exit after this time
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     end_after: Option<Duration>,
 }
@@ -42,14 +42,14 @@ pub(super) struct DemoFlags {
 pub(super) fn demo(flags: &DemoFlags, out: &mut dyn Write) -> CommandResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let code = runtime.block_on(run(flags, out));
-    // The thread that reads keys may hang in its read for ever.
+    // The thread that reads keys may block in its read forever.
     runtime.shutdown_background();
     code
 }
 
 async fn run(flags: &DemoFlags, out: &mut dyn Write) -> CommandResult {
     let deadline = flags.end_after.map(|after| Instant::now() + after);
-    // From here on, signals end the loop below and not the process.
+    // From here on, signals stop the loop below instead of terminating the process.
     let mut stop = StopSignals::new()?;
     let mut demo = Demo::start(flags.nodes)?;
     let result = tokio::select! {
@@ -67,19 +67,19 @@ async fn run(flags: &DemoFlags, out: &mut dyn Write) -> CommandResult {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Tells which keys there are, and when the demo ends by itself.
+/// Prints the available keys, and when the demo will exit.
 fn print_usage(run_time: Option<Duration>, out: &mut dyn Write) -> io::Result<()> {
     if io::stdin().is_terminal() {
         let delay_s = RESTART_DELAY.as_secs();
-        writeln!(out, "\npress k to kill a node (it is back after {delay_s} s), q to quit")?;
+        writeln!(out, "\npress k to kill a node (it restarts after {delay_s} s), q to quit")?;
     }
     if let Some(after) = run_time {
-        writeln!(out, "\nends by itself {} after its start", humantime::format_duration(after))?;
+        writeln!(out, "\nthe demo exits {} after its start", humantime::format_duration(after))?;
     }
     out.flush()
 }
 
-/// The ways to end a demo from outside.
+/// The signals that stop a demo.
 struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -92,7 +92,7 @@ impl StopSignals {
         Ok(Self { interrupt, terminate: signal(SignalKind::terminate())?, requested: false })
     }
 
-    /// Waits for a signal or the end of the time. Cancel-safe.
+    /// Waits for a signal or the deadline. Cancel-safe.
     async fn next(&mut self, deadline: Option<Instant>) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -103,7 +103,7 @@ impl StopSignals {
     }
 }
 
-/// Waits until a moment; for ever if there is none.
+/// Sleeps until the deadline, or forever if there is none.
 async fn wait_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -121,7 +121,7 @@ impl Demo {
         let plans = plan::plan(nodes).context("no free ports on 127.0.0.1")?;
         let dir = std::env::temp_dir().join(format!("orbweb-demo-{}", std::process::id()));
         let created = DirBuilder::new().mode(0o700).create(&dir);
-        created.with_context(|| format!("cannot make {} for the logs", dir.display()))?;
+        created.with_context(|| format!("cannot create {} for the logs", dir.display()))?;
         let (secret, api_key) =
             (super::secret::generate_secret()?, super::secret::generate_secret()?);
         let mut nodes: Vec<_> = plans.iter().cloned().map(DemoNode::new).collect();
@@ -149,7 +149,7 @@ impl Demo {
                     for node in &mut self.nodes {
                         if let Some(status) = node.try_wait() {
                             let log_tail = node.log_tail(&self.setup);
-                            bail!("{} ended at its start with {status}:\n{log_tail}", node.plan.name);
+                            bail!("{} exited during startup with {status}:\n{log_tail}", node.plan.name);
                         }
                     }
                 }
@@ -158,7 +158,7 @@ impl Demo {
         let late = self.nodes.iter().zip(&ready).find(|(_, ready)| ready.is_none());
         if let Some((node, _)) = late {
             let log = node.log_path(&self.setup);
-            bail!("{} does not become ready; its log is {}", node.plan.name, log.display());
+            bail!("{} did not become ready; its log is {}", node.plan.name, log.display());
         }
         self.print_urls(out)
     }
@@ -181,7 +181,7 @@ impl Demo {
         Ok(())
     }
 
-    /// Kills and restarts nodes, as the keys say, until it is time to end.
+    /// Kills nodes on key presses and restarts them, until the demo is stopped.
     async fn run_loop(
         &mut self,
         stop: &mut StopSignals,
@@ -230,11 +230,11 @@ impl Demo {
         for node in self.nodes.iter_mut().filter(|node| node.restart_at.is_some_and(|at| at <= now))
         {
             node.start(&self.setup)?;
-            writeln!(out, "{} started again", node.plan.name)?;
+            writeln!(out, "{} restarted", node.plan.name)?;
             let (ready_tx, name, url) = (ready_tx.clone(), node.plan.name.clone(), node.url());
             tasks::spawn_isolated(async move {
                 let ready = wait_until_ready(url).await;
-                // Sending fails if the demo has ended.
+                // Sending fails if the demo has stopped.
                 let _ = ready_tx.send((name, ready)).await;
             });
         }
@@ -245,7 +245,7 @@ impl Demo {
         for node in &mut self.nodes {
             if let Some(status) = node.try_wait() {
                 let log_tail = node.log_tail(&self.setup);
-                writeln!(out, "{} ended by itself with {status}:\n{log_tail}", node.plan.name)?;
+                writeln!(out, "{} exited unexpectedly with {status}:\n{log_tail}", node.plan.name)?;
             }
         }
         if self.nodes.iter().all(|node| !node.is_alive() && node.restart_at.is_none()) {
@@ -254,13 +254,13 @@ impl Demo {
         Ok(())
     }
 
-    /// Ends all nodes: asks them first, and kills those that don't end. The logs stay if something
-    /// went wrong.
+    /// Stops all nodes: sends SIGTERM first, and kills those that don't exit. The logs are kept if something went
+    /// wrong.
     async fn shutdown(mut self, succeeded: bool) {
         self.nodes.iter().for_each(DemoNode::stop);
         let deadline = Instant::now() + STOP_TIMEOUT;
         while self.nodes.iter().any(DemoNode::is_alive) && Instant::now() < deadline {
-            // The standard library can't await the end of a child.
+            // Polls, because the standard library can't await the exit of a child.
             tokio::time::sleep(Duration::from_millis(20)).await;
             for node in &mut self.nodes {
                 node.try_wait();
@@ -272,7 +272,7 @@ impl Demo {
             }
         }
         if succeeded {
-            // Only logs are in it; leaving them behind does no harm.
+            // The directory contains only logs, so leaving it behind is harmless.
             let _ = std::fs::remove_dir_all(&self.setup.log_dir);
         }
     }
@@ -281,7 +281,7 @@ impl Demo {
 fn print_ready(name: &str, ready: Option<Duration>, out: &mut dyn Write) -> anyhow::Result<()> {
     match ready {
         Some(after) => writeln!(out, "{name} is ready again after {} ms", after.as_millis())?,
-        None => writeln!(out, "{name} does not become ready again")?,
+        None => writeln!(out, "{name} did not become ready again")?,
     }
     Ok(())
 }

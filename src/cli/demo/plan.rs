@@ -1,4 +1,4 @@
-//! Plans the demo's nodes before the first one starts: where they listen, and their arguments.
+//! Plans the demo's nodes before the first one starts: their addresses and command-line arguments.
 use std::ffi::OsString;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -9,7 +9,7 @@ const FIRST_PORT: u16 = 8001;
 /// One node of the demo.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct NodePlan {
-    /// Its name.
+    /// The node name.
     pub(super) name: String,
     /// The address for clients.
     pub(super) listen: SocketAddr,
@@ -17,9 +17,9 @@ pub(super) struct NodePlan {
     pub(super) mesh: SocketAddr,
 }
 
-/// Finds free ports on loopback for all nodes.
+/// Finds free loopback ports for all nodes.
 pub(super) fn plan(nodes: u16) -> io::Result<Vec<NodePlan>> {
-    // All ports are held until all are found, so that none is found twice.
+    // All sockets stay bound until the end, so that no port is chosen twice.
     let mut sockets = Vec::new();
     for number in 0..nodes {
         let clients = free_port(FIRST_PORT + number)?;
@@ -39,7 +39,7 @@ fn free_port(preferred: u16) -> io::Result<TcpListener> {
 }
 
 impl NodePlan {
-    /// The arguments for `orbweb`. Every node has all others as seeds, so that any of them may be killed.
+    /// Returns the arguments for `orbweb`. Every node has all others as seeds, so that any of them may be killed.
     pub(super) fn arguments(&self, all: &[Self]) -> Vec<OsString> {
         let mut arguments: Vec<String> = vec!["serve".to_owned()];
         for (flag, value) in [
@@ -47,7 +47,7 @@ impl NodePlan {
             ("--listen", self.listen.to_string()),
             ("--mesh-listen", self.mesh.to_string()),
             ("--cluster", "orbweb-demo".to_owned()),
-            // There is no balancer that has to notice the end.
+            // There is no load balancer that has to notice the shutdown.
             ("--set", "drain_notice=0s".to_owned()),
         ] {
             arguments.extend([flag.to_owned(), value]);

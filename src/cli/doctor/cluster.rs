@@ -1,5 +1,4 @@
-//! The rules by which `orbweb doctor` judges what nodes say of themselves. Each rule sees all nodes and finds one kind of
-//! fault.
+//! The checks that `orbweb doctor` runs on the node reports. Each check sees all nodes and finds one kind of problem.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,38 +8,38 @@ use super::Diagnosis;
 use crate::api::{BlockedPath, ClosedPorts, Diagnostics, NodeReport, NodeState, ServingState};
 use crate::cli::cluster_problems::{DISK_LAG_MAX_S, missing_values};
 
-/// Clocks that differ by more make tokens end early or late.
+/// A larger clock skew makes tokens expire early or late.
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;
-/// A certificate that ends sooner is a fault: by then an operator should have renewed it.
+/// A certificate that expires sooner is a problem: the operator should have renewed it by then.
 const CERTIFICATE_VALIDITY_MIN_S: i64 = 7 * 86_400;
-/// Bytes of UDP packets that every usual path carries. A link finds that out within its first second.
+/// The UDP packet size that every common path supports. A link discovers this within its first second.
 const PACKET_BYTES_MIN: u16 = 1_252;
 
-/// One rule.
+/// One check.
 pub(super) struct Check {
     pub(super) topic: &'static str,
-    /// Printed if the rule finds nothing.
+    /// Printed if the check finds nothing.
     pub(super) ok_message: &'static str,
     pub(super) run: fn(&[NodeReport]) -> Vec<Diagnosis>,
 }
 
-/// All rules, the gravest first.
+/// All checks, the most severe first.
 pub(super) const CHECKS: &[Check] = &[
-    Check { topic: "nodes", ok_message: "all answer and serve", run: check_nodes },
-    Check { topic: "values", ok_message: "no slot misses its replicas", run: check_values },
+    Check { topic: "nodes", ok_message: "all respond and are serving", run: check_nodes },
+    Check { topic: "values", ok_message: "no slot is missing its replicas", run: check_values },
     Check { topic: "links", ok_message: "every node reaches every other", run: check_links },
     Check {
-        topic: "lifelines",
-        ok_message: "TCP gets through, too",
+        topic: "liveness connections",
+        ok_message: "TCP also works between all nodes",
         run: check_liveness_connections,
     },
     Check {
-        topic: "path size",
+        topic: "path MTU",
         ok_message: "the network carries packets of the usual size",
         run: check_path_mtu,
     },
-    Check { topic: "clocks", ok_message: "they agree", run: check_clocks },
-    Check { topic: "certificates", ok_message: "none ends soon", run: check_certificates },
+    Check { topic: "clocks", ok_message: "they are in sync", run: check_clocks },
+    Check { topic: "certificates", ok_message: "none expires soon", run: check_certificates },
     Check {
         topic: "open files",
         ok_message: "there are enough for all clients",
@@ -48,19 +47,23 @@ pub(super) const CHECKS: &[Check] = &[
     },
     Check {
         topic: "settings",
-        ok_message: "all nodes have the same where they must",
+        ok_message: "cluster-wide settings are equal on all nodes",
         run: check_settings,
     },
     Check {
-        topic: "copies",
-        ok_message: "everything is held by enough nodes",
+        topic: "replication",
+        ok_message: "all data is on enough nodes",
         run: check_replication,
     },
-    Check { topic: "disks", ok_message: "they are written, where there are any", run: check_disks },
-    Check { topic: "versions", ok_message: "all nodes run the same", run: check_versions },
+    Check {
+        topic: "disks",
+        ok_message: "all configured data directories are being written",
+        run: check_disks,
+    },
+    Check { topic: "versions", ok_message: "all nodes run the same version", run: check_versions },
 ];
 
-/// The nodes that tell more of themselves than earlier versions do.
+/// Returns the nodes whose reports include diagnostics. Older versions send none.
 fn with_diagnostics(nodes: &[NodeReport]) -> impl Iterator<Item = (&NodeReport, &Diagnostics)> {
     nodes.iter().filter_map(|node| Some((node, node.checkup.as_deref()?)))
 }
@@ -71,8 +74,8 @@ fn check_nodes(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         let name = &node.name;
         match (node.state, node.serving) {
             (NodeState::Silent, _) => Some(Diagnosis::new(
-                format!("{name} doesn't answer {queried_node}"),
-                "look whether its process runs and has CPU; its log says more",
+                format!("{name} doesn't respond to {queried_node}"),
+                "check that its process is running and gets CPU time; see its log",
             )),
             (_, ServingState::No) => Some(Diagnosis::new(
                 format!("{name} sees too few nodes and acknowledges nothing"),
@@ -88,7 +91,7 @@ fn check_values(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     missing_values(nodes).map(|(description, remedy)| Diagnosis::new(description, remedy)).collect()
 }
 
-/// Two nodes need one link, whichever of them has dialled.
+/// Two nodes need one link, regardless of which of them dialed.
 fn check_links(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     let mut problems = Vec::new();
     let all: Vec<_> = with_diagnostics(nodes).collect();
@@ -99,8 +102,12 @@ fn check_links(nodes: &[NodeReport]) -> Vec<Diagnosis> {
             }
             let address = |node: &NodeReport| node.link_address.clone().unwrap_or_default();
             problems.push(Diagnosis::new(
-                format!("{} and {} don't reach each other", one.name, other.name),
-                format!("open UDP between {} and {}, both ways", address(one), address(other)),
+                format!("{} and {} can't reach each other", one.name, other.name),
+                format!(
+                    "open UDP between {} and {}, in both directions",
+                    address(one),
+                    address(other)
+                ),
             ));
         }
     }
@@ -115,12 +122,14 @@ fn check_links(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     problems
 }
 
-/// A link that exists may hide that only one side can make it.
+/// Reports one-way firewall rules. An established link may hide that only one side can dial.
 pub(super) fn check_ports(ports: &ClosedPorts) -> Vec<Diagnosis> {
     let problem = |BlockedPath { from, to, address }: &BlockedPath| {
         Diagnosis::new(
-            format!("{from} can't begin a connection to {to} by UDP, at {address}"),
-            format!("let the firewall of {to} take new UDP packets from {from}, not only answers"),
+            format!("{from} can't open a UDP connection to {to} at {address}"),
+            format!(
+                "let the firewall of {to} accept new UDP packets from {from}, not only replies"
+            ),
         )
     };
     ports.closed.iter().map(problem).collect()
@@ -133,9 +142,9 @@ fn check_liveness_connections(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         let (name, links, liveness_connections) = (&node.name, node.links, diagnostics.lifelines);
         Diagnosis::new(
             format!(
-                "{name} has links to {links} nodes and TCP connections to {liveness_connections}: it notices some deaths late"
+                "{name} has links to {links} nodes and TCP connections to {liveness_connections}: it detects some node failures late"
             ),
-            "open TCP at the port of `mesh_listen`, too, both ways",
+            "also open the port of `mesh_listen` for TCP, in both directions",
         )
     };
     affected.map(problem).collect()
@@ -147,14 +156,14 @@ fn check_path_mtu(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         for link in diagnostics.links.iter().filter(|link| link.packet_bytes < PACKET_BYTES_MIN) {
             problems.push(Diagnosis::new(
                 format!("from {} to {} only packets of {} bytes get through", node.name, link.to, link.packet_bytes),
-                "give the tunnel or VPN between them an MTU of at least 1280; until then, links take more CPU",
+                "give the tunnel or VPN between them an MTU of at least 1280; until then, links use more CPU",
             ));
         }
     }
     problems
 }
 
-/// Compares each clock with that of the node that was asked.
+/// Compares each clock with that of the queried node.
 fn check_clocks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     let queried_node = nodes.first().map(|node| node.name.to_string()).unwrap_or_default();
     let problem = |(node, diagnostics): (&NodeReport, &Diagnostics)| {
@@ -165,7 +174,7 @@ fn check_clocks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         (skew_ms > CLOCK_SKEW_MAX_MS).then(|| {
             Diagnosis::new(
                 format!("the clock of {} is {skew} {direction} that of {queried_node}", node.name),
-                "let NTP set both, such as by `timedatectl set-ntp true`: tokens and certificates go by them",
+                "synchronize both with NTP, for example with `timedatectl set-ntp true`: tokens and certificates depend on the time",
             )
         })
     };
@@ -183,15 +192,15 @@ fn check_certificates(nodes: &[NodeReport]) -> Vec<Diagnosis> {
             let when = match u64::try_from(*seconds_left) {
                 Ok(seconds_left) => {
                     format!(
-                        "ends in {}",
+                        "expires in {}",
                         format_duration(Duration::from_secs(seconds_left / 60 * 60))
                     )
                 }
-                Err(_) => "has ended".to_owned(),
+                Err(_) => "has expired".to_owned(),
             };
             problems.push(Diagnosis::new(
                 format!("the certificate {certificate} of {} {when}", node.name),
-                "renew it in its file; the node reads it again without a restart",
+                "replace its file with a renewed one; the node reloads it without a restart",
             ));
         }
     }
@@ -207,7 +216,7 @@ fn check_open_files(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     ): (&NodeReport, &Diagnostics)| {
         Diagnosis::new(
             format!(
-                "{} has files for {clients_effective_max} clients, and `client.connections_max` is {clients_max}",
+                "{} has file descriptors for {clients_effective_max} clients, and `client.connections_max` is {clients_max}",
                 node.name
             ),
             "raise the hard limit of open files (LimitNOFILE, --ulimit nofile, ulimit -Hn), or lower the setting",
@@ -216,8 +225,8 @@ fn check_open_files(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     affected.map(problem).collect()
 }
 
-/// Compares the fingerprints of settings. They are made with the cluster's secret, so while that is being replaced, no
-/// other difference means anything.
+/// Compares the fingerprints of the settings. They are keyed with the cluster secret, so other differences are
+/// meaningless during a secret rotation.
 fn check_settings(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     let all: Vec<_> = with_diagnostics(nodes).collect();
     let tables: BTreeSet<&String> =
@@ -235,13 +244,13 @@ fn check_settings(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         let description = format!("nodes have different secrets: {groups}");
         return vec![Diagnosis::new(
             description,
-            "end the replacement of the secret, then run this again",
+            "finish the secret rotation, then run this again",
         )];
     }
     let problem = |(table, groups)| {
         Diagnosis::new(
             format!("`{table}` differs between nodes: {groups}"),
-            "compare `orbweb config show` on both, give them the same, and reload (SIGHUP)",
+            "compare `orbweb config show` on both, make the settings equal, and reload (SIGHUP)",
         )
     };
     mismatches.into_iter().map(problem).collect()
@@ -254,27 +263,31 @@ fn check_replication(nodes: &[NodeReport]) -> Vec<Diagnosis> {
             (&node.name, node.slots_under_replicated, node.slots_astray);
         if under_replicated > 0 {
             let remedy = match node.slots_unrepaired {
-                0 => "start more nodes: there are fewer than `copies` says",
+                0 => "start more nodes: there are fewer than `copies` requires",
                 _ => {
-                    "wait: they are being made. If it takes minutes, look at the load of the nodes"
+                    "wait: they are being repaired. If it takes minutes, check the load of the nodes"
                 }
             };
             problems.push(Diagnosis::new(
-                format!("{under_replicated} slots of {name} have too few copies"),
+                format!("{under_replicated} slots of {name} have too few replicas"),
                 remedy,
             ));
         }
         if orphaned > 0 {
-            let description = format!("{name} may hold the only copy of data in {orphaned} slots");
-            problems.push(Diagnosis::new(description, "don't stop this node before that is over"));
+            let description =
+                format!("{name} may have the only replica of data in {orphaned} slots");
+            problems.push(Diagnosis::new(
+                description,
+                "don't stop this node until that data is replicated",
+            ));
         }
     }
     let factors: BTreeSet<u32> = nodes.iter().filter_map(|node| node.copies_set).collect();
     if factors.len() > 1 {
         let factors: Vec<String> = factors.iter().map(u32::to_string).collect();
         problems.push(Diagnosis::new(
-            format!("nodes are set to different `copies`: {}", factors.join(", ")),
-            "give all the same number, one after the other; until then the least holds",
+            format!("nodes have different values of `copies`: {}", factors.join(", ")),
+            "set the same value on all nodes, one at a time; until then the smallest applies",
         ));
     }
     problems
@@ -285,7 +298,7 @@ fn check_disks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         let seconds = node.data_behind_s.filter(|seconds| *seconds >= DISK_LAG_MAX_S)?;
         Some(Diagnosis::new(
             format!("{} has written nothing to `data_dir` for {seconds} s", node.name),
-            "free or replace the disk: the log event `data.failed` names the cause",
+            "free up space or replace the disk: the log event `data.failed` names the cause",
         ))
     };
     nodes.iter().filter_map(problem).collect()
@@ -296,7 +309,7 @@ fn check_versions(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     for node in nodes.iter().filter(|node| node.state != NodeState::Silent) {
         let version = match node.checkup {
             Some(_) => node.version.clone(),
-            None => format!("{} (earlier)", node.version),
+            None => format!("{} (older)", node.version),
         };
         versions.entry(version).or_default().push(node.name.to_string());
     }
@@ -307,5 +320,8 @@ fn check_versions(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         versions.into_iter().map(|(version, names)| format!("{version}: {}", names.join(", ")));
     let description =
         format!("nodes run different versions: {}", groups.collect::<Vec<_>>().join(" / "));
-    vec![Diagnosis::new(description, "finish the upgrade: new features need all nodes")]
+    vec![Diagnosis::new(
+        description,
+        "finish the upgrade: new features require all nodes to be upgraded",
+    )]
 }

@@ -1,10 +1,10 @@
-//! Checks that need no node: the configuration, with all files that it names.
+//! The checks that need no running node: the configuration, including all files that it references.
 use super::Diagnosis;
 use crate::cli::config::check;
 use crate::cli::flags::{ConfigFlag, ServeFlags};
 use crate::config::ProcessEnv;
 
-/// The beginning of the lines in which `orbweb config check` warns.
+/// The prefix of the warnings of `orbweb config check`.
 const WARNING_PREFIX: &str = "warning: ";
 
 /// Checks the configuration as `orbweb config check` does.

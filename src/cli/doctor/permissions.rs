@@ -1,5 +1,5 @@
-//! Looks whether the service can use `data_dir`. Root can write everywhere, and the service usually isn't root: the
-//! configuration belongs to its group, because nobody else may read it.
+//! Checks that the service user can access `data_dir`. Root can write everywhere, but the service usually doesn't run
+//! as root. The user is inferred from the group of the configuration file, because no other group may read that file.
 use std::fs::{Metadata, metadata, read_to_string};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +15,7 @@ const READ: u32 = 4;
 const WRITE: u32 = 2;
 const EXECUTE: u32 = 1;
 
-/// A user of this machine, with the group that it has by itself.
+/// A local user with its primary group.
 #[derive(Debug, PartialEq, Eq)]
 struct User {
     name: String,
@@ -23,7 +23,8 @@ struct User {
     gid: u32,
 }
 
-/// What the service can't use of the folder that the configuration names. It makes one that is missing.
+/// Reports the first path in `data_dir` that the service user can't access. A missing directory is fine, because the
+/// node creates it.
 pub(super) fn check_data_dir(file: &ConfigFlag, env: &ProcessEnv) -> Option<Diagnosis> {
     let from_env = env.environment.get("ORBWEB_CONFIG").map(PathBuf::from);
     let config = file.config.clone().or(from_env).filter(|_| geteuid().is_root())?;
@@ -31,12 +32,14 @@ pub(super) fn check_data_dir(file: &ConfigFlag, env: &ProcessEnv) -> Option<Diag
     let group = metadata(config).ok()?.gid();
     let user = user_with_group(&read_to_string("/etc/passwd").ok()?, group)?;
     let (inaccessible, name) = (user.first_inaccessible(&dir).ok()??, &user.name);
-    let description =
-        format!("`data_dir`: the service runs as {name}, who can't use {}", inaccessible.display());
+    let description = format!(
+        "`data_dir`: the service runs as {name}, who can't access {}",
+        inaccessible.display()
+    );
     Some(Diagnosis::new(description, format!("chown -R {name}: {}", dir.display())))
 }
 
-/// The first user other than root whose own group this is.
+/// Returns the first non-root user with this primary group.
 fn user_with_group(passwd: &str, group: u32) -> Option<User> {
     let user = |line: &str| {
         let mut fields = line.split(':');
@@ -48,7 +51,7 @@ fn user_with_group(passwd: &str, group: u32) -> Option<User> {
 }
 
 impl User {
-    /// The first folder or file that refuses the user what a node needs.
+    /// Returns the first directory or file for which the user is missing a permission that a node needs.
     fn first_inaccessible(&self, dir: &Path) -> io::Result<Option<PathBuf>> {
         let dir = std::path::absolute(dir)?;
         let mut needed: Vec<(PathBuf, u32)> =
@@ -64,7 +67,7 @@ impl User {
         Ok(needed.into_iter().find(is_denied).map(|(path, _)| path))
     }
 
-    /// Whether the user has these rights, by the system's rule: only the first class counts that the user is in.
+    /// Whether the user has these permissions. As in Unix, only the first matching class (owner, group, other) counts.
     fn has_access(&self, file_info: &Metadata, permissions: u32) -> bool {
         let shift = match (file_info.uid() == self.uid, file_info.gid() == self.gid) {
             (true, _) => 6,
@@ -95,13 +98,13 @@ mod tests {
 
     #[test]
     fn a_directory_of_another_user_is_inaccessible_although_root_can_write_it() {
-        let temp_dir = tempdir().expect("a folder for tests");
+        let temp_dir = tempdir().expect("a temporary directory");
         let chmod = |path: &Path, mode| {
             set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
         };
         chmod(temp_dir.path(), 0o755);
         let dir = temp_dir.path().join("data");
-        create_dir(&dir).expect("there is room");
+        create_dir(&dir).expect("a writable directory");
         let owner = metadata(&dir).expect("it is there");
         let user = |uid| User { name: "a".to_owned(), uid, gid: owner.gid() + 1 };
         let (own, other) = (user(owner.uid()), user(owner.uid() + 1));
@@ -111,7 +114,7 @@ mod tests {
         chmod(&dir, 0o777);
         assert_eq!(inaccessible_for(&other), None);
         let lock = dir.join("lock");
-        write(&lock, "").expect("there is room");
+        write(&lock, "").expect("a writable directory");
         chmod(&lock, 0o600);
         assert_eq!([inaccessible_for(&own), inaccessible_for(&other)], [None, Some(lock)]);
     }

@@ -1,5 +1,5 @@
-//! A connection to the Redis that a user has now, for commands whose answers are texts. No error repeats the URL,
-//! because it may hold a password.
+//! A minimal client for the user's existing Redis, for commands with string replies. Errors never include the URL,
+//! because it may contain a password.
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::unix::net::UnixStream;
@@ -15,27 +15,27 @@ use crate::redis::resp::{Resp, RespVersion};
 use crate::root_cas;
 use crate::sanitize::single_line;
 
-/// How long connecting, and each read and write, may take.
+/// The timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of an answer: the list of a hundred thousand clients.
+/// The maximum size of a reply in bytes: enough to list 100,000 clients.
 const REPLY_BYTES_MAX: u64 = 64 << 20;
-/// Bytes of its first line.
+/// The maximum size of a reply's first line in bytes.
 const LINE_BYTES_MAX: u64 = 1024;
 const URL_FORMAT_ERROR: &str = "the URL must be redis://[[USER]:PASSWORD@]HOST[:PORT], rediss://… or unix:///PATH; \
-    write signs such as / # ? in a password as %2F %23 %3F";
+    encode characters such as / # ? in a password as %2F %23 %3F";
 
 trait ReadWrite: Read + Write {}
 impl<T: Read + Write> ReadWrite for T {}
 
-/// See the module.
+/// A blocking connection to a Redis server.
 pub(super) struct RedisConnection(BufReader<Box<dyn ReadWrite>>);
 
 impl RedisConnection {
-    /// Connects, and logs in if the URL has a password.
+    /// Connects, and authenticates if the URL has a password.
     pub(super) fn connect(url: &str) -> anyhow::Result<Self> {
         let url = Url::parse(url).map_err(|_| anyhow!(URL_FORMAT_ERROR))?;
         let mut redis = Self(BufReader::new(open(&url)?));
-        // redis-cli takes a single word before the `@` for the password.
+        // As in redis-cli, a single value before the `@` is the password.
         let parts = [url.username(), url.password().unwrap_or_default()];
         let credentials = parts.into_iter().filter(|part| !part.is_empty());
         let credentials: Vec<Vec<u8>> =
@@ -47,7 +47,7 @@ impl RedisConnection {
         Ok(redis)
     }
 
-    /// Sends a command, and returns its answer.
+    /// Sends a command and returns its reply.
     pub(super) fn query(&mut self, args: &[&str]) -> anyhow::Result<String> {
         self.exchange(args).with_context(|| format!("`{}` has failed", args.join(" ")))
     }
@@ -58,21 +58,21 @@ impl RedisConnection {
         self.0.get_mut().write_all(&request)?;
         let mut line = Vec::new();
         let read = self.0.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        let read = read.context("no answer came; a server with TLS needs rediss://")?;
+        let read = read.context("no reply received; a server with TLS needs rediss://")?;
         ensure!(read > 0, "the server has closed the connection; one with TLS needs rediss://");
         let line = String::from_utf8_lossy(&line);
         match line.trim_end().split_at_checked(1) {
             Some(("+", status)) => Ok(status.to_owned()),
             Some(("-", error)) if error.starts_with("NOAUTH") => {
-                bail!("Redis wants a password: write it as redis://:PASSWORD@HOST")
+                bail!("Redis requires a password: write it as redis://:PASSWORD@HOST")
             }
-            Some(("-", error)) => bail!("Redis says: {}", single_line(error)),
+            Some(("-", error)) => bail!("Redis replied: {}", single_line(error)),
             Some(("$", length)) if let Ok(length @ ..=REPLY_BYTES_MAX) = length.parse() => {
                 let mut text = vec![0; length as usize + "\r\n".len()];
                 self.0.read_exact(&mut text)?;
                 Ok(String::from_utf8_lossy(&text).into_owned())
             }
-            _ => bail!("the server doesn't answer as Redis does"),
+            _ => bail!("the server doesn't speak the Redis protocol"),
         }
     }
 }
@@ -89,9 +89,8 @@ fn open(url: &Url) -> anyhow::Result<Box<dyn ReadWrite>> {
             )?;
             let mut stream = StreamOwned::new(tls, connect_tcp(host, port)?);
             let handshake = stream.conn.complete_io(&mut stream.sock);
-            handshake.context(
-                "TLS has failed; SSL_CERT_FILE names the file of an authority of your own",
-            )?;
+            handshake
+                .context("the TLS handshake failed; to trust a private CA, set SSL_CERT_FILE")?;
             Ok(Box::new(stream))
         }
         ("unix", _) => {
@@ -108,7 +107,7 @@ fn open(url: &Url) -> anyhow::Result<Box<dyn ReadWrite>> {
 
 fn connect_tcp(host: &str, port: u16) -> anyhow::Result<TcpStream> {
     let error_context = || format!("can't connect to {host}, port {port}");
-    let mut last_error = anyhow!("the name has no address");
+    let mut last_error = anyhow!("the host name doesn't resolve");
     for address in (host, port).to_socket_addrs().with_context(error_context)? {
         match TcpStream::connect_timeout(&address, TIMEOUT) {
             Ok(stream) => {

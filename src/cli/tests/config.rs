@@ -1,4 +1,4 @@
-//! `orbweb config`.
+//! Tests of `orbweb config`.
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +10,7 @@ use super::ca::TestCa;
 use super::*;
 use crate::data_dir::DataDir;
 
-/// Writes a new configuration into a folder, and returns its path.
+/// Writes a new configuration into a directory, and returns its path.
 fn new_file(dir: &TempDir) -> String {
     let path = dir.path().join("orbweb.toml").to_str().expect("UTF-8").to_owned();
     let (_, output) = orbweb(&format!("config new {path}")).expect("a file");
@@ -20,12 +20,12 @@ fn new_file(dir: &TempDir) -> String {
 
 #[test]
 fn a_new_configuration_works_unchanged() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let path = new_file(&dir);
     assert_eq!(fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
-    let (_, checked) = orbweb(&format!("config check {path}")).expect("a sound file");
-    assert_eq!(checked, format!("{path} is sound\n"));
-    let (_, other) = orbweb("config new").expect("a text");
+    let (_, checked) = orbweb(&format!("config check {path}")).expect("a valid file");
+    assert_eq!(checked, format!("{path} is valid\n"));
+    let (_, other) = orbweb("config new").expect("a configuration");
     let both = fs::read_to_string(&path).expect("text") + &other;
     let quoted = both.lines().filter_map(|line| line.split('"').nth(1));
     let is_secret = |value: &&str| STANDARD.decode(value).is_ok_and(|bytes| bytes.len() == 32);
@@ -35,7 +35,7 @@ fn a_new_configuration_works_unchanged() {
 
 #[test]
 fn the_commented_out_settings_of_a_new_configuration_are_valid() {
-    let (_, text) = orbweb("config new").expect("a text");
+    let (_, text) = orbweb("config new").expect("a configuration");
     let is_key = |line: &str| line.split_once(" = ").is_some_and(|(key, _)| !key.contains(' '));
     let suggested = text.lines().map(|line| match line.strip_prefix("# ") {
         Some(rest) if is_key(rest) => rest,
@@ -43,7 +43,7 @@ fn the_commented_out_settings_of_a_new_configuration_are_valid() {
     });
     let all = temp_file(&suggested.collect::<Vec<_>>().join("\n"));
     let path = all.path().display().to_string();
-    let (_, shown) = orbweb(&format!("config show --config {path}")).expect("sound settings");
+    let (_, shown) = orbweb(&format!("config show --config {path}")).expect("valid settings");
     for key in ["join", "listen", "copies", "allowed_origins"] {
         let set = |line: &str| line.starts_with(&format!("{key} = ")) && line.contains("# file");
         assert!(shown.lines().any(set), "{key} isn't suggested");
@@ -52,13 +52,13 @@ fn the_commented_out_settings_of_a_new_configuration_are_valid() {
 
 #[test]
 fn a_file_that_exists_is_never_overwritten() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let path = new_file(&dir);
     let before = fs::read(&path).expect("a file");
     let error = orbweb(&format!("config new {path}")).expect_err("it exists");
     assert!(error.starts_with(&format!("{path} exists")), "{error}");
     assert_eq!(fs::read(&path).expect("a file"), before);
-    let error = orbweb("config new /nonexistent/orbweb.toml").expect_err("no folder");
+    let error = orbweb("config new /nonexistent/orbweb.toml").expect_err("no directory");
     assert!(error.starts_with("cannot write /nonexistent/orbweb.toml: "), "{error}");
 }
 
@@ -67,9 +67,9 @@ fn config_check_of_a_file_ignores_the_environment() {
     let valid = temp_file("copies = 3\n[client]\nallow_anonymous = true");
     let path = valid.path().display();
     let output = orbweb_with_env(&[("ORBWEB_COPIES", "9")], &format!("config check {path}"));
-    assert_eq!(output.expect("sound"), (ExitCode::SUCCESS, format!("{path} is sound\n")));
+    assert_eq!(output.expect("valid"), (ExitCode::SUCCESS, format!("{path} is valid\n")));
     let invalid = temp_file("copies = 9");
-    let error = orbweb(&format!("config check {}", invalid.path().display())).expect_err("unsound");
+    let error = orbweb(&format!("config check {}", invalid.path().display())).expect_err("invalid");
     assert!(error.contains("`copies` is 9"), "{error}");
     let error = orbweb("config check /nonexistent").expect_err("no file");
     assert!(error.contains("cannot read the configuration file /nonexistent"), "{error}");
@@ -78,17 +78,17 @@ fn config_check_of_a_file_ignores_the_environment() {
 #[test]
 fn config_check_without_a_file_checks_what_serve_would_use() {
     let variables = [("ORBWEB_CLIENT_ALLOW_ANONYMOUS", "1"), ("ORBWEB_COPIS", "3")];
-    let (_, text) = orbweb_with_env(&variables, "config check --copies 3").expect("sound");
+    let (_, text) = orbweb_with_env(&variables, "config check --copies 3").expect("valid");
     assert_eq!(
         text,
         "warning: the variable ORBWEB_COPIS sets nothing; did you mean ORBWEB_COPIES?\n\
-         the configuration is sound\n"
+         the configuration is valid\n"
     );
-    let error = orbweb_with_env(&[("ORBWEB_COPIES", "9")], "config check").expect_err("unsound");
+    let error = orbweb_with_env(&[("ORBWEB_COPIES", "9")], "config check").expect_err("invalid");
     assert!(error.contains("environment ORBWEB_COPIES"), "{error}");
     let empty = temp_file("");
     let path = empty.path().display();
-    let error = orbweb(&format!("config check {path} --copies 9")).expect_err("unsound");
+    let error = orbweb(&format!("config check {path} --copies 9")).expect_err("invalid");
     assert!(error.contains("`copies` is \"9\" (flag --copies)"), "{error}");
     let error = orbweb(&format!("config check {path} --config {path}")).expect_err("two files");
     assert!(error.contains("cannot be used with"), "{error}");
@@ -105,23 +105,25 @@ fn config_check_finds_what_serve_would_refuse() {
         "[token]\nhmac_secret = \"at least 32 bytes, shared with whoever issues tokens\"";
     let known_secret = temp_file(known_secret);
     let path = known_secret.path().display();
-    let error = orbweb(&format!("config check {path}")).expect_err("a published secret");
-    assert!(error.starts_with(&format!("{path} has secrets that everybody knows")), "{error}");
+    let error = orbweb(&format!("config check {path}")).expect_err("a publicly known secret");
+    assert!(error.starts_with(&format!("{path} has publicly known secrets")), "{error}");
 }
 
 #[test]
 fn config_check_does_not_modify_the_data_directory() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let config_file = temp_file(&format!("data_dir = {data:?}\n[client]\nallow_anonymous = true"));
     let check = || orbweb(&format!("config check {}", config_file.path().display()));
-    check().expect("sound: a node makes the folder");
+    check().expect("valid: a node creates the directory");
     assert!(!data.exists());
-    // A node runs with this configuration.
-    let _locked = DataDir::open(&data).expect("a folder");
-    check().expect("sound");
-    let entries: Vec<_> =
-        fs::read_dir(&data).expect("a folder").map(|it| it.expect("a file").file_name()).collect();
+    // Simulates a running node, which locks the directory.
+    let _locked = DataDir::open(&data).expect("a directory");
+    check().expect("valid");
+    let entries: Vec<_> = fs::read_dir(&data)
+        .expect("a directory")
+        .map(|it| it.expect("a file").file_name())
+        .collect();
     assert_eq!(entries, ["lock"]);
     let file = temp_file(&format!("data_dir = {:?}", config_file.path()));
     let error = orbweb(&format!("config check {}", file.path().display())).expect_err("a file");
@@ -130,7 +132,7 @@ fn config_check_does_not_modify_the_data_directory() {
 
 #[test]
 fn config_check_validates_certificates_as_a_node_does() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let secret = new_secret();
     let ca = TestCa::new();
     let files = |name: &str| {
@@ -138,7 +140,7 @@ fn config_check_validates_certificates_as_a_node_does() {
         let pem = credentials.operator.expect("an operator's files");
         let write = |kind: &str, text: Vec<u8>| {
             let path = dir.path().join(format!("{name}.{kind}"));
-            fs::write(&path, text).expect("a writable folder");
+            fs::write(&path, text).expect("a writable directory");
             path.display().to_string()
         };
         [write("ca", pem.ca), write("cert", pem.cert), write("key", pem.key)]
@@ -149,7 +151,7 @@ fn config_check_validates_certificates_as_a_node_does() {
         let tls = format!("--tls-ca {ca} --tls-cert {cert} --tls-key {key}");
         orbweb_with_env(&secret, &format!("config check --dev --name {name} {tls}"))
     };
-    assert!(check("n1", &key).expect("sound").1.ends_with("the configuration is sound\n"));
+    assert!(check("n1", &key).expect("valid").1.ends_with("the configuration is valid\n"));
     for (name, key, expected) in [
         (
             "n1",
@@ -159,18 +161,18 @@ fn config_check_validates_certificates_as_a_node_does() {
         ("n2", &key, "`tls.cert` is for node \"n1\""),
         ("n1", "/nonexistent/key", "`tls.key`"),
     ] {
-        let error = check(name, key).expect_err("unfit files");
+        let error = check(name, key).expect_err("invalid files");
         assert!(error.contains(expected), "{error}");
     }
 }
 
-/// The exit code of a command that fails.
+/// Returns the exit code of a command that fails.
 fn exit_code_of_failure(environment: &[(&str, &str)], line: &str) -> ExitCode {
     let environment = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
     let env = ProcessEnv { environment: environment.collect(), hostname: "web-1".to_owned() };
     let args = ["orbweb"].into_iter().chain(line.split_whitespace());
     let cli = Cli::try_parse_from(args).expect("a command");
-    report_error(&execute(cli, &env, &mut Vec::new()).expect_err("a fault"))
+    report_error(&execute(cli, &env, &mut Vec::new()).expect_err("an error"))
 }
 
 #[test]
@@ -180,11 +182,11 @@ fn config_check_finds_addresses_that_serve_would_refuse() {
     for (flags, expected) in [
         (
             "--mesh-listen 127.0.0.1 --join 198.51.100.2",
-            "peers would be told 127.0.0.1:7400, which",
+            "the node would advertise 127.0.0.1:7400, which",
         ),
         (
             "--mesh-advertise 127.0.0.1 --join 198.51.100.2",
-            "peers would be told 127.0.0.1:7400, which",
+            "the node would advertise 127.0.0.1:7400, which",
         ),
         ("--join 2001:db8::2", "for IPv6, set `mesh_listen` to [::]:7400"),
         (
@@ -211,16 +213,16 @@ fn config_check_works_while_the_ports_are_in_use_and_contacts_no_seed() {
     let line = format!(
         "config check --listen {clients} --mesh-listen {peers} --join {join} --join n2.invalid"
     );
-    let (_, text) = orbweb_with_env(&[("ORBWEB_SECRET", &*secret)], &line).expect("sound");
-    assert!(text.ends_with("the configuration is sound\n"), "{text}");
+    let (_, text) = orbweb_with_env(&[("ORBWEB_SECRET", &*secret)], &line).expect("valid");
+    assert!(text.ends_with("the configuration is valid\n"), "{text}");
     seed.set_nonblocking(true).expect("a socket");
-    let error = seed.recv(&mut [0; 1]).expect_err("silence");
+    let error = seed.recv(&mut [0; 1]).expect_err("no packet");
     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
 }
 
 #[test]
 fn config_check_warns_of_certificates_that_others_refuse() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
     let write = |name: &str, (from, until): (i32, i32)| {
         let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
@@ -234,7 +236,7 @@ fn config_check_warns_of_certificates_that_others_refuse() {
         ] {
             let body = STANDARD.encode(der);
             let text = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
-            fs::write(path(&format!("{name}.{kind}")), text).expect("a writable folder");
+            fs::write(path(&format!("{name}.{kind}")), text).expect("a writable directory");
         }
     };
     write("old", (2019, 2020));
@@ -255,7 +257,7 @@ fn config_check_warns_of_certificates_that_others_refuse() {
     let text = check("early.pem", "early");
     assert_eq!(text.matches("the certificate is not valid before 2998-01-01").count(), 2, "{text}");
     let text = check("old.pem", "good");
-    let untrusted = "`tls.cert`: the certificate comes from an authority that is not in `tls.ca`";
+    let untrusted = "`tls.cert`: the certificate is signed by a CA that is not in `tls.ca`";
     assert!(text.contains(untrusted) && !text.contains("clients refuse"), "{text}");
     assert!(!check("good.pem", "good").contains("refuse"));
 }
@@ -283,7 +285,7 @@ fn every_configuration_error_gives_the_usage_exit_code() {
 
 fn new_secret() -> Secret {
     let (_, text) = orbweb("secret").expect("a secret");
-    Secret::parse(&text).expect("a fit one")
+    Secret::parse(&text).expect("a valid secret")
 }
 
 #[test]
@@ -291,14 +293,14 @@ fn config_show_merges_all_layers_and_masks_secrets() {
     let secret = [("ORBWEB_SECRET", "hunter2-hunter2-hunter2")];
     let (_, text) =
         orbweb_with_env(&secret, "config show --copies 3 --set namespaces.chat.presence=true")
-            .expect("sound");
+            .expect("valid");
     for line in [
         "copies = 3 # flag --copies",
         "secret = \"********\" # environment ORBWEB_SECRET",
         "[namespaces.chat]",
         "presence = true # flag --set",
     ] {
-        assert!(text.lines().any(|l| l == line), "{text} lacks {line}");
+        assert!(text.lines().any(|l| l == line), "{text} doesn't contain {line}");
     }
     assert!(!text.contains("hunter2"));
 }

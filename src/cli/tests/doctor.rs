@@ -1,7 +1,7 @@
-//! `orbweb doctor`, `orbweb publish` and `orbweb tail`, against a node that answers from a script.
+//! Tests of `orbweb doctor`, `orbweb publish` and `orbweb tail`, against a fake node with scripted responses.
 use super::*;
 
-/// A report with what the node says of itself for the doctor.
+/// Returns a node report that includes the diagnostics for `orbweb doctor`.
 fn report_with_diagnostics(name: &str, linked: &[&str]) -> Value {
     let mut report = report(name, "up", "aa");
     let link = |to: &&str| json!({"to": to, "rtt_us": 200, "packet_bytes": 1452});
@@ -14,13 +14,13 @@ fn report_with_diagnostics(name: &str, linked: &[&str]) -> Value {
     report
 }
 
-/// The faults that the doctor finds in these nodes, without those of the configuration.
+/// Returns the problems that `orbweb doctor` finds in these nodes, excluding configuration problems.
 fn doctor_problems(nodes: &[Value]) -> Vec<String> {
     let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     let (code, text) =
-        orbweb(&format!("doctor --node {address} --api-key right")).expect("an answer");
+        orbweb(&format!("doctor --node {address} --api-key right")).expect("a response");
     let problems: Vec<String> =
-        text.lines().filter_map(|line| line.strip_prefix("FAULT  ")).map(str::to_owned).collect();
+        text.lines().filter_map(|line| line.strip_prefix("FAIL   ")).map(str::to_owned).collect();
     assert_eq!(text.matches("\n       -> ").count(), problems.len(), "each has a remedy: {text}");
     assert_eq!(code == ExitCode::SUCCESS, problems.is_empty(), "{text}");
     problems
@@ -42,7 +42,7 @@ fn a_healthy_cluster_has_no_problems() {
 #[test]
 fn each_problem_is_reported_with_the_affected_node() {
     let cases: [(&str, Value, &str); 10] = [
-        ("/state", "silent".into(), "nodes: n2 doesn't answer n1"),
+        ("/state", "silent".into(), "nodes: n2 doesn't respond to n1"),
         (
             "/checkup/clock_ms",
             1_065_001.into(),
@@ -51,12 +51,12 @@ fn each_problem_is_reported_with_the_affected_node() {
         (
             "/checkup/clients_reachable",
             7.into(),
-            "open files: n2 has files for 7 clients, and `client.connections_max` is 9",
+            "open files: n2 has file descriptors for 7 clients, and `client.connections_max` is 9",
         ),
         (
             "/checkup/certificates/tls.cert (node)",
             7_230.into(),
-            "certificates: the certificate tls.cert (node) of n2 ends in 2h",
+            "certificates: the certificate tls.cert (node) of n2 expires in 2h",
         ),
         (
             "/checkup/settings/token",
@@ -66,15 +66,15 @@ fn each_problem_is_reported_with_the_affected_node() {
         (
             "/checkup/links/1/packet_bytes",
             1_200.into(),
-            "path size: from n2 to n3 only packets of 1200 bytes get through",
+            "path MTU: from n2 to n3 only packets of 1200 bytes get through",
         ),
         (
             "/checkup/lifelines",
             1.into(),
-            "lifelines: n2 has links to 2 nodes and TCP connections to 1: it notices some deaths late",
+            "liveness connections: n2 has links to 2 nodes and TCP connections to 1: it detects some node failures late",
         ),
         ("/data_behind_s", 70.into(), "disks: n2 has written nothing to `data_dir` for 70 s"),
-        ("/slots_astray", 4.into(), "copies: n2 may hold the only copy of data in 4 slots"),
+        ("/slots_astray", 4.into(), "replication: n2 may have the only replica of data in 4 slots"),
         (
             "/version",
             "0.2.0".into(),
@@ -100,7 +100,7 @@ fn nodes_that_cannot_reach_each_other_are_reported_with_the_cause() {
     assert_eq!(
         doctor_problems(&nodes),
         [
-            "links: n1 and n3 don't reach each other",
+            "links: n1 and n3 can't reach each other",
             "links: seen from n1: 10.0.0.3:7400 doesn't answer by UDP"
         ]
     );
@@ -115,11 +115,11 @@ fn a_one_way_firewall_rule_is_reported_with_its_direction() {
         ("/api/closed_ports", 200, json!({"result": {"closed": closed}})),
     ]);
     let (code, text) =
-        orbweb(&format!("doctor --node {address} --api-key right")).expect("an answer");
+        orbweb(&format!("doctor --node {address} --api-key right")).expect("a response");
     assert_eq!(code, ExitCode::FAILURE);
     let problem =
-        "FAULT  ports: n3 can't begin a connection to n1 by UDP, at 10.0.0.1:7400\n       -> let";
-    assert!(text.contains(problem) && text.contains("1 fault found"), "{text}");
+        "FAIL   ports: n3 can't open a UDP connection to n1 at 10.0.0.1:7400\n       -> let";
+    assert!(text.contains(problem) && text.contains("1 problem found"), "{text}");
 }
 
 #[test]
@@ -136,12 +136,12 @@ fn the_doctor_checks_the_configuration_without_a_node() {
     let (code, text) =
         orbweb(&format!("doctor --config {}", config.path().display())).expect("a diagnosis");
     assert_eq!(code, ExitCode::FAILURE);
-    assert!(text.starts_with("FAULT  configuration: ") && text.contains("history_ttl"), "{text}");
+    assert!(text.starts_with("FAIL   configuration: ") && text.contains("history_ttl"), "{text}");
     let config = temp_file(&format!("listen = \"{free}\"\n[client]\nallow_anonymous = true\n"));
     let (_, text) =
         orbweb(&format!("doctor --config {}", config.path().display())).expect("a diagnosis");
     assert!(
-        text.starts_with("ok     configuration: ") && text.contains("does not answer"),
+        text.starts_with("ok     configuration: ") && text.contains("does not respond"),
         "{text}"
     );
 }
@@ -157,7 +157,7 @@ fn a_message_is_json_or_plain_text() {
         |data: &str| orbweb(&format!("publish chat:a {data} --node {address} --api-key right"));
     for data in ["hello", "{\"a\":1}", "-5"] {
         let (_, text) = publish(data).expect("published");
-        assert_eq!(text, "published to chat:a at offset 7, held by 2 nodes\n");
+        assert_eq!(text, "published to chat:a at offset 7, stored on 2 nodes\n");
     }
     let error = publish("{\"a\":").expect_err("half an object");
     assert!(error.contains("neither JSON nor plain text"), "{error}");

@@ -1,5 +1,5 @@
-//! Compares the tables of docs/configuration.md with the code: settings and limits.
-//! `ORBWEB_WRITE_MANUAL=1 cargo test manual` writes the tables.
+//! Checks that the settings and limits tables in docs/configuration.md match the code. `ORBWEB_WRITE_MANUAL=1 cargo
+//! test manual` regenerates them.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -11,12 +11,12 @@ use crate::{
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
 
-/// Compares the text between the marks of that name.
+/// Compares the text between the markers with this name to `expected`.
 fn check_table(name: &str, expected: &str) {
     let text = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
     let (begin, end) = (format!("<!-- {name} -->\n"), format!("<!-- end of {name} -->"));
-    let from = text.find(&begin).expect("the mark before the table") + begin.len();
-    let to = from + text[from..].find(&end).expect("the mark behind the table");
+    let from = text.find(&begin).expect("the marker before the table") + begin.len();
+    let to = from + text[from..].find(&end).expect("the marker after the table");
     if std::env::var_os("ORBWEB_WRITE_MANUAL").is_some() {
         std::fs::write(PAGE, format!("{}{expected}{}", &text[..from], &text[to..]))
             .expect("docs/configuration.md can be written");
@@ -58,7 +58,7 @@ fn every_configuration_that_the_manual_shows_is_accepted() {
     assert!(checked > 0, "the manual shows configurations");
 }
 
-/// README.md and the pages in docs/.
+/// Returns README.md and the pages in docs/.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let docs = std::fs::read_dir(root.join("docs")).expect("docs/");
@@ -70,9 +70,9 @@ fn pages() -> Vec<PathBuf> {
 fn settings_table() -> String {
     let defaults = Config::default();
     let mut table =
-        String::from("| key | takes | default | meaning |\n| --- | --- | --- | --- |\n");
+        String::from("| key | allowed values | default | meaning |\n| --- | --- | --- | --- |\n");
     for setting in settings() {
-        // This default is made from the host's name, so it isn't shown.
+        // This default is derived from the host name, so it isn't shown.
         let default = setting.get(&defaults).filter(|_| setting.key != "name");
         let default = default.map(|value| format!("`{value}`")).unwrap_or_default();
         let (allowed, doc) = (escape_cell(setting.allowed), escape_cell(setting.doc));
@@ -84,7 +84,7 @@ fn settings_table() -> String {
 fn channel_options_table() -> String {
     let (plain, inbox) = (Namespace::default(), Config::default().channels.inbox);
     let mut table = String::from(
-        "| key | takes | default | in `[inbox]` | meaning |\n| --- | --- | --- | --- | --- |\n",
+        "| key | allowed values | default | in `[inbox]` | meaning |\n| --- | --- | --- | --- | --- |\n",
     );
     for setting in CHANNEL_SETTINGS {
         let default_in =
@@ -107,23 +107,19 @@ fn limits_table() -> String {
     let kib = |bytes: usize| format!("{} KiB", bytes / 1024);
     let mib = |bytes: usize| format!("{} MiB", bytes / 1024 / 1024);
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
-    // Numbers that are settings stand here with their defaults.
+    // Configurable limits are shown with their defaults.
     let configurable = |limit: String, key: &str| format!("{limit} (`{key}`)");
     let bounds = ClientLimits::DEFAULT;
     let rows: [(&str, String, &str); 43] = [
+        ("client command", configurable(kib(bounds.message_bytes()), "message_max"), "error 106"),
+        ("client message", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
         (
-            "command of a client",
-            configurable(kib(bounds.message_bytes()), "message_max"),
-            "error 106",
-        ),
-        ("message of a client", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
-        (
-            "publication by the server API",
+            "publication through the server API",
             configurable(kib(bounds.message_bytes()), "message_max"),
             "error 106",
         ),
         (
-            "nested lists and objects in a payload, digits in a row of a number",
+            "nesting depth of a payload, consecutive digits in a number",
             format!("{}, {}", protocol::payload::NESTING_MAX, protocol::payload::DIGITS_MAX),
             "error 107",
         ),
@@ -134,17 +130,17 @@ fn limits_table() -> String {
             "close code 3500",
         ),
         (
-            "channels of a connection",
+            "channels per connection",
             configurable(bounds.channels_max.to_string(), "client.channels_max"),
             "error 106",
         ),
         (
-            "requests of a connection that wait for an answer",
+            "pending requests per connection",
             configurable(bounds.requests_max.to_string(), "client.requests_max"),
             "later ones wait",
         ),
         (
-            "commands of a connection a second",
+            "commands per connection per second",
             configurable(
                 format!("{}, {} in a burst", bounds.commands_per_second, bounds.commands_burst()),
                 "client.commands_per_second",
@@ -152,17 +148,17 @@ fn limits_table() -> String {
             "later ones wait",
         ),
         (
-            "tokens of a connection a second",
+            "tokens per connection per second",
             format!("{}, {} in a burst", gateway::token::TOKENS_PER_SECOND, bounds.tokens_burst()),
             "error 111",
         ),
         (
-            "time for which a client stays after its token, while `token.jwks_url` can't be reached",
+            "time that a client stays connected after its token expires, while `token.jwks_url` is unreachable",
             format!("{} h", gateway::token::OUTAGE_SECONDS / 3600),
             "close code 3005",
         ),
         (
-            "bytes that wait for a client that reads slowly, and of answers to it",
+            "backlog of a slow consumer, replies queued for it",
             format!(
                 "{}, {}",
                 configurable(mib(gateway::backlog::BACKLOG_BYTES_MAX), "client.unread_max"),
@@ -171,16 +167,16 @@ fn limits_table() -> String {
             "close code 3008",
         ),
         (
-            "publications in one history",
+            "publications in one history reply",
             format!(
                 "{} or {}",
                 configurable(gateway::HISTORY_MAX.to_string(), "client.history_max"),
                 kib(gateway::HISTORY_BYTES_MAX)
             ),
-            "page on with `since`",
+            "paginate with `since`",
         ),
         (
-            "publications that a client that comes back can have missed",
+            "publications that a reconnecting client can recover",
             format!(
                 "{} or {}",
                 configurable(bounds.recovery_max.to_string(), "client.recovery_max"),
@@ -198,11 +194,11 @@ fn limits_table() -> String {
             "the rest isn't listed",
         ),
         (
-            "server-side subscriptions of a user made by the API",
+            "server-side subscriptions per user, created through the API",
             protocol::user::USER_SUBSCRIPTIONS_MAX.to_string(),
             "error 106",
         ),
-        ("attributes of a user", protocol::user::ATTRIBUTES_MAX.to_string(), "error 106"),
+        ("attributes per user", protocol::user::ATTRIBUTES_MAX.to_string(), "error 106"),
         (
             "key, value of an attribute",
             format!(
@@ -213,7 +209,7 @@ fn limits_table() -> String {
             "error 106",
         ),
         (
-            "unanswered requests of a node's clients",
+            "pending requests of a node's clients",
             format!(
                 "{} or {}",
                 delivery::operations::OPERATIONS_MAX,
@@ -221,13 +217,9 @@ fn limits_table() -> String {
             ),
             "error 111",
         ),
+        ("the same, per slot", delivery::operations::SLOT_OPERATIONS_MAX.to_string(), "error 111"),
         (
-            "the same towards one slot",
-            delivery::operations::SLOT_OPERATIONS_MAX.to_string(),
-            "error 111",
-        ),
-        (
-            "unanswered subscriptions and questions of a node's clients",
+            "pending subscriptions and queries of a node's clients",
             format!(
                 "{} or {}",
                 delivery::router::QUERIES_MAX,
@@ -236,22 +228,22 @@ fn limits_table() -> String {
             "error 111",
         ),
         (
-            "time until an unanswered request counts as unknown",
+            "time until the outcome of a pending request counts as unknown",
             seconds(delivery::operations::OPERATION_TIMEOUT_MS),
             "error 100",
         ),
         (
-            "changes of one slot that too few nodes hold yet",
+            "uncommitted changes per slot",
             format!("{} or {}", ownership::UNCOMMITTED_MAX, mib(ownership::UNCOMMITTED_BYTES_MAX)),
             "error 111",
         ),
         (
-            "idempotency keys of one slot within 5 minutes",
+            "idempotency keys per slot within 5 minutes",
             ownership::slot_data::IDEMPOTENCY_KEYS_MAX.to_string(),
             "error 111",
         ),
         (
-            "requests that wait for a claim at an owner",
+            "requests parked at an owner during a claim",
             format!(
                 "{} or {}",
                 ownership::parked::PARKED_MAX,
@@ -259,17 +251,17 @@ fn limits_table() -> String {
             ),
             "error 100",
         ),
-        ("how long they wait", seconds(ownership::parked::PARKED_TIMEOUT_MS), "error 100"),
+        ("time that they stay parked", seconds(ownership::parked::PARKED_TIMEOUT_MS), "error 100"),
         (
-            "address and headers of a request over HTTP, such as cookies",
+            "URL and headers of an HTTP request, such as cookies",
             kib(gateway::HEAD_BYTES_MAX),
             "status 431",
         ),
-        ("body of a call of the server API", mib(api::BODY_BYTES_MAX), "status 413"),
+        ("body of a server API call", mib(api::BODY_BYTES_MAX), "status 413"),
         (
-            "time for the body of a request over HTTP",
+            "time to receive the body of an HTTP request",
             format!(
-                "{} s, and 1 s more for each {} that came",
+                "{} s, and 1 s more for each {} received",
                 request_body::BASE_TIMEOUT.as_secs(),
                 kib(request_body::BYTES_PER_SECOND_MIN)
             ),
@@ -279,27 +271,27 @@ fn limits_table() -> String {
         ("commands in a batch", api::BATCH_COMMANDS_MAX.to_string(), "error 106"),
         ("ids in `users` of a call", api::USERS_MAX.to_string(), "error 106"),
         (
-            "publications in one history of the server API",
+            "publications in one history reply of the server API",
             format!("{} or {}", api::HISTORY_MAX, mib(ownership::stream::READ_BYTES_MAX)),
-            "page on with `since`",
+            "paginate with `since`",
         ),
         (
-            "publications of parts of a split that wait beside a stream",
+            "detached publications from a network partition that wait to be merged into a stream",
             format!(
                 "{} times its size, or {}",
                 ownership::slot_data::BRANCHES_MAX,
                 ownership::slot_data::DETACHED_LIMIT_MIN
             ),
-            "the earliest go, as they would from the stream",
+            "the oldest are dropped, as they would from the stream",
         ),
         ("frame between nodes", mib(peers::FRAME_BYTES_MAX), "the link is closed"),
         (
-            "connections with PHP processes of GatewayWorker",
+            "connections from GatewayWorker's PHP processes",
             gatewayworker::event_loop::PHP_CONNECTIONS_MAX.to_string(),
             "the connection is closed",
         ),
         (
-            "connections to each port of GatewayWorker that haven't said who they are",
+            "unauthenticated connections per GatewayWorker port",
             format!(
                 "{}, each for {} s",
                 gatewayworker::UNAUTHENTICATED_MAX,
@@ -318,27 +310,27 @@ fn limits_table() -> String {
             "the connection is closed",
         ),
         (
-            "nested arrays and objects in one of its values",
+            "nesting depth of a value in such a frame",
             workerman::NESTING_MAX.to_string(),
             "the command is refused",
         ),
         (
-            "time for an answer of GlobalData",
+            "time for a GlobalData reply",
             format!("{} s", workerman::REPLY_TIMEOUT.as_secs()),
             "the connection is closed",
         ),
         (
-            "queues that a connection of Channel watches",
+            "queues that a Channel connection watches",
             workerman::WATCHED_MAX.to_string(),
             "further ones are ignored, and logged",
         ),
         (
-            "time for which a node tries to put a job of Channel into its queue",
+            "time that a node tries to enqueue a Channel job",
             format!("{} s", workerman::ENQUEUE_TIMEOUT.as_secs()),
-            "the job is given up, and logged",
+            "the job is dropped, and logged",
         ),
     ];
-    let mut table = String::from("| what | at most | beyond it |\n| --- | --- | --- |\n");
+    let mut table = String::from("| limit | maximum | when exceeded |\n| --- | --- | --- |\n");
     for (subject, limit, when_exceeded) in rows {
         writeln!(table, "| {subject} | {limit} | {when_exceeded} |").expect("a string");
     }

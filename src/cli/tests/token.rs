@@ -1,4 +1,4 @@
-//! `orbweb token` for every kind of token, and what `orbweb token check` says of them.
+//! Tests of `orbweb token` for every kind of token, and of what `orbweb token check` reports for them.
 use super::*;
 use crate::config::token_key;
 use crate::gateway::token::SigningKey;
@@ -28,10 +28,10 @@ fn a_node_accepts_created_tokens_and_explains_a_refusal() {
     let secret = [("ORBWEB_TOKEN_HMAC_SECRET", HMAC)];
     let other = orbweb_with_env(&secret, "token --user alice").expect("a token").1;
     let error = check(&other).expect_err("it has no audience");
-    assert!(error.contains("which token.audience demands"), "{error}");
+    assert!(error.contains("which token.audience requires"), "{error}");
 }
 
-/// The claims of a token that the command makes.
+/// Returns the claims of a token that the command creates.
 fn claims(flags: &[&str]) -> serde_json::Value {
     let secret = [("ORBWEB_TOKEN_HMAC_SECRET", HMAC)];
     let line = format!("token --user a {}", flags.join(" "));
@@ -71,7 +71,7 @@ fn the_check_warns_of_claims_that_are_probably_mistakes() {
     assert!(output.contains("warning: `exp` is more than 100 years ahead"), "{output}");
     let output = check(json!({"sub": "a", "exp": 4_000_000_000_u64})).expect("accepted").1;
     assert!(!output.contains("warning"), "{output}");
-    let error = check(json!({"exp": 4_000_000_000_u64})).expect_err("it names nobody");
+    let error = check(json!({"exp": 4_000_000_000_u64})).expect_err("it has no user");
     assert!(error.contains("it has no sub, which names the user"), "{error}");
     assert!(check(json!({"channel": "a"})).is_ok(), "anonymous clients have such tokens");
     let token = key.sign(None, &json!({"sub": "a"})).expect("a token");
@@ -83,7 +83,7 @@ fn the_check_warns_of_claims_that_are_probably_mistakes() {
 fn an_error_creating_a_token_says_what_is_missing() {
     let secret = [("ORBWEB_TOKEN_HMAC_SECRET", HMAC)];
     for (line, reason) in [
-        ("token --user a --algorithm RS256".to_owned(), "give the private one by --key-file"),
+        ("token --user a --algorithm RS256".to_owned(), "pass the private key with --key-file"),
         ("token --user a --algorithm HS512".to_owned(), "no secret for HS512"),
         ("token --user a --algorithm none".to_owned(), "must be one of HS256, HS384"),
         (format!("token --user a --algorithm ES256 --key-file {KEYS}/p256.pub"), "private key"),
@@ -103,7 +103,11 @@ fn development_mode_accepts_short_secrets_with_a_warning() {
     let error = check(&short).expect_err("short secrets");
     assert!(error.contains("`token.hmac_secret` is ********") && error.contains("`api.keys`"));
     let (_, output) = check(&dev).expect("development mode");
-    assert_eq!(output.matches("is easy to guess, and only `dev` takes it").count(), 2, "{output}");
+    assert_eq!(
+        output.matches("is easy to guess, and only `dev` accepts it").count(),
+        2,
+        "{output}"
+    );
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn config_check_warns_of_a_missing_private_prefix() {
     {
         let config = temp_file(&format!("[token]\nhmac_secret = \"{HMAC}\"\n{extra}\n{open}"));
         let (_, text) =
-            orbweb(&format!("config check {}", config.path().display())).expect("sound");
+            orbweb(&format!("config check {}", config.path().display())).expect("valid");
         assert_eq!(text.contains("`token.private_prefix` isn't set"), warns, "{text}");
     }
 }
@@ -201,7 +205,7 @@ fn jwks_keys_are_fetched_only_for_tokens_that_need_them() {
         let token = SigningKey::parse(algorithm, &key).and_then(|key| key.sign(None, &claims));
         let path = failing.path().display();
         let line = format!("token check --config {path} {}", token.expect("a token"));
-        let error = orbweb(&line).expect_err("it is over");
+        let error = orbweb(&line).expect_err("it has expired");
         assert!(error.starts_with("the token is refused: it expired"), "{error}");
     }
 }

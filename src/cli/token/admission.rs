@@ -1,6 +1,5 @@
-//! Asks a node whether it lets a client in with a token. The node is started for that alone, with the rules of a
-//! configuration, and runs the code that `orbweb serve` runs. It listens on a free port of loopback, and knows no
-//! other node.
+//! Checks whether a node admits a client with a token. A temporary node is started with the client rules of the
+//! configuration, and runs the same code as `orbweb serve`. It listens on a free loopback port and has no peers.
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -20,13 +19,12 @@ use crate::linger;
 use crate::node::{Environment, Node, token_verifier};
 use crate::protocol::codes::ErrorCode;
 
-/// How long the node may take to answer.
+/// The timeout for the node's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long its parts may take to end.
+/// The timeout for stopping the node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The claims of a token, which this program has signed anew. So they can be checked without the key that signed
-/// them first.
+/// The claims of a token, re-signed with a temporary key. So they can be checked without the original signing key.
 pub(super) struct AdmissionCheck {
     config: Config,
     key: SigningKey,
@@ -52,7 +50,7 @@ struct NodeRefusal {
     code: u32,
     #[serde(alias = "reason")]
     message: String,
-    /// Whether the client may try again: then the rules have let it pass.
+    /// Whether the client may retry. If so, the token has passed the rules.
     #[serde(default)]
     temporary: bool,
 }
@@ -75,13 +73,14 @@ impl AdmissionCheck {
         Ok(Self { config: isolated_config(config, &secret), key, claims })
     }
 
-    /// Reads the claims as a node does that knows the key.
+    /// Verifies the claims as a node that has the key would.
     pub(super) fn verify(&self, now: u64) -> anyhow::Result<Result<Token, TokenError>> {
         let verifier: TokenVerifier = token_verifier(&self.config)?;
         Ok(verifier.decode(&self.key.sign(None, &self.claims)?, now))
     }
 
-    /// Connects with the token, or subscribes if it is for a channel. Returns why the node refuses.
+    /// Connects with the token, or subscribes with it if it is a subscription token. Returns the reason if the node
+    /// refuses.
     pub(super) fn refusal_reason(&self, token: &Token) -> anyhow::Result<Option<String>> {
         let commands = match token {
             Token::Connect(_) => vec![self.connect_command(&self.claims)?],
@@ -90,7 +89,8 @@ impl AdmissionCheck {
                 connect_claims
                     .retain(|name, _| !matches!(&**name, "channel" | "channels" | "subs"));
                 connect_claims.entry("sub").or_insert_with(|| "".into());
-                // Nobody but its own connection can use such a token. What else it says is checked all the same.
+                // A token with a `client` claim works only on that connection. The claim is removed, so that the others
+                // are still checked.
                 let mut unbound_claims = self.claims.clone();
                 unbound_claims.remove("client");
                 let token = self.key.sign(None, &unbound_claims)?;
@@ -108,7 +108,7 @@ impl AdmissionCheck {
             let node = Node::start(self.config.clone(), environment).await?;
             let response = timeout(REPLY_TIMEOUT, send_commands(address, &commands)).await;
             node.stop(STOP_TIMEOUT).await;
-            response.context("a node with this configuration doesn't answer")?
+            response.context("a node with this configuration doesn't respond")?
         })
     }
 
@@ -117,7 +117,7 @@ impl AdmissionCheck {
     }
 }
 
-/// The rules for clients of a configuration, with one key for tokens.
+/// Returns a configuration with the same client rules and a single token key.
 fn isolated_config(config: &Config, secret: &str) -> Config {
     let mut isolated = Config {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -136,7 +136,7 @@ fn isolated_config(config: &Config, secret: &str) -> Config {
     isolated
 }
 
-/// Sends commands over HTTP streaming, and reads until the node has answered the last one or refused one.
+/// Sends commands over HTTP streaming, and reads until the node has replied to the last one or refused one.
 async fn send_commands(address: SocketAddr, commands: &[Value]) -> anyhow::Result<Option<String>> {
     let body: Vec<String> = commands.iter().map(Value::to_string).collect();
     let body = body.join("\n");
@@ -150,10 +150,10 @@ async fn send_commands(address: SocketAddr, commands: &[Value]) -> anyhow::Resul
     let mut last_line = String::new();
     loop {
         let Some(line) = lines.next_line().await? else {
-            bail!("a node with this configuration lets nobody in: {last_line}");
+            bail!("a node with this configuration admits no clients: {last_line}");
         };
         let Ok(message) = serde_json::from_str::<NodeReply>(&line) else {
-            // The head of the answer.
+            // A line of the HTTP response head.
             last_line = line;
             continue;
         };

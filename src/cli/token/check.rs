@@ -1,4 +1,5 @@
-//! `orbweb token check`: says whether a node accepts a token. The gateway reads it, and a node decides.
+//! `orbweb token check`: reports whether a node accepts a token. The gateway's verifier checks the token, and then a
+//! temporary node decides.
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,9 +19,9 @@ use crate::config::{Config, ProcessEnv};
 use crate::gateway::token::{KeySet, Token, TokenError};
 use crate::node::token_verifier;
 
-/// No token is meant to live so long.
+/// No token is meant to be valid for this long.
 const LIFETIME_PLAUSIBLE_MAX_S: u64 = 100 * 365 * 24 * 3600;
-const NO_CONFIGURATION: &str = "there is no key to check the token with: name the configuration of your node by --config, or set ORBWEB_TOKEN_HMAC_SECRET";
+const NO_CONFIGURATION: &str = "there is no key to check the token with: pass your node's configuration with --config, or set ORBWEB_TOKEN_HMAC_SECRET";
 
 #[derive(Args, Debug)]
 pub(super) struct CheckFlags {
@@ -66,7 +67,7 @@ pub(super) fn check(flags: &CheckFlags, env: &ProcessEnv, out: &mut dyn Write) -
     };
     writeln!(out, "accepted as a {kind}")?;
     writeln!(out, "user      {}", if user.is_empty() { "none" } else { &user })?;
-    writeln!(out, "time left {}", expires.map_or_else(|| "no end".to_owned(), time_left))?;
+    writeln!(out, "time left {}", expires.map_or_else(|| "unlimited".to_owned(), time_left))?;
     if !channels.is_empty() {
         writeln!(out, "channels  {}", channels.join(", "))?;
     }
@@ -79,7 +80,7 @@ pub(super) fn check(flags: &CheckFlags, env: &ProcessEnv, out: &mut dyn Write) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// Claims that a node accepts, but that are probably a mistake.
+/// Returns warnings for claims that a node accepts, but that are probably a mistake.
 fn claim_warnings(claims: &Map<String, Value>, now: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     if claims.get("sub").and_then(Value::as_str).is_none_or(str::is_empty) {
@@ -97,20 +98,20 @@ fn claim_warnings(claims: &Map<String, Value>, now: u64) -> Vec<String> {
     warnings
 }
 
-/// Checks a token as a node does. The keys of `token.jwks_url` are fetched only for a token that needs one of them.
+/// Verifies a token as a node does. The keys from `token.jwks_url` are fetched only if the token needs one of them.
 fn verify(config: &Config, text: &str, now: u64) -> anyhow::Result<Token> {
     let mut offline = config.clone();
     let Some(url) = offline.token.jwks_url.take() else {
         return token_verifier(&offline)?.decode(text, now).map_err(Error::new);
     };
     let mut verifier = token_verifier(&offline)?;
-    // No set has come yet, as when a node starts.
+    // An empty key set, as at node startup.
     verifier.jwks = Some(KeySet::default());
     match verifier.decode(text, now) {
         Err(TokenError::Fetching) => {}
         read => return read.map_err(Error::new),
     }
-    // No key helps a token whose claims are refused.
+    // If the claims are refused, fetching a key doesn't help.
     AdmissionCheck::new(&offline, unverified_claims(text)?)?.verify(now)??;
     let verifier = token_verifier(config).context(
         "the token is refused as long as the node can't fetch the key that signed it from token.jwks_url",
@@ -123,7 +124,7 @@ fn verify(config: &Config, text: &str, now: u64) -> anyhow::Result<Token> {
     })
 }
 
-/// The claims of a token, whose signature isn't looked at.
+/// Decodes the claims of a token without verifying its signature.
 fn unverified_claims(token: &str) -> anyhow::Result<Map<String, Value>> {
     let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let claims = claims.and_then(|json| serde_json::from_slice(&json).ok());

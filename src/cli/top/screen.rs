@@ -1,4 +1,4 @@
-//! The lines that `orbweb top` shows, and the screen on which it shows them.
+//! Renders the lines of `orbweb top`, and draws them on the terminal.
 use std::io::{self, Write};
 use std::time::SystemTime;
 
@@ -7,17 +7,17 @@ use crate::api::{NodeReport, Top};
 use crate::cli::cluster_problems;
 use crate::sanitize::single_line;
 
-/// Fewest rows that each list gets.
+/// The minimum number of rows per list.
 const ROWS_MIN: usize = 3;
-/// Most rows of a list.
+/// The maximum number of rows per list.
 const ROWS_MAX: usize = 10;
-/// With fewer columns, lists stand below each other.
+/// With fewer columns, the lists are stacked vertically.
 const SIDE_BY_SIDE_COLUMNS_MIN: usize = 80;
-/// Lines that must be there beside the rows of the nodes: the verdict, the titles of nodes and events, some events, and
-/// what stands between them.
+/// The lines reserved in addition to the node rows: the summary, the node and event headers, a few events, and the
+/// blank lines between them.
 const RESERVED_LINES: usize = 14;
 
-/// A screen of its own in the terminal. Dropping it brings back what was there before.
+/// The terminal's alternate screen. The previous contents are restored on drop.
 pub(super) struct Screen<'a>(&'a mut dyn Write);
 
 impl<'a> Screen<'a> {
@@ -26,7 +26,7 @@ impl<'a> Screen<'a> {
         Ok(Self(out))
     }
 
-    /// Replaces what is shown. What doesn't fit is cut off.
+    /// Redraws the screen. Text that doesn't fit is truncated.
     pub(super) fn show(
         &mut self,
         lines: &[String],
@@ -46,24 +46,23 @@ impl<'a> Screen<'a> {
 
 impl Drop for Screen<'_> {
     fn drop(&mut self) {
-        // Nothing is left to do if the terminal is gone.
+        // An error means that the terminal is gone, so there is nothing to restore.
         let _gone = self.0.write_all(b"\x1b[?25h\x1b[?1049l").and_then(|()| self.0.flush());
     }
 }
 
-/// Everything as lines for a terminal of this size: the verdict, the nodes, the latest events, and the lists for which
-/// there is room.
+/// Renders the lines for a terminal of this size: the summary, the nodes, the latest events, and the lists that fit.
 pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Vec<String> {
     let top = &overview.top;
     let mut lines = wrapped(&cluster_problems::summary(&overview.nodes), columns);
     lines.push(String::new());
     lines.extend(node_table(&overview.nodes, rows.saturating_sub(RESERVED_LINES).max(ROWS_MIN)));
     if !top.missing.is_empty() {
-        lines.push(format!("without {}, which didn't answer", top.missing.join(", ")));
+        lines.push(format!("without {}, which didn't respond", top.missing.join(", ")));
     }
     let is_wide = columns >= SIDE_BY_SIDE_COLUMNS_MIN;
     let sections = if is_wide { 4 } else { 6 + usize::from(!top.processes.is_empty()) };
-    // Each has a title, and an empty line before that.
+    // Each section has a title and a blank line before it.
     let available_rows = rows.saturating_sub(lines.len() + 2 * sections) / sections;
     let rows_max = available_rows.clamp(ROWS_MIN, ROWS_MAX);
     let events = overview.events.iter().map(|it| [it.text.clone(), format_age(it.time_ms)]);
@@ -84,7 +83,7 @@ pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Ve
     lines.iter().take(rows).map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// The lists in pairs, with the most useful first.
+/// Returns the lists in pairs, the most useful first.
 fn lists(top: &Top, list_size: (usize, usize)) -> [(Vec<String>, Vec<String>); 3] {
     let busiest = top.busiest.iter().map(|it| [it.channel.clone(), it.per_minute.to_string()]);
     let largest = top.rooms.iter().map(|it| [it.channel.clone(), it.clients.to_string()]);
@@ -105,18 +104,18 @@ fn lists(top: &Top, list_size: (usize, usize)) -> [(Vec<String>, Vec<String>); 3
     };
     [
         (
-            titled_list(["BUSIEST CHANNELS", "A MINUTE"], busiest, list_size),
-            titled_list(["LARGEST ROOMS", "CLIENTS"], largest, list_size),
+            titled_list(["BUSIEST CHANNELS", "PER MINUTE"], busiest, list_size),
+            titled_list(["LARGEST CHANNELS", "CLIENTS"], largest, list_size),
         ),
         (
             titled_list(["SLOWEST CLIENTS", "UNREAD"], slow, list_size),
-            titled_list(["REFUSED CLIENTS", "LATELY"], refusals, list_size),
+            titled_list(["REFUSED CLIENTS", "RECENT"], refusals, list_size),
         ),
         (titled_list(["BIGGEST HISTORIES", "MEMORY"], histories, list_size), processes),
     ]
 }
 
-/// A sentence in as many lines as it needs.
+/// Word-wraps a text.
 fn wrapped(text: &str, columns: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in single_line(text).split(' ') {
@@ -134,7 +133,7 @@ fn wrapped(text: &str, columns: usize) -> Vec<String> {
     lines
 }
 
-/// A table of the nodes with at most so many rows.
+/// Renders the node table with at most `rows_max` rows.
 fn node_table(nodes: &[NodeReport], rows_max: usize) -> Vec<String> {
     let header =
         ["NODE", "STATE", "SERVING", "SLOTS", "CLIENTS", "CMDS/s", "MSGS/s", "MEMORY", "PING"];
@@ -172,7 +171,7 @@ fn node_table(nodes: &[NodeReport], rows_max: usize) -> Vec<String> {
     rows.iter().map(line).chain(more).collect()
 }
 
-/// A list with a title. The second column is at the right edge.
+/// Renders a two-column list with a title. The second column is right-aligned.
 fn titled_list(
     title: [&str; 2],
     rows: impl Iterator<Item = [String; 2]>,

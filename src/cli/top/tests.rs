@@ -1,4 +1,4 @@
-//! Tests of the view of a cluster in a terminal.
+//! Tests of the terminal view of `orbweb top`.
 use super::*;
 use crate::api::cluster_query::{BusyChannel, SlowClient};
 use crate::api::{NodeState, ServingState};
@@ -40,7 +40,7 @@ fn nodes_are_sorted_by_the_column_that_was_chosen() {
     };
     assert_eq!(names(Column::Name), ["n1", "n2"]);
     assert_eq!(names(Column::Memory), ["n2", "n1"]);
-    assert_eq!(names(Column::Slots), ["n1", "n2"], "equal ones by name");
+    assert_eq!(names(Column::Slots), ["n1", "n2"], "ties are sorted by name");
     let mut columns = std::iter::successors(Some(Column::Name), |column| Some(column.next()));
     assert_eq!(columns.nth(5), Some(Column::Name));
 }
@@ -73,7 +73,7 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     }
     let render_small = |overview: &Overview| screen::render(overview, (23, 80));
     let lines = render_small(&overview);
-    assert_eq!(lines[0], "all is well: every node serves, and all data has its copies");
+    assert_eq!(lines[0], "healthy: all nodes are serving, and all data is fully replicated");
     let text = lines.join("\n");
     assert!(
         text.contains("event 2 of") && text.contains("chat:2") && text.contains("eve"),
@@ -89,7 +89,7 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     overview.nodes.extend((0..60).map(|n| node(&format!("m{n}"), 0, 0)));
     assert!(
         render_small(&overview).join("\n").contains("event 2 of"),
-        "many nodes leave room for events"
+        "many nodes leave space for events"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Reads the list of hooks, and says what is wrong with it without showing a secret.
+//! Parses the list of hooks. Errors never contain a secret.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use super::{Hook, HookList, NAME_BYTES_MAX, is_valid_name};
 use crate::config::secret::SecretString;
 use crate::config::value::{Raw, SettingValue, parse_toml_lists};
 
-/// How long a backend may take, unless its hook says otherwise.
+/// The default timeout of a hook.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
-/// The range of that time. SDKs give up a command after 5 s, unless the application tells them to wait longer.
+/// The allowed timeouts. SDKs time out a command after 5 s, unless the application configures a longer timeout.
 const TIMEOUT_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(30);
-/// Headers of each kind that a hook may name.
+/// Maximum number of headers of each kind per hook.
 const HEADERS_MAX: usize = 32;
-/// Shortest secret for signatures, as for other keys of HMAC-SHA256.
+/// Minimum length of the signing secret, as for other HMAC-SHA256 keys.
 const SECRET_BYTES_MIN: usize = 32;
-/// Everything that a hook can have.
+/// All fields of a hook.
 const FIELDS: [&str; 11] = [
     "name",
     "url",
@@ -33,7 +33,7 @@ const FIELDS: [&str; 11] = [
     "secret_file",
 ];
 
-/// The fault of a list of hooks, without anything that may be secret.
+/// A hint for a rejected list of hooks. It contains nothing that may be secret.
 pub(in crate::config) fn hint(raw: Raw<'_>) -> Option<String> {
     parse_hooks(raw).err()
 }
@@ -43,7 +43,7 @@ pub(super) fn parse_hooks(raw: Raw<'_>) -> Result<HookList, String> {
     let entries = match raw {
         Raw::Text(text) if text.trim().is_empty() => return Ok(HookList::default()),
         Raw::Text(text) => {
-            parsed = parse_toml_lists(text).ok_or("it isn't a list in TOML")?;
+            parsed = parse_toml_lists(text).ok_or("it isn't a TOML array")?;
             &parsed
         }
         Raw::Toml(Value::Array(entries)) => entries,
@@ -96,7 +96,7 @@ impl Hook {
             return Err("`timeout` must be a duration from 50ms to 30s".to_owned());
         }
         if hook.secret.is_some() && hook.secret_file.is_some() {
-            return Err("`secret` and `secret_file` exclude each other".to_owned());
+            return Err("`secret` and `secret_file` are mutually exclusive".to_owned());
         }
         hook.secret.as_ref().map_or(Ok(()), check_secret)?;
         Ok(hook)
@@ -114,18 +114,18 @@ fn parse_url(raw: Option<&str>) -> Result<String, String> {
     let url = Url::parse(raw).ok().filter(|url| {
         matches!(url.scheme(), "http" | "https") && url.has_host() && url.fragment().is_none()
     });
-    let url = url.ok_or("`url` must be an address that begins with http:// or https://")?;
+    let url = url.ok_or("`url` must be a URL that begins with http:// or https://")?;
     if !url.username().is_empty() || url.password().is_some() {
-        return Err("`url` has a password: put it into `static_headers`".to_owned());
+        return Err("`url` contains a password: put it into `static_headers`".to_owned());
     }
     Ok(url.into())
 }
 
-/// A list of names of headers, in small letters.
+/// Parses a list of header names and converts them to lowercase.
 fn parse_header_names(table: &Table, field_name: &str) -> Result<Vec<String>, String> {
     let names: Vec<String> = field(table, field_name)?.unwrap_or_default();
     if names.len() > HEADERS_MAX {
-        return Err(format!("`{field_name}` may have {HEADERS_MAX} entries"));
+        return Err(format!("`{field_name}` may have at most {HEADERS_MAX} entries"));
     }
     names.iter().map(|name| parse_header_name(field_name, name)).collect()
 }
@@ -135,7 +135,7 @@ fn parse_header_name(field: &str, name: &str) -> Result<String, String> {
     let is_token_char = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     match !name.is_empty() && name.bytes().all(is_token_char) {
         true => Ok(name),
-        false => Err(format!("`{field}` has {name:?}, which can't be the name of a header")),
+        false => Err(format!("`{field}` has {name:?}, which isn't a valid header name")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The settings that refer to hooks, and what must be true of both.
+//! Resolves and validates the references from settings to hooks.
 use super::parse::check_secret;
 use super::{Hook, HookName};
 use crate::config::Config;
@@ -13,7 +13,7 @@ impl Config {
         self.hooks.0.iter().find(|hook| hook.name == name)
     }
 
-    /// All settings that refer to a hook, by their keys.
+    /// All settings that refer to a hook, with their keys.
     fn hook_names(&self) -> Vec<(String, &HookName)> {
         let client = &self.client;
         let mut names = vec![
@@ -51,7 +51,7 @@ impl Config {
         for (key, name) in self.hook_names() {
             if name.get().is_some() && self.hook(name).is_none() {
                 problems
-                    .push(format!("`{key}` is \"{name}\", and none of the `hooks` has this name"));
+                    .push(format!("`{key}` is \"{name}\", but none of the `hooks` has this name"));
             }
         }
         for (key, name) in [
@@ -59,34 +59,35 @@ impl Config {
             ("sub_refresh_hook", &self.channels.inbox.sub_refresh_hook),
         ] {
             if name.get().is_some() {
-                problems
-                    .push(format!("`inbox.{key}` is never asked: the server subscribes each user"));
+                problems.push(format!(
+                    "`inbox.{key}` is never called: the server subscribes each user"
+                ));
             }
         }
         if let Some(hook) = self.hook(&self.client.connect_hook)
             && hook.timeout >= self.client.auth_timeout
         {
             problems.push(format!(
-                "`timeout` of the hook {:?} must be shorter than `client.auth_timeout`, after which clients without credentials are closed",
+                "`timeout` of the hook {:?} must be shorter than `client.auth_timeout`, after which unauthenticated clients are disconnected",
                 hook.name
             ));
         }
     }
 
-    /// A warning of cookies that any page could use: browsers send them along, whichever site a page is from.
+    /// Warns of cross-site WebSocket hijacking: browsers send cookies regardless of which site the page is from.
     pub(in crate::config) fn hook_warning(&self) -> Option<String> {
         let hook = self.hook(&self.client.connect_hook)?;
         let has_cookies = hook.http_headers.iter().any(|header| header == "cookie");
         let allows_all_origins = self.client.allowed_origins.iter().any(|origin| origin == "*");
         (has_cookies && allows_all_origins).then(|| {
             format!(
-                "`client.allowed_origins` has \"*\", and the hook {:?} passes cookies on: a page of any site can connect in the name of its visitors",
+                "`client.allowed_origins` has \"*\", and the hook {:?} forwards cookies: any site can connect on behalf of its visitors",
                 hook.name
             )
         })
     }
 
-    /// Reads the secrets of hooks that are in files.
+    /// Reads the hook secrets that are in files.
     pub fn read_hook_secrets(&mut self) -> Result<(), Problem> {
         for hook in &mut self.hooks.0 {
             let Some(path) = &hook.secret_file else { continue };

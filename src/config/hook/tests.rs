@@ -1,4 +1,4 @@
-//! Lists of hooks as operators write them.
+//! Tests for parsing and validating hooks.
 use crate::config::secret::MASK;
 use crate::config::{Config, OnFailure};
 
@@ -15,7 +15,7 @@ fn a_hook_is_read_and_shown_without_its_secrets() {
         "[[hooks]]\nname = \"login\"\n{URL}\nhttp_headers = [\"Cookie\"]\non_failure = \"skip\"\n\
          static_headers = {{ X-Key = \"hunter2\" }}\nsecret = \"{SECRET}\"\n[client]\nconnect_hook = \"login\""
     );
-    let config = load(&text).expect("a sound configuration");
+    let config = load(&text).expect("a valid configuration");
     let hook = config.hook(&config.client.connect_hook).expect("the hook");
     assert_eq!((&hook.http_headers[0][..], hook.on_failure), ("cookie", OnFailure::Skip));
     assert_eq!(hook.static_headers["x-key"].expose(), "hunter2");
@@ -34,7 +34,7 @@ fn errors_name_the_mistake_without_leaking_secrets() {
     for (fields, expected) in [
         (URL, "`name` must be 1 to 64 letters"),
         ("name = \"a\"", "`url` is missing"),
-        ("name = \"a\"\nurl = \"a.example.org\"", "`url` must be an address that begins with"),
+        ("name = \"a\"\nurl = \"a.example.org\"", "`url` must be a URL that begins with"),
         ("name = \"a\"\nurl = \"http://u:hunter2@a/\"", "put it into `static_headers`"),
         (&format!("name = \"a\"\n{URL}\ntimeout = \"2m\""), "from 50ms to 30s"),
         (&format!("name = \"a\"\n{URL}\nendpoint = \"hunter2\""), "it has no field `endpoint`"),
@@ -55,9 +55,9 @@ fn errors_name_the_mistake_without_leaking_secrets() {
 #[test]
 fn settings_must_refer_to_existing_hooks() {
     for (settings, expected) in [
-        ("[client]\nrpc_hook = \"b\"", "`client.rpc_hook` is \"b\", and none of the `hooks`"),
+        ("[client]\nrpc_hook = \"b\"", "`client.rpc_hook` is \"b\", but none of the `hooks`"),
         ("[namespaces.chat]\npublish_hook = \"b\"", "`namespaces.chat.publish_hook` is \"b\""),
-        ("[inbox]\nsubscribe_hook = \"a\"", "`inbox.subscribe_hook` is never asked"),
+        ("[inbox]\nsubscribe_hook = \"a\"", "`inbox.subscribe_hook` is never called"),
         ("[client]\nconnect_hook = \"a\"\nauth_timeout = \"1s\"", "`client.auth_timeout`"),
     ] {
         let error =
@@ -77,7 +77,7 @@ fn forwarding_cookies_with_all_origins_allowed_causes_a_warning() {
     assert_eq!(warnings("*", "X-Key"), Vec::<String>::new());
     let reported = warnings("*", "Cookie");
     assert!(
-        reported.len() == 1 && reported[0].contains("in the name of its visitors"),
+        reported.len() == 1 && reported[0].contains("on behalf of its visitors"),
         "{reported:?}"
     );
 }

@@ -1,5 +1,5 @@
-//! Whole files of Centrifugo as its documentation describes them: each format gives the same result, which is a
-//! sound configuration.
+//! Tests with complete Centrifugo files, as its documentation describes them. Every format gives the same valid
+//! configuration.
 mod addresses;
 mod clients;
 mod embedded;
@@ -22,7 +22,7 @@ use crate::gateway::token::Key;
 const CLUSTER_SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 
-/// A file of version 6 in JSON.
+/// A version 6 file in JSON.
 fn version_6() -> Value {
     json!({
         "http_server": {"port": 9000, "address": "127.0.0.1", "internal_port": "9001"},
@@ -64,7 +64,7 @@ fn version_6() -> Value {
     })
 }
 
-/// The same in version 5.
+/// The same settings for version 5.
 fn version_5() -> Value {
     let version_6 = version_6();
     json!({
@@ -93,20 +93,20 @@ struct Files(TempDir);
 
 impl Files {
     fn new() -> Self {
-        Self(TempDir::new().expect("a folder"))
+        Self(TempDir::new().expect("a directory"))
     }
 
     fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
         let path = self.0.path().join(name);
-        fs::write(&path, text).expect("a writable folder");
+        fs::write(&path, text).expect("a writable directory");
         path
     }
 
-    /// Imports a file without variables. What is noted on nearly every short file is left out.
+    /// Imports a file without environment variables. Drops the notes that nearly every short file causes.
     fn import(&self, name: &str, text: impl AsRef<[u8]>) -> Imported {
         let mut imported = self.import_with(&[], name, text);
         let is_boilerplate = |note: &Difference| {
-            note.reason.contains("the key isn't here") || note.names == ["the port for clients"]
+            note.reason.contains("the key is missing") || note.names == ["the port for clients"]
         };
         imported.notes.retain(|note| !is_boilerplate(note));
         imported
@@ -121,13 +121,13 @@ impl Files {
         let variables =
             variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let path = self.write(name, text);
-        import(&path, CLUSTER_SECRET, &variables.collect()).expect("a file of Centrifugo")
+        import(&path, CLUSTER_SECRET, &variables.collect()).expect("a Centrifugo file")
     }
 
     fn import_error(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         let path = self.write(name, text);
         let error = import(&path, CLUSTER_SECRET, &BTreeMap::new())
-            .expect_err("not such a file")
+            .expect_err("not a Centrifugo file")
             .to_string();
         error.replace(&path.display().to_string(), "FILE")
     }
@@ -139,7 +139,8 @@ fn import_json(file: &Value) -> (Config, Vec<Difference>) {
     (Config::from_toml(&imported.text).expect(&imported.text), imported.notes)
 }
 
-/// Whether a difference matters that is noted on a key; `None` if no such one is.
+/// Finds a note on a key by a fragment of its text, and returns whether it is breaking; `None` if there is no such
+/// note.
 fn find_note(notes: &[Difference], name: &str, expected: &str) -> Option<bool> {
     let named = |note: &&Difference| note.names.iter().any(|key| key == name);
     let found = notes.iter().filter(named).find(|note| note.reason.contains(expected));
@@ -151,7 +152,7 @@ fn without_origins(mut config: Config) -> Config {
     config
 }
 
-/// The lines that aren't comments, without the comments behind values.
+/// The lines of a file, without comment lines and trailing comments.
 fn without_comments(text: &str) -> Vec<&str> {
     let lines = text.lines().map(|line| line.split(" # ").next().unwrap_or_default());
     lines.filter(|line| !line.starts_with('#')).collect()
@@ -175,7 +176,7 @@ fn both_versions_in_all_formats_give_the_same_valid_configuration() {
             assert_eq!(without_comments(&imported.text), without_comments(&first.text), "{name}");
         }
     }
-    let config = Config::from_toml(&first.text).expect("a sound configuration");
+    let config = Config::from_toml(&first.text).expect("a valid configuration");
     assert_eq!(config.listen.to_string(), "127.0.0.1:9000");
     assert_eq!(config.admin_listen.map(|it| it.to_string()).as_deref(), Some("127.0.0.1:9001"));
     assert_eq!(config.client.allowed_origins, ["https://*.example.org"]);
@@ -199,7 +200,7 @@ fn both_versions_in_all_formats_give_the_same_valid_configuration() {
     );
 }
 
-/// YAML in blocks, with plain texts where they are allowed, as people write it.
+/// Formats block-style YAML with unquoted strings where they are allowed, as people write it by hand.
 fn as_yaml(value: &Value, depth: usize) -> String {
     let indent = "  ".repeat(depth);
     match value {
@@ -254,14 +255,14 @@ fn a_non_centrifugo_file_is_rejected_with_the_reason() {
         ("a.json", "", "it is empty"),
         ("a.yaml", "a: [1\nb: 2", "it isn't YAML: line"),
         ("a.toml", "a = = 1", "it isn't TOML: line 1, column 5"),
-        ("a.yaml", "- 1", "it has no keys with values"),
+        ("a.yaml", "- 1", "its top level isn't a table of keys"),
         ("a.json", "{\"zebra\": 1}", "it has none of Centrifugo's keys"),
         (
             "a.toml",
             "secret = \"x\"\n[token]\nhmac_secret = \"x\"",
-            "it is a configuration of Orbweb already",
+            "it is already an Orbweb configuration",
         ),
-        ("a.toml", "[namespaces.chat]\npresence = true", "it is a configuration of Orbweb already"),
+        ("a.toml", "[namespaces.chat]\npresence = true", "it is already an Orbweb configuration"),
         ("a", "\u{1}\u{2}: [", "it is neither JSON nor YAML nor TOML"),
     ] {
         let error = files.import_error(name, text);
@@ -295,14 +296,14 @@ fn an_out_of_range_number_is_clamped() {
     for (input, expected, in_range) in [
         (5000, 1000, false),
         (i64::MAX, 1000, false),
-        // The inbox of a user counts here.
+        // Orbweb's limit includes the user's inbox.
         (999, 1000, true),
         (3, 4, true),
         (i64::MIN, 2, false),
     ] {
         let (config, notes) = import_json(&json!({"client_channel_limit": input}));
         assert_eq!(config.bounds.channels_max, expected, "{input}");
-        let expected = format!("from 2 to 1000, so {expected} was taken");
+        let expected = format!("from 2 to 1000, so {expected} is used");
         let note = find_note(&notes, "client_channel_limit", &expected);
         assert_eq!(note, (!in_range).then_some(true), "{notes:?}");
     }
@@ -312,7 +313,7 @@ fn an_out_of_range_number_is_clamped() {
     assert_eq!(config.bounds.unread_max.0, 64 << 10, "{notes:?}");
     assert_eq!(config.client.expired_close_delay.as_secs(), 30, "{notes:?}");
     assert_eq!(config.client.ping_interval.as_secs(), 1, "{notes:?}");
-    assert!(find_note(&notes, "client.expired_close_delay", "so \"30s\" was taken").is_some());
+    assert!(find_note(&notes, "client.expired_close_delay", "so \"30s\" is used").is_some());
 }
 
 #[test]
@@ -321,7 +322,7 @@ fn every_token_algorithm_of_centrifugo_stays_accepted() {
         let (config, notes) = import_json(&file);
         let keys = config.token.keys.iter().map(|key| {
             let secret = key.key.as_ref().map_or("", |key| key.expose());
-            Key::parse(None, key.algorithm, secret).expect("a node takes it");
+            Key::parse(None, key.algorithm, secret).expect("a node accepts it");
             (key.algorithm.name(), secret.len())
         });
         (keys.collect::<Vec<_>>(), notes.len())
@@ -335,7 +336,7 @@ fn every_token_algorithm_of_centrifugo_stays_accepted() {
         "hmac_previous_secret_key": long,
         "hmac_previous_secret_key_valid_until": 1_700_000_000,
     }}});
-    assert_eq!(algorithms(expired), (Vec::new(), 0), "Centrifugo has stopped taking it");
+    assert_eq!(algorithms(expired), (Vec::new(), 0), "Centrifugo no longer accepts it");
 }
 
 #[test]
@@ -368,9 +369,13 @@ fn dependent_options_are_imported_only_with_their_prerequisites() {
         "join_leave": true,
         "force_recovery": true,
     });
-    assert_eq!(group(permissions), (Namespace::default(), 1), "nobody could ask for `join_leave`");
+    assert_eq!(
+        group(permissions),
+        (Namespace::default(), 1),
+        "no client could request `join_leave`"
+    );
     let (plain, notes) = group(json!({"presence": "yes", "allow_subscribe_for_client": "maybe"}));
-    assert_eq!((plain, notes), (Namespace::default(), 1), "the same reason is told once");
+    assert_eq!((plain, notes), (Namespace::default(), 1), "the same reason is reported once");
     let (plain, notes) = group(json!({"history_size": 1_000_000, "history_ttl": "1h"}));
     assert_eq!((plain.history_size, plain.recovery, notes), (100_000, false, 1));
     let (plain, notes) = group(json!({"history_size": 10}));
@@ -378,7 +383,7 @@ fn dependent_options_are_imported_only_with_their_prerequisites() {
     let on_request =
         json!({"presence": true, "join_leave": true, "allow_presence_for_client": true});
     let (plain, notes) = group(on_request);
-    assert!(plain.join_leave && notes == 1, "all are told");
+    assert!(plain.join_leave && notes == 1, "all subscribers are notified");
 }
 
 #[test]
@@ -431,7 +436,7 @@ fn the_table_of_a_consumer_becomes_the_outbox() {
         ("consumers.old", "left out", false),
         ("consumers.chat", "ALTER TABLE app.chat_outbox ADD COLUMN error text", true),
         ("consumers.chat", "notify the channel `chat_outbox`", true),
-        ("consumers.chat.postgresql.tls.cert_pem", "no certificate of their own", true),
+        ("consumers.chat.postgresql.tls.cert_pem", "no client certificate", true),
         ("consumers.more", "one table", true),
     ] {
         assert_eq!(find_note(&notes, name, expected), Some(breaking), "{name}: {notes:?}");
@@ -440,17 +445,17 @@ fn the_table_of_a_consumer_becomes_the_outbox() {
     let (config, _) =
         import_json(&json!({"client": {}, "consumers": [consumer("chat", true, direct)]}));
     let database = config.outbox.database.expect("a database");
-    assert_eq!(database.expose(), "postgres://chat@direct/chat", "it goes round the pooler");
+    assert_eq!(database.expose(), "postgres://chat@direct/chat", "it bypasses the pooler");
 }
 
 #[test]
 fn pusher_apps_are_imported() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let imported = |name: &str, text: &str| {
         let path = dir.path().join(name);
-        std::fs::write(&path, text).expect("a writable folder");
-        let result = import(&path, "", &BTreeMap::new()).expect("a sound file");
-        (result.config.expect("a sound configuration"), result.notes)
+        std::fs::write(&path, text).expect("a writable directory");
+        let result = import(&path, "", &BTreeMap::new()).expect("a valid file");
+        (result.config.expect("a valid configuration"), result.notes)
     };
     let laravel = "APP_NAME=\"My App\"\nREVERB_APP_ID=1\nREVERB_APP_KEY=k\nREVERB_APP_SECRET=s\nREVERB_SERVER_PORT=8080\nVITE_REVERB_APP_KEY=\"${REVERB_APP_KEY}\"\n";
     let (config, notes) = imported(".env", laravel);

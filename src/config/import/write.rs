@@ -1,20 +1,20 @@
-//! Writes what an import found as a file, in the order of `config show`, with a comment behind each value that had
-//! another name.
+//! Writes the imported settings as a TOML file, in the order of `config show`. Each renamed setting gets a trailing
+//! comment with its old name.
 use orbweb_import::Draft;
 use toml::Value;
 
 use crate::config::settings::{CHANNEL_SETTINGS, settings};
 use crate::config::show::TomlWriter;
 
-/// The lists whose entries are tables. They are written last, each with the fields that come first.
+/// The arrays of tables, each with the fields to write first. They go at the end of the file.
 const LISTS: [(&str, [&str; 2]); 2] = [("pusher.apps", ["id", "key"]), ("hooks", ["name", "url"])];
 
-/// The text of the new file. `from` is the name of the old one.
+/// The contents of the new file. `from` is the name of the old file.
 pub(super) fn write(draft: &Draft, from: &str) -> String {
     let mut file = TomlWriter::default();
     file.line(format_args!(
-        "# Made from {} of {} by `orbweb config import`. It holds secrets, so keep it from other users.\n\
-         # Behind a value stands where it came from, if its name has changed.\n",
+        "# Generated from {} of {} by `orbweb config import`. It contains secrets, so don't let other users read it.\n\
+         # If a setting was renamed, a trailing comment says where its value came from.\n",
         from.replace(char::is_control, " "),
         draft.server
     ));
@@ -37,7 +37,7 @@ pub(super) fn write(draft: &Draft, from: &str) -> String {
     file.text
 }
 
-/// Writes each entry of a list as a table, because most have a long line for each field.
+/// Writes each entry of a list as its own table, because most entries have long field values.
 fn write_table_array(file: &mut TomlWriter, draft: &Draft, list: &str, names: [&str; 2]) {
     let entries = draft.assignments.get(list).and_then(|assignment| assignment.value.as_array());
     for entry in entries.into_iter().flatten().filter_map(Value::as_table) {
@@ -48,7 +48,7 @@ fn write_table_array(file: &mut TomlWriter, draft: &Draft, list: &str, names: [&
     }
 }
 
-/// Writes a table of channel options. One without any is only written if its channels exist by it.
+/// Writes a table of channel options. An empty table is written only if it defines a namespace.
 fn write_channel_options(file: &mut TomlWriter, table: &str, draft: &Draft) {
     let assignment = |key| Some((key, draft.assignments.get(&format!("{table}.{key}"))?));
     let assignment: Vec<_> =

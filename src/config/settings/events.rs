@@ -1,24 +1,24 @@
-//! Keys of the events that a backend is told.
+//! Settings for webhook events.
 use super::{Setting, settings_of};
 use crate::config::Config;
 
-const NAMESPACES_ALLOWED: &str = "a list of names of namespaces, such as [\"chat\"]";
+const NAMESPACES_ALLOWED: &str = "a list of namespace names, such as [\"chat\"]";
 
-/// The keys of `[events]`.
+/// The settings in `[events]`.
 pub(super) const EVENTS: &[Setting<Config>] = &settings_of! { Config;
     events.hook:
-        "The name of the hook that [is told](hooks.md#events) when users come online or go offline, and of what the other keys name. The same on all nodes. Default: none.";
+        "The name of the hook that [receives events](hooks.md#events): users coming online or going offline, and the events that the other `[events]` settings select. Must be the same on all nodes. Default: none.";
     events.users:
-        "Whether it is told about users. The same on all nodes.";
+        "Whether the hook receives events about users. Must be the same on all nodes.";
     events.connections:
-        "Whether it is told of each connection of a user. The same on all nodes.";
+        "Whether the hook receives events for each connection of a user. Must be the same on all nodes.";
     events.namespaces:
-        "The namespaces of the channels about which it is told; \"\" stands for channels without one. The same on all nodes.",
+        "Namespaces for whose channels the hook is notified whether they have subscribers; \"\" means channels without a namespace. Must be the same on all nodes.",
         NAMESPACES_ALLOWED, |_| true;
     events.publications:
-        "The namespaces of the channels of which it is told each publication; they need `history_size` and `history_ttl`. The same on all nodes.",
+        "Namespaces for whose channels the hook receives every publication; they require `history_size` and `history_ttl`. Must be the same on all nodes.",
         NAMESPACES_ALLOWED, |_| true;
     events.members:
-        "The namespaces of the channels of which it is told each user who joins or leaves; they need `presence` and `join_leave`. The same on all nodes.",
+        "Namespaces for whose channels the hook is notified of every user who joins or leaves; they require `presence` and `join_leave`. Must be the same on all nodes.",
         NAMESPACES_ALLOWED, |_| true;
 };

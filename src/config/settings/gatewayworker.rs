@@ -1,37 +1,37 @@
-//! Keys of applications of GatewayWorker.
+//! Settings for GatewayWorker applications.
 use std::time::Duration;
 
 use super::{Setting, settings_of};
 use crate::config::Config;
 
-/// The keys of `[gatewayworker]`.
+/// The settings in `[gatewayworker]`.
 pub(super) const GATEWAYWORKER: &[Setting<Config>] = &settings_of! { Config;
     gatewayworker.listen:
-        "Address and TCP port for clients of PHP applications that are made with [GatewayWorker](from-gatewayworker.md). Default: none, and then nothing of this table is used.";
+        "Address and TCP port for clients of PHP applications built on [GatewayWorker](from-gatewayworker.md). Default: none, which disables all of `[gatewayworker]`.";
     gatewayworker.workers_listen:
-        "Address and TCP port for BusinessWorkers and GatewayClients: their `registerAddress`. By default they use [the node beside them](from-gatewayworker.md#one-address-or-one-for-each-node). They speak plain text and may do everything with all clients, so let no others reach it.";
+        "Address and TCP port for BusinessWorkers and GatewayClients: their `registerAddress`. By default they use [their local node](from-gatewayworker.md#one-address-or-one-for-each-node). Their protocol is unencrypted and gives full control over all clients, so make this address reachable only for them.";
     gatewayworker.workers_advertise:
-        "The address at which they reach this node. Ids of clients contain it. If several nodes have the same one, they are one gateway for PHP. Default: that of `gatewayworker.workers_listen`, or if that is 0.0.0.0, its port at the address that other nodes are told.",
+        "The address at which BusinessWorkers and GatewayClients reach this node. Client ids contain it. Nodes that share one address appear to PHP as one gateway. Default: `gatewayworker.workers_listen`; if that is 0.0.0.0, its port on the address advertised to other nodes.",
         "an IPv4 address with a port, such as 10.0.0.1:1236", |address| address.is_none_or(|address| !address.ip().is_unspecified());
     gatewayworker.secret:
-        "The secret key that they must know: their `secretKey`. The same on all nodes.",
-        // GatewayWorker writes it into JSON as it is.
-        "text without quotes and backslashes", |secret| secret.as_ref().is_none_or(|it| !it.expose().contains(['"', '\\']));
+        "The secret that BusinessWorkers and GatewayClients must present: their `secretKey`. Must be the same on all nodes.",
+        // GatewayWorker inserts the secret into JSON without escaping it.
+        "a string without quotes or backslashes", |secret| secret.as_ref().is_none_or(|it| !it.expose().contains(['"', '\\']));
     gatewayworker.registers:
-        "Registers in PHP at which this node announces itself as a gateway, so that their workers serve its clients, too. Only [while you move](from-gatewayworker.md#one-machine-at-a-time).",
+        "PHP Register processes with which this node registers as a gateway, so that their workers also serve its clients. Only needed [during a migration](from-gatewayworker.md#one-machine-at-a-time).",
         "a list of IP addresses with ports, such as 10.0.0.9:1236", |_| true;
     gatewayworker.connect_hook:
-        "The [hook](hooks.md) that is asked before a client's handshake is answered: [what `onWebSocketConnect` in `start_gateway.php` did](from-gatewayworker.md#who-may-connect).";
+        "The [hook](hooks.md) that the node calls before it answers a client's handshake. It [replaces `onWebSocketConnect` in `start_gateway.php`](from-gatewayworker.md#who-may-connect).";
     gatewayworker.binary:
-        "Whether clients get messages in binary frames, as with `websocketType` set to `BINARY_TYPE_ARRAYBUFFER`.";
+        "Whether clients receive messages in binary frames, as with `websocketType` set to `BINARY_TYPE_ARRAYBUFFER`.";
     gatewayworker.ping_interval:
-        "The `pingInterval` of GatewayWorker: clients that have sent nothing for so long are pinged. 0s = never.",
+        "GatewayWorker's `pingInterval`: the node pings clients that have sent nothing for this long. 0s = never.",
         "a duration of at least 1s, or 0s", |interval| interval.is_zero() || *interval >= Duration::from_secs(1);
     gatewayworker.ping_message:
-        "The `pingData` of GatewayWorker: the message that pings a client. With \"\", silent clients get none and can still be closed.";
+        "GatewayWorker's `pingData`: the message sent as a ping. With \"\", idle clients receive no ping, but can still be disconnected.";
     gatewayworker.pings_unanswered_max:
-        "The `pingNotResponseLimit` of GatewayWorker: a client that has sent nothing for about this number of intervals, and one more, is closed. 0 = never.";
+        "GatewayWorker's `pingNotResponseLimit`: the node disconnects a client that has sent nothing for about this number of intervals plus one. 0 = never.";
     gatewayworker.namespace:
-        "Joins these clients with all others: a group is the channel of that name in this namespace, and a client with a uid has that user's inbox. [Rooms for both](from-gatewayworker.md#old-and-new-clients-in-one-room) has the details. The same on all nodes. Default: none, and then they see nothing of each other.",
+        "Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this namespace, and a client with a uid has that user's inbox. See [shared rooms](from-gatewayworker.md#old-and-new-clients-in-one-room) for details. Must be the same on all nodes. Default: none, and the two kinds of clients are isolated from each other.",
         "the name of a namespace, such as chat", |name| name.as_ref().is_none_or(|name| !name.is_empty());
 };

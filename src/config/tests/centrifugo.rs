@@ -1,4 +1,4 @@
-//! Names of Centrifugo in our own configuration: they are understood where they mean the same.
+//! Tests for Centrifugo's names in an Orbweb configuration: they are accepted where the meaning is the same.
 use super::*;
 use crate::config::permissions::Grantees;
 
@@ -52,9 +52,9 @@ fn options_with_a_different_meaning_are_rejected() {
 fn ineffective_permissions_cause_warnings() {
     let warnings = |text: &str| file(&format!("[channels]\n{text}")).config().warnings();
     let alone = warnings("allow_publish_for_anonymous = true");
-    assert!(alone.iter().any(|warning| warning.contains("does nothing alone")), "{alone:?}");
+    assert!(alone.iter().any(|warning| warning.contains("has no effect on its own")), "{alone:?}");
     let twice = warnings("allow_subscribe = true\nallow_subscribe_for_client = true");
-    assert!(twice.iter().any(|warning| warning.contains("gives more")), "{twice:?}");
+    assert!(twice.iter().any(|warning| warning.contains("grants more")), "{twice:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Environment variables.
+//! Tests for environment variables.
 use super::*;
 
 #[test]
@@ -38,8 +38,8 @@ fn a_variable_that_matches_two_namespaces_is_an_error() {
     let both = file("[namespaces.a-b]").flag("namespaces.a_b.presence", "true");
     assert_eq!(
         both.env("ORBWEB_NAMESPACES_A_B_RECOVERY", "true").error(),
-        "the variable ORBWEB_NAMESPACES_A_B_RECOVERY fits `namespaces.a-b.recovery` and \
-         `namespaces.a_b.recovery`: set the one that you mean in the file, or by --set"
+        "the variable ORBWEB_NAMESPACES_A_B_RECOVERY matches `namespaces.a-b.recovery` and \
+         `namespaces.a_b.recovery`: set the one that you mean in the file, or with --set"
     );
 }
 

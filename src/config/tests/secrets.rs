@@ -1,4 +1,4 @@
-//! Secrets in files, and those that aren't secret.
+//! Tests for secret files and insecure secrets.
 use super::*;
 
 const KEY: &str = "0123456789abcdef";
@@ -7,11 +7,11 @@ fn path_of(sources: &Sources) -> String {
     sources.path().to_str().expect("UTF-8").to_owned()
 }
 
-/// The error for a file with this text, without its path.
+/// The error for a secret file with these contents, with its path replaced by `FILE`.
 fn error_of(key: &str, text: &str) -> String {
     let secret = file(text);
     let config = flag(key, &path_of(&secret)).config();
-    let error = config.read_secrets().expect_err("an unfit file").to_string();
+    let error = config.read_secrets().expect_err("an unusable file").to_string();
     error.replace(&path_of(&secret), "FILE")
 }
 
@@ -39,7 +39,7 @@ fn token_and_api_keys_are_read_from_files() {
         .flag("token.hmac_secret_file", &path_of(&token));
     let config = sources.config();
     assert_eq!(config.warnings(), [""; 0], "clients can connect");
-    let config = config.read_secrets().expect("sound files");
+    let config = config.read_secrets().expect("valid files");
     let token = config.token.hmac_secret.as_ref().expect("was read");
     assert_eq!(token.expose(), "0123456789abcdef0123456789abcdef");
     let keys: Vec<&str> = config.api.keys.secrets().map(SecretString::expose).collect();
@@ -50,10 +50,10 @@ fn token_and_api_keys_are_read_from_files() {
 fn unusable_files_are_reported_with_key_and_reason() {
     for (key, text, expected) in [
         ("secret_file", "\n", "the file is empty"),
-        ("secret_file", "c2hvcnQ=", "the secret has 5 bytes, at least 16 are needed; make one"),
-        ("token.hmac_secret_file", "short", "it must hold text of at least 32 bytes"),
+        ("secret_file", "c2hvcnQ=", "the secret has 5 bytes, at least 16 are needed; generate one"),
+        ("token.hmac_secret_file", "short", "it must contain a string of at least 32 bytes"),
         ("token.hmac_secret_file", "one\rother", "it has several lines"),
-        ("api.keys_file", "# none\n", "it holds no key"),
+        ("api.keys_file", "# none\n", "it contains no key"),
         ("api.keys_file", "0123456789abcdef\n\na,b", "line 3 must be a key of at least 16"),
         ("api.keys_file", "0123456789abcdef new", "line 1 must be a key of at least 16"),
     ] {
@@ -66,7 +66,7 @@ fn unusable_files_are_reported_with_key_and_reason() {
 #[test]
 fn all_invalid_secrets_are_reported_at_once() {
     let config = flag("secret", "password").flag("api.keys_file", "/nonexistent/keys").config();
-    let error = config.read_secrets().expect_err("unfit").to_string();
+    let error = config.read_secrets().expect_err("invalid secrets").to_string();
     let [secret, keys] = error.lines().collect::<Vec<_>>()[..] else { panic!("{error}") };
     assert!(secret.starts_with("`secret`: the secret has 6 bytes"), "{secret}");
     let prefix = "cannot use /nonexistent/keys, which `api.keys_file` names: No such file";
@@ -91,10 +91,10 @@ fn named_keys_can_be_combined_with_a_key_file() {
         let key = format!("{{ name = \"shop\", rights = [\"publish\"], secret = \"{secret}\" }}");
         file(&format!("[api]\nkeys = [{key}]\nkeys_file = \"{}\"", path_of(&others)))
     };
-    let config = named(KEY).config().read_secrets().expect("sound files");
+    let config = named(KEY).config().read_secrets().expect("valid files");
     let secrets: Vec<&str> = config.api.keys.secrets().map(SecretString::expose).collect();
     assert_eq!(secrets, ["fedcba9876543210", KEY]);
-    let error = named("fedcba9876543210").config().read_secrets().expect_err("there twice");
-    assert!(error.to_string().contains("the secret of the key `shop` is there twice"), "{error}");
+    let error = named("fedcba9876543210").config().read_secrets().expect_err("a duplicate");
+    assert!(error.to_string().contains("the secret of the key `shop` is a duplicate"), "{error}");
     assert!(named("short").error().starts_with("`api.keys` is ********"));
 }

@@ -1,32 +1,33 @@
-//! The largest and busiest channels of a node, for people who look at the cluster. A node counts and searches only
-//! while somebody looks.
+//! Channel statistics for operators: a node's largest and busiest channels. A node collects them only while they are
+//! being requested.
 use std::collections::BTreeMap;
 
 use crate::protocol::channel::Channel;
 use crate::protocol::peer::{Operation, OperationBody, PeerFrame, Query};
 
-/// Channels in each list: more than people read, so that sums over nodes miss none that belongs to the top.
+/// The length of each top list. It is longer than what is displayed, so that sums over nodes miss no top channel.
 pub const TOP_CHANNELS_MAX: usize = 100;
-/// Channels that a tally tells apart. A channel with more than one in so many publications is always among them.
+/// The maximum number of channels that a `PublicationCounter` tracks. A channel with more than one in this many publications is
+/// always among them.
 pub const COUNTED_CHANNELS_MAX: usize = 4_096;
-/// Slots and channels that a survey looks at before other work has its turn: less than a millisecond.
+/// How many slots and channels are scanned before yielding to other work: less than a millisecond's worth.
 pub(super) const STATS_BATCH_SIZE: usize = 2_000;
 
 /// The largest channels.
 #[derive(Clone, Debug, Default)]
 pub struct ChannelStats {
-    /// By subscribers at this node.
+    /// By the number of local subscribers.
     pub by_subscribers: TopChannels,
-    /// By bytes of their history, of the slots that this node owns; beside it the number of publications.
+    /// By history size in bytes, for the slots that this node owns. The secondary value is the number of publications.
     pub by_history_bytes: TopChannels,
 }
 
-/// The greatest of many channels.
+/// The top [`TOP_CHANNELS_MAX`] channels by size.
 #[derive(Clone, Debug, Default)]
 pub struct TopChannels(BTreeMap<(u64, Channel), u64>);
 
 impl TopChannels {
-    /// Notes a channel by its size, with another figure beside it.
+    /// Records a channel with its size and a secondary value.
     pub fn record(&mut self, size: u64, channel: &Channel, secondary: u64) {
         let smallest = self.0.first_key_value().map_or(0, |((size, _), _)| *size);
         if size == 0 || (self.0.len() >= TOP_CHANNELS_MAX && size <= smallest) {
@@ -38,19 +39,19 @@ impl TopChannels {
         }
     }
 
-    /// The channels, the greatest first: size, name, and the figure beside it.
+    /// Iterates over size, name and secondary value, largest first.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Channel, u64)> {
         self.0.iter().rev().map(|((size, channel), secondary)| (*size, channel, *secondary))
     }
 }
 
-/// Counts publications by channel in bounded memory. When it is full, a further channel takes one from each count, so
-/// the busy ones stay.
+/// Counts publications per channel in bounded memory (the Misra-Gries algorithm). When the table is full, a new channel
+/// decrements every count, so only the busy channels remain.
 #[derive(Clone, Debug, Default)]
 pub struct PublicationCounter(BTreeMap<Channel, u64>);
 
 impl PublicationCounter {
-    /// Counts a frame if it brings a publication to its owner.
+    /// Counts a frame if it carries a publication to its owner.
     pub(super) fn record(&mut self, frame: &PeerFrame) {
         let channel = match frame {
             PeerFrame::Operation(Operation {
@@ -78,7 +79,7 @@ impl PublicationCounter {
         }
     }
 
-    /// The busiest channels by their publications.
+    /// The channels with the most publications.
     pub fn top(&self) -> TopChannels {
         let mut top = TopChannels::default();
         self.0.iter().for_each(|(channel, count)| top.record(*count, channel, 0));
@@ -91,14 +92,14 @@ mod tests {
     use super::*;
 
     fn channel(number: u64) -> Channel {
-        Channel::parse(&format!("c{number}")).expect("a name")
+        Channel::parse(&format!("c{number}")).expect("a valid name")
     }
 
     #[test]
     fn only_the_largest_channels_are_kept_in_descending_order() {
         let mut top = TopChannels::default();
         for size in 0..1000 {
-            // All sizes in an order that isn't theirs.
+            // All sizes, shuffled.
             let size = size * 7 % 1000;
             top.record(size, &channel(size), size + 1);
         }
@@ -116,12 +117,12 @@ mod tests {
         for number in 0..40_000 {
             counter.count(&channel(number));
             if number % 10 == 0 {
-                counter.count(&Channel::parse("busy").expect("a name"));
+                counter.count(&Channel::parse("busy").expect("a valid name"));
             }
         }
         assert!(counter.0.len() <= COUNTED_CHANNELS_MAX);
         let top = counter.top();
-        let (count, name, _) = top.iter().next().expect("one");
+        let (count, name, _) = top.iter().next().expect("at least one channel");
         assert!(name.as_str() == "busy" && (3_900..=4_000).contains(&count), "{name} {count}");
     }
 }

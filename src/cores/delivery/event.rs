@@ -1,4 +1,4 @@
-//! Events, which go into the cores, and actions, which come out.
+//! The state machine's input events and output actions.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -26,156 +26,157 @@ use crate::protocol::peer::{
 use crate::protocol::user::TokenRevocation;
 use crate::protocol::value::{ValueReply, ValueResponse};
 
-/// A shard of the gateway; the API has one of its own.
+/// Identifies a gateway shard. The server API has a shard id of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ShardId(pub u16);
 
-/// The address of a reply: a shard, and a number that the shard chose.
+/// Identifies a request, so that its reply can be routed back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId {
-    /// The shard that asks.
+    /// The requesting shard.
     pub shard: ShardId,
-    /// The shard's own number for it.
+    /// A number that the shard assigned to the request.
     pub number: u64,
 }
 
-/// Names something that a node asks of this one and its shards: that node, and its own number for it.
+/// Identifies a node's request to this node and its shards: the requesting node, and the number that it assigned.
 pub type RemoteRequestId = (Incarnation, u64);
 
-/// Something that happens to a node.
+/// An input to the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// A client or the API wants something.
+    /// A request from a client or the server API.
     Request(Request),
-    /// Nothing has happened, and the cores have more to do: see `StateMachine::is_searching`.
+    /// Advances a channel search that is in progress; see `StateMachine::is_searching`.
     ContinueSearch,
-    /// Frames from a peer's cores, in the order of one lane of one link.
+    /// Frames from a peer's state machine, in the order of one lane of one link.
     Frames {
-        /// The peer, as its certificate proves.
+        /// The peer, authenticated by its certificate.
         from: Incarnation,
-        /// In order.
+        /// The frames, in order.
         frames: Vec<PeerFrame>,
     },
-    /// Frames can be sent to a node from now on, directly or by relay.
+    /// The node has become reachable, directly or through a relay.
     LinkUp(Incarnation),
-    /// The link to this node has ended: frames to and from it were lost, and more may be.
+    /// The link to the node has closed. Frames to and from it were lost, and more may be.
     LinkDown(Incarnation),
     /// Membership changed.
     ClusterState(Arc<ClusterState>),
-    /// Nodes with little or no room for more that they would have to keep. All others have enough.
+    /// The nodes that have little or no headroom for more data. All other nodes have enough.
     Headroom(BTreeMap<Incarnation, Headroom>),
-    /// The operator's backend has confirmed a batch of events; see [`Action::DispatchWebhooks`].
+    /// The backend has acknowledged a batch of webhook events; see [`Action::DispatchWebhooks`].
     WebhooksAcked {
         /// The slot of the batch.
         slot: Slot,
-        /// Its number.
+        /// The batch number.
         number: u64,
     },
-    /// The disk has this batch of the journal and all before it. Needed only for an awaited
+    /// This journal batch and all earlier ones are on disk. Needed only for an awaited
     /// [`Batch`](crate::ownership::journal::Batch).
     JournalSynced(u64),
-    /// This node is to leave: hand over what it owns.
+    /// This node is leaving the cluster and must hand over its slots.
     Leave,
-    /// An operator gives up the values that only missing nodes have. The slots go on with what is here.
+    /// An operator abandons the values that only missing nodes have. The slots resume with the data that is available.
     AbandonValues,
-    /// Time has passed; due work is done. Comes every [`TICK_MS`].
+    /// A timer tick, which runs the work that is due. Sent every [`TICK_MS`].
     Tick,
 }
 
-/// How often the cores are told that time has passed, in milliseconds.
+/// The tick interval, in milliseconds.
 pub const TICK_MS: u64 = 50;
 
-/// Something that a client or the API wants of a channel.
+/// A request from a client or the server API about a channel.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The address of the reply.
+    /// Where to send the reply.
     pub id: RequestId,
-    /// The channel, checked by the gateway against its configuration and the client's rights.
+    /// The channel. The gateway has checked it against its configuration and the client's permissions.
     pub channel: Channel,
-    /// The channel's configuration here.
+    /// The channel's options on this node.
     pub options: ChannelOptions,
-    /// The request itself.
+    /// What is requested.
     pub kind: RequestKind,
 }
 
-/// A request about a channel. Each is answered once, except `Unsubscribe` and `Echo`.
+/// The kinds of requests. Each gets exactly one reply, except `RequestKind::Unsubscribe`, `RequestKind::ControlDone` and `RequestKind::Echo`.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
-    /// Deliver the channel to `client`. Answered by [`Reply::Subscribed`].
+    /// Subscribes `client` to the channel. The reply is [`Reply::Subscribed`].
     Subscribe {
         /// The connection. It has at most one subscription to a channel.
         client: ClientId,
-        /// Given if the owner is to show the client in presence or announce it.
+        /// Set if the owner must list the client in presence or announce it.
         info: Option<ClientInfo>,
-        /// How much the client has seen: it gets what it missed.
+        /// The position from which to recover missed publications.
         recover: Recover,
     },
-    /// Stop delivering. Also cancels a subscribe that hasn't been answered.
+    /// Unsubscribes `client`. Also cancels a pending subscribe.
     Unsubscribe {
         /// The connection.
         client: ClientId,
     },
-    /// Publish, or change the record of the user whose inbox the channel is, or remove the channel's history, or change
-    /// values. Answered by [`Reply::Published`], [`Reply::Changed`] or [`Reply::Values`].
+    /// A write: publishes, changes the record of the inbox's user, removes the channel's history, or changes values.
+    /// The reply is [`Reply::Published`], [`Reply::Changed`] or [`Reply::Values`].
     Operation(OperationBody),
-    /// Ask the owner something that changes nothing. Answered by [`Reply::Read`] or [`Reply::Value`].
+    /// A read-only query to the owner. The reply is [`Reply::Read`] or [`Reply::Value`].
     Read(Query),
-    /// Publish to a channel without history. Answered by [`Reply::Published`] when the owner has taken the
-    /// publication. Later publications, at any node, then come behind it.
+    /// Publishes to a channel without history. The reply, [`Reply::Published`], comes once the owner has accepted the
+    /// publication. Later publications, from any node, are ordered after it.
     Fanout(Arc<Message>),
-    /// The API asks this about an inbox, after it has subscribed the user to this channel or unsubscribed the
-    /// user. Answered by [`Reply::Applied`] when the user's connections have followed.
+    /// Waits until a subscription change is applied. The server API sends this for an inbox after it has subscribed the
+    /// user to the given channel or unsubscribed the user. The reply, [`Reply::Applied`], comes once all the user's
+    /// connections have applied the change.
     AwaitApplied(Channel),
-    /// The API wants something done at connections, or asks about them; the request's channel doesn't matter.
-    /// Answered by [`Reply::Control`].
+    /// A control command of the server API, which acts on connections or queries them. The request's channel is
+    /// ignored. The reply is [`Reply::Control`].
     Control(Arc<ControlCommand>),
-    /// A shard has carried out a [`DeliveryBody::Control`]. Not answered.
+    /// A shard has executed a [`DeliveryBody::Control`]. Gets no reply.
     ControlDone {
-        /// The value that the order carried.
+        /// The id that came with the command.
         remote_id: RemoteRequestId,
-        /// A description of each connection that it concerned; see [`ControlResult::Connections`].
+        /// A description of each matching connection; see [`ControlResult::Connections`].
         connections: Vec<Bytes>,
     },
-    /// A shard has done all that it was told before [`Action::Echo`]. Not answered.
+    /// A shard has processed all messages that preceded an [`Action::Echo`]. Gets no reply.
     Echo {
-        /// The value that [`Action::Echo`] carried.
+        /// The id that came with the [`Action::Echo`].
         remote_id: RemoteRequestId,
     },
 }
 
-/// The answer to a request.
+/// The reply to a request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// The subscription has begun.
+    /// The subscription is active.
     Subscribed(Subscribed),
-    /// Published; with its position if the channel has a stream.
+    /// The publication was accepted.
     Published {
-        /// Its position.
+        /// Its position, if the channel has a stream.
         position: Option<Position>,
-        /// Nodes that hold it; 0 if it isn't kept.
+        /// The number of nodes that store it; 0 if it isn't stored.
         copies: u8,
     },
-    /// The owner's answer to a question.
+    /// The owner's response to a query.
     Read(Shared<Response>),
     /// A user's record was changed, or a history was removed.
     Changed {
-        /// Nodes that hold the change.
+        /// The number of nodes that store the change.
         copies: u8,
     },
-    /// The owner's reply to a change of values.
+    /// The owner's reply to a write of values.
     Values(ValueReply),
-    /// The owner's answer to a question about values.
+    /// The owner's response to a query about values.
     Value(ValueResponse),
-    /// A user's connections follow its record.
+    /// The user's connections have applied the user's record.
     Applied,
-    /// An order was carried out.
+    /// A control command was executed.
     Control {
-        /// The findings of each node.
+        /// The result from each node.
         results: Vec<(Incarnation, ControlResult)>,
-        /// If all nodes were asked something, the names of those that didn't answer.
+        /// For a query to all nodes: the names of those that didn't respond.
         unresponsive: Vec<String>,
     },
-    /// The request failed. If the code is temporary, it may have been done all the same.
+    /// The request failed. If the code is temporary, the request may still have taken effect.
     Failed(ErrorCode),
 }
 
@@ -191,7 +192,7 @@ impl From<Response> for Reply {
     }
 }
 
-/// Something for all subscribers of a channel on this node.
+/// A message for all subscribers of a channel on this node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Delivery {
     /// The channel.
@@ -209,36 +210,35 @@ pub enum DeliveryBody {
         message: Arc<Message>,
         /// Its position; `None` for ephemeral channels.
         position: Option<Position>,
-        /// Set if the publication is the first of another epoch: the position that all subscribers here hold.
-        /// Each client must learn the new epoch before this publication or with it, in the way that its SDK
-        /// understands.
+        /// Set if the publication is the first of a new epoch: the previous position of all local subscribers. Each
+        /// client must learn the new epoch before or with this publication, in a way that its SDK supports.
         new_epoch_after: Option<Position>,
-        /// Whether to tell the epoch to clients that learn it from publications, even without
-        /// `new_epoch_after`.
+        /// Whether to include the epoch for clients that learn it from publications, even without `new_epoch_after`.
         include_epoch: bool,
     },
-    /// All subscribers here have reached this position without a delivery: what lies between came to them
-    /// under other names. Clients that learn epochs from publications learn this one with the next
-    /// publication. Clients that learn epochs by subscribing again are asked to do so.
+    /// All local subscribers have advanced to this position without a delivery: they already received the publications
+    /// in between at other positions. Clients that learn epochs from publications get this epoch with the next
+    /// publication. Clients that learn epochs by resubscribing are asked to resubscribe.
     PositionAdvanced(Position),
     /// A client subscribed.
     Join(ClientInfo),
-    /// A client is gone.
+    /// A client unsubscribed or disconnected.
     Leave(ClientInfo),
-    /// The channels to which the inbox's user is subscribed now.
+    /// The channels to which the inbox's user is currently subscribed.
     Subscriptions(Vec<Channel>),
-    /// The tokens that connections of the inbox's user may not have.
+    /// The revoked tokens of the inbox's user.
     Revoked(Vec<TokenRevocation>),
-    /// An order for connections of the inbox's user, to be answered by [`RequestKind::ControlDone`], also if there are none.
+    /// A control command for the connections of the inbox's user. The shard must respond with [`RequestKind::ControlDone`], even if
+    /// no connection matches.
     Control {
-        /// Comes back in the answer.
+        /// The id to return in the response.
         remote_id: RemoteRequestId,
-        /// Which connections.
+        /// Selects the connections.
         selection: ConnectionSelector,
-        /// The act to carry out.
+        /// The action to execute on each.
         action: ConnectionAction,
     },
-    /// The stream can't be continued here: all subscribers must subscribe again and recover.
+    /// The stream can't be continued on this node. All subscribers must resubscribe and recover.
     StreamLost,
 }
 
@@ -250,72 +250,72 @@ impl DeliveryBody {
     }
 }
 
-/// Something that the cores want done. Actions are carried out in order.
+/// An output of the state machine. The caller executes actions in order.
 #[derive(Debug)]
 pub enum Action {
-    /// Send a frame to other nodes. It is lost if there is no link or its backlog is
-    /// full: the cores notice it by their own numbers.
+    /// Send a frame to other nodes. The frame is dropped if there is no link or its backlog is full. The state machines
+    /// detect the loss by their sequence numbers.
     Send(OutgoingFrame),
-    /// Answer a request.
+    /// Reply to a request.
     Reply {
         /// The request.
         to: RequestId,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
-    /// Hand something to the subscribers on these shards.
+    /// Deliver to the subscribers on these shards.
     Deliver {
         /// The shards that have subscribers.
         shards: SmallVec<[ShardId; 4]>,
         /// The delivery.
         delivery: Arc<Delivery>,
     },
-    /// Ask a shard for an [`RequestKind::Echo`]. The shard sends the echo after all requests that earlier deliveries
-    /// caused.
+    /// A barrier: request an [`RequestKind::Echo`] from a shard. The shard sends the echo after all requests that earlier
+    /// deliveries caused.
     Echo {
         /// The shard.
         shard: ShardId,
-        /// The inbox whose subscribers were told something.
+        /// The inbox of the earlier deliveries.
         inbox: Channel,
-        /// Comes back in the echo.
+        /// The id to return in the echo.
         remote_id: RemoteRequestId,
     },
-    /// Tell the operator's backend these events. Answer with [`Event::WebhooksAcked`] once it has confirmed them all. They come
-    /// again after [`REDELIVERY_MS`], with another number, which then counts.
+    /// Send these webhook events to the backend, and report [`Event::WebhooksAcked`] once it has acknowledged all of them.
+    /// Otherwise they are dispatched again after [`REDELIVERY_MS`], under a new batch number that replaces the old one.
     DispatchWebhooks(EventBatch),
-    /// Take a batch of the journal and write it now: something waits for it.
+    /// Take a journal batch and write it immediately: something is waiting for it.
     SyncJournal,
-    /// This node owns nothing more and nobody needs it: it may exit.
+    /// This node owns no slots and no other node needs it, so it may exit.
     Drained,
-    /// This node has a copy of all that it will own: it may become `up`.
+    /// This node has a replica of every slot that it will own, so it may become `up`.
     CaughtUp,
 }
 
-/// The cores' report on themselves, for status and metrics.
+/// A snapshot of the state machine's statistics, for status reports and metrics.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct StateMachineStatus {
-    /// The hash of the view to which all this belongs.
+    /// The hash of the view that this status refers to.
     pub view_hash: u64,
-    /// Slots owned now.
+    /// The number of owned slots.
     pub slots_owned: u32,
     /// The owned slots, in order.
     pub owned_ranges: Arc<[SlotRange]>,
-    /// Slots being claimed now.
+    /// The number of slots being claimed.
     pub slots_claiming: u32,
-    /// Streams held here, as owner or not.
+    /// The number of streams stored on this node, as owner or not.
     pub streams: u64,
-    /// Requests of this node's clients that wait for an answer.
+    /// The number of pending requests from local clients.
     pub pending: u64,
-    /// Frames that wait for a claim to end.
+    /// The number of frames parked until a claim finishes.
     pub parked: u64,
-    /// Channels with subscribers here.
+    /// The number of channels with local subscribers.
     pub channels: u64,
-    /// How well others hold the owned slots.
+    /// How well the owned slots are replicated.
     pub replication: ReplicationReport,
-    /// The slots whose latest values are with missing nodes.
+    /// The slots whose latest values are on missing nodes.
     pub missing_values: MissingValues,
-    /// The memory of the data held here, by its kinds.
+    /// The memory used by stored data, by kind.
     pub stored_bytes: MemoryBreakdown,
-    /// Counters since the start.
+    /// Counters since the node started.
     pub counters: SlotCounters,
 }

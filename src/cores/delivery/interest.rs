@@ -1,5 +1,5 @@
-//! The channels that this node's clients want, with their subscribers and how far each stream was delivered.
-//! The router keeps this and tells owners of it.
+//! This node's interest: the channels that local clients subscribe to, with their subscribers and how far each stream
+//! has been delivered. The router maintains it and reports it to the owners.
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -15,7 +15,7 @@ use crate::protocol::message::ClientInfo;
 use crate::protocol::peer::{ChannelInterest, ChannelSummary};
 use crate::small_map::SmallMap;
 
-/// Channels in an answer to the API.
+/// The maximum number of channels in a search result for the server API.
 pub const SEARCH_RESULTS_MAX: usize = 10_000;
 
 /// Shards with subscribers.
@@ -26,42 +26,42 @@ pub type Shards = SmallVec<[ShardId; 4]>;
 pub struct Subscriber {
     /// The shard of its connection.
     pub shard: ShardId,
-    /// The information that presence shows.
+    /// The client's presence information.
     pub info: Option<Box<ClientInfo>>,
 }
 
-/// A client whose subscription the owner hasn't answered.
+/// A client whose subscription the owner hasn't confirmed yet.
 #[derive(Clone, Debug)]
 pub struct PendingSubscriber {
-    /// The number of the question.
+    /// The number of the query to the owner.
     pub query_id: u64,
-    /// The request that waits for the answer.
+    /// The request that waits for the response.
     pub request: RequestId,
-    /// The information that presence is to show.
+    /// The client's presence information.
     pub info: Option<Box<ClientInfo>>,
 }
 
-/// One channel that local clients want.
+/// The local interest in one channel.
 #[derive(Debug, Default)]
 pub struct Interest {
-    /// The channel's configuration.
+    /// The channel's options.
     pub options: ChannelOptions,
-    /// The clients that get its deliveries.
+    /// The clients that receive its deliveries.
     pub subscribers: SmallMap<ClientId, Subscriber>,
-    /// Clients whose subscriptions the owner hasn't answered.
+    /// The clients whose subscriptions the owner hasn't confirmed yet.
     pub pending: SmallMap<ClientId, PendingSubscriber>,
-    /// How far the stream was delivered; `None` for ephemeral channels and before the first answer.
+    /// How far the stream has been delivered; `None` for ephemeral channels and before the owner's first response.
     pub position: Option<Position>,
-    /// Of an ephemeral channel: the last publication with an idempotency key. After the death of an owner, the next one
-    /// may send it again.
+    /// For an ephemeral channel: the position of the last publication with an idempotency key. After an owner fails,
+    /// its successor may resend that publication.
     pub last_keyed_position: Option<Box<Position>>,
     /// Whether clients that learn epochs from publications may not know the position's epoch.
     pub epoch_unannounced: bool,
-    /// The question that asks for missing publications, while it waits for its answer.
+    /// The pending query for missed publications, if any.
     pub catch_up_query: Option<u64>,
-    /// Of an inbox or a status channel: the fingerprint of what local subscribers were told of its user.
+    /// For an inbox or a status channel: the fingerprint of the user state that local subscribers last received.
     pub user_digest: Option<u64>,
-    /// The question that asks for `user`, while it waits for its answer.
+    /// The pending query for the user state, if any.
     pub user_query: Option<u64>,
     shards: SmallVec<[(ShardId, u32); 2]>,
 }
@@ -93,13 +93,13 @@ impl Interest {
         self.shards.iter().map(|(shard, _)| *shard).collect()
     }
 
-    /// Whether no client here wants the channel any more.
+    /// Whether the channel has neither active nor pending local subscribers.
     pub fn is_empty(&self) -> bool {
         self.subscribers.is_empty() && self.pending.is_empty()
     }
 
-    /// The clients that presence shows, also those whose subscription the owner hasn't answered yet. Their
-    /// questions reach the owner before this interest does, and it must not drop them again.
+    /// The clients in presence, including pending subscribers. Their queries reach the owner before this interest does,
+    /// and the owner must not remove them again.
     fn presence(&self) -> BTreeMap<ClientId, &ClientInfo> {
         let active = self.subscribers.iter().filter_map(|(c, s)| Some((*c, s.info.as_deref()?)));
         let pending = self.pending.iter().filter_map(|(c, p)| Some((*c, p.info.as_deref()?)));
@@ -111,7 +111,7 @@ impl Interest {
     }
 }
 
-/// All channels that local clients want, by slot.
+/// The local interest in all channels, by slot.
 #[derive(Debug, Default)]
 pub struct Interests {
     slots: BTreeMap<Slot, SmallMap<Channel, Box<Interest>>>,
@@ -119,17 +119,17 @@ pub struct Interests {
 }
 
 impl Interests {
-    /// A channel's interest, if there is any.
+    /// Returns a channel's interest, if any.
     pub fn get(&self, slot: Slot, channel: &Channel) -> Option<&Interest> {
         self.slots.get(&slot)?.get(channel).map(Box::as_ref)
     }
 
-    /// A channel's interest, to change it.
+    /// Returns a channel's interest mutably, if any.
     pub fn get_mut(&mut self, slot: Slot, channel: &Channel) -> Option<&mut Interest> {
         self.slots.get_mut(&slot)?.get_mut(channel).map(Box::as_mut)
     }
 
-    /// A channel's interest, made if there is none.
+    /// Returns a channel's interest, creating it if needed.
     pub fn entry(&mut self, slot: Slot, channel: &Channel) -> &mut Interest {
         let slot = self.slots.entry(slot).or_default();
         if !slot.contains_key(channel) {
@@ -138,7 +138,7 @@ impl Interests {
         slot.get_or_default(channel.clone())
     }
 
-    /// Forgets a channel, and returns its interest.
+    /// Removes a channel and returns its interest.
     pub fn remove(&mut self, slot: Slot, channel: &Channel) -> Option<Box<Interest>> {
         let channels = self.slots.get_mut(&slot)?;
         let interest = channels.remove(channel);
@@ -154,7 +154,7 @@ impl Interests {
         self.channels
     }
 
-    /// All channels, or those behind one of them.
+    /// Iterates over the channels after `last`, or over all channels.
     pub fn iter_after(
         &self,
         last: Option<&(Slot, Channel)>,
@@ -171,8 +171,8 @@ impl Interests {
         same_slot.into_iter().flatten().chain(later_slots)
     }
 
-    /// Adds the channels of a slot with subscribers here, apart from those that are of one user. Returns how many it has
-    /// looked at.
+    /// Records the subscriber counts of a slot's channels, except inboxes and status channels. Returns the number of
+    /// channels scanned.
     pub fn collect_stats(&self, slot: Slot, by_subscribers: &mut TopChannels) -> usize {
         let mut scanned = 0;
         for (channel, interest) in self.iter_slot(slot) {
@@ -184,13 +184,13 @@ impl Interests {
         scanned
     }
 
-    /// Whether this node waits for an answer that tells the position of a channel's subscribers.
+    /// Whether this node waits for a response that sets the position of a channel's subscribers.
     pub fn awaits_position(&self, slot: Slot, channel: &Channel) -> bool {
         let interest = self.get(slot, channel);
         interest.is_some_and(|i| !i.pending.is_empty() || i.catch_up_query.is_some())
     }
 
-    /// One channel as a search finds it; none if it has no subscribers here.
+    /// The search result for exactly this channel; empty if it has no local subscribers.
     pub fn search_exact(&self, slot: Slot, channel: &Channel) -> Vec<ChannelSummary> {
         let clients = self.get(slot, channel).map_or(0, |interest| interest.subscribers.len());
         let clients = u32::try_from(clients).unwrap_or(u32::MAX);
@@ -198,12 +198,12 @@ impl Interests {
         Some(found).filter(|found| found.clients > 0).into_iter().collect()
     }
 
-    /// Whether no client here wants a channel of the slot.
+    /// Whether there is no local interest in any channel of the slot.
     pub fn is_empty(&self, slot: Slot) -> bool {
         !self.slots.contains_key(&slot)
     }
 
-    /// The channels of a slot that have a position and for which no missing publications are asked for.
+    /// The channels of a slot that have a position and aren't already catching up.
     pub fn resumable_channels(&self, slot: Slot) -> Vec<Channel> {
         let channels = self.slots.get(&slot).into_iter().flatten();
         let resumable =
@@ -211,7 +211,7 @@ impl Interests {
         resumable.map(|(channel, _)| channel.clone()).collect()
     }
 
-    /// The interest in a slot, as owners are told of it.
+    /// The interest in a slot, in the form that is sent to its owner.
     pub fn for_slot(&self, slot: Slot) -> Vec<ChannelInterest> {
         let channels = self.iter_slot(slot);
         channels
@@ -236,8 +236,7 @@ impl Interests {
         user_channels.cloned().collect()
     }
 
-    /// The fingerprint of the positions and of what was told of users; `None` while missing publications are
-    /// asked for.
+    /// The fingerprint of the slot's stream positions and user states; `None` while a channel is catching up.
     pub fn positions_digest(&self, slot: Slot) -> Option<u64> {
         if self.iter_slot(slot).any(|(_, interest)| interest.catch_up_query.is_some()) {
             return None;

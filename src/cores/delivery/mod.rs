@@ -1,5 +1,6 @@
-//! The core on the clients' side: which channels they want, how far each stream was delivered, and where each
-//! request goes. Synchronous, without sockets, clock, entropy or tasks: `(event, now)` in, actions out.
+//! Delivery: the client-facing state machine. It tracks which channels local clients subscribe to and how far each
+//! stream has been delivered, and routes each request. It is sans-I/O (no sockets, clock, entropy or tasks): it takes
+//! `(event, now)` and returns actions.
 #![deny(clippy::disallowed_methods)]
 
 pub mod channel_stats;

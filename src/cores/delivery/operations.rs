@@ -1,5 +1,5 @@
-//! The numbered operations of this node's clients. The router keeps each until the owner has answered, and
-//! sends them again in order when the owner changes or is silent.
+//! The retransmission queues for operations of local clients. Each operation gets a sequence number and stays queued
+//! until the owner responds. The router resends operations in order when the owner changes or doesn't respond.
 use std::collections::{BTreeSet, VecDeque};
 
 use super::event::RequestId;
@@ -9,36 +9,36 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Operation, OperationBody};
 use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
 
-/// Operations of this node's clients that may wait for owners, over all slots.
+/// The maximum number of pending operations, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;
-/// Operations that may wait for the owner of one slot: a hot slot leaves room for others.
+/// The maximum number of pending operations per slot, so that a hot slot can't starve the others.
 pub const SLOT_OPERATIONS_MAX: usize = 8_192;
-/// Payload bytes that may wait for owners.
+/// The maximum payload bytes of all pending operations.
 pub const OPERATION_BYTES_MAX: usize = 128 << 20;
-/// How long an operation may wait.
+/// How long an operation may stay pending.
 pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
-/// First pause before an unanswered operation is sent again; it doubles.
+/// The delay before the first retry of an unanswered operation. It doubles with each retry.
 pub const INITIAL_BACKOFF_MS: u64 = 250;
 
-/// Pause before the same rewind is made again.
+/// The minimum interval between two rewinds to the same number.
 const REWIND_INTERVAL_MS: u64 = 100;
 
-/// A channel, as a request names it to the owner.
+/// The channel that a request addresses at its owner.
 #[derive(Clone, Debug)]
 pub struct Destination {
     /// The channel's slot.
     pub slot: Slot,
     /// The channel.
     pub channel: Channel,
-    /// The channel's configuration here.
+    /// The channel's options on this node.
     pub options: ChannelOptions,
 }
 
-/// An operation that waits for its answer.
+/// An operation that waits for the owner's response.
 #[derive(Debug)]
 pub struct PendingOperation {
     number: u64,
-    /// The request to answer.
+    /// The request to reply to.
     pub request: RequestId,
     to: Destination,
     body: OperationBody,
@@ -54,15 +54,15 @@ struct Queue {
     last_number: u64,
     pending: VecDeque<PendingOperation>,
     owner: Option<Incarnation>,
-    /// When the first one that waits was sent last, or became the first.
+    /// When the first pending operation was last sent, or became the first.
     sent_at: Millis,
     backoff_ms: u64,
-    /// After the last silence, only the first and the last operation were sent again.
+    /// Whether the last retry was a probe: only the first and the last operation were resent.
     probed: bool,
-    /// The owner has answered one since then.
+    /// Whether the owner has responded to an operation since the last retry.
     got_response: bool,
-    /// The last rewind: from which number, and when. One lost frame causes many answers, and they are to
-    /// cause one rewind only.
+    /// The number and time of the last rewind. One lost frame causes many responses, which must trigger only one
+    /// rewind.
     last_rewind: Option<(u64, Millis)>,
 }
 
@@ -79,7 +79,7 @@ impl Queues {
         self.0.get_mut(slot.index())?.as_deref_mut()
     }
 
-    /// The queue of a slot. It is made if there is none yet.
+    /// Returns the queue of a slot, creating it if needed.
     fn get_or_insert(&mut self, slot: Slot) -> &mut Queue {
         self.0.resize_with(self.0.len().max(slot.index() + 1), || None);
         self.0[slot.index()].get_or_insert_default()
@@ -89,18 +89,18 @@ impl Queues {
 /// Which of a slot's operations are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OperationsToSend {
-    /// Those from this number on.
+    /// All from this number on.
     From(u64),
-    /// The first and the last. An owner that lacks any says so. An owner that only waits for its followers
-    /// isn't kept busy by all the others.
+    /// The first and the last, as a probe. An owner that misses any operation reports the gap. An owner that only waits
+    /// for its followers isn't loaded with all the others.
     FirstAndLast,
 }
 
-/// See the module.
+/// The pending operations of local clients, by slot.
 #[derive(Debug)]
 pub struct Operations {
     queues: Queues,
-    /// Slots with operations that wait.
+    /// The slots with pending operations.
     pending_slots: BTreeSet<Slot>,
     len: usize,
     bytes: usize,
@@ -115,7 +115,7 @@ impl Default for Operations {
 }
 
 impl Operations {
-    /// Numbers an operation and keeps it. `None` if there is no room.
+    /// Queues an operation and returns its sequence number, or `None` if a limit is reached.
     pub fn try_push(
         &mut self,
         request: RequestId,
@@ -151,8 +151,8 @@ impl Operations {
         Some(number)
     }
 
-    /// Removes an operation that was answered. Only an answer to the first one shows that nothing must be sent again: an
-    /// owner may answer later ones for as long as clients send more.
+    /// Removes an operation that was answered. Only a response to the first one resets the retry timer: an owner may
+    /// keep responding to later ones for as long as clients send more.
     pub fn complete(&mut self, slot: Slot, number: u64, now: Millis) -> Option<PendingOperation> {
         let queue = self.queues.get_mut(slot)?;
         let index = queue.pending.iter().position(|pending| pending.number == number)?;
@@ -162,7 +162,7 @@ impl Operations {
             (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
         }
         if queue.pending.is_empty() {
-            // Its room would be megabytes in all slots together, and nobody counts it.
+            // Free the allocation: over all slots it would add up to megabytes, which memory accounting doesn't cover.
             queue.pending = VecDeque::new();
             self.pending_slots.remove(&slot);
         }
@@ -170,7 +170,7 @@ impl Operations {
         Some(pending)
     }
 
-    /// A part of the operations of a slot, to be sent to `owner`.
+    /// Returns the selected operations of a slot, and marks them as sent to `owner`.
     pub fn prepare_send(
         &mut self,
         slot: Slot,
@@ -197,7 +197,7 @@ impl Operations {
         if !matches!(range, OperationsToSend::From(number) if number > lowest) {
             queue.sent_at = now;
         }
-        // After a pause of this process, owners may have forgotten that they ran an operation.
+        // After a stall of this process, owners may have forgotten that they applied an operation.
         let unexpired =
             queue.pending.iter_mut().filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
         let due = unexpired.filter(|pending| match range {
@@ -219,8 +219,8 @@ impl Operations {
         .collect()
     }
 
-    /// Whether to send again from `number` because `owner` says that it lacks it. True only once, until some
-    /// time has passed or the owner lacks another number.
+    /// Whether to resend from `number`, which `owner` reports as missing. Returns true only once, until `REWIND_INTERVAL_MS` has
+    /// passed or the owner reports another number.
     pub fn rewind(&mut self, slot: Slot, number: u64, owner: Incarnation, now: Millis) -> bool {
         let Some(queue) = self.queues.get_mut(slot) else { return false };
         let is_duplicate = queue
@@ -233,18 +233,18 @@ impl Operations {
         true
     }
 
-    /// The node to which a slot's operations were sent last; `None` if none wait.
+    /// The node to which a slot's operations were last sent; `None` if none are pending.
     pub fn owner(&self, slot: Slot) -> Option<Incarnation> {
         self.queues.get(slot).filter(|queue| !queue.pending.is_empty())?.owner
     }
 
-    /// Slots with operations that wait.
+    /// The slots with pending operations.
     pub fn slots(&self) -> Vec<Slot> {
         self.pending_slots.iter().copied().collect()
     }
 
-    /// Slots whose owner has been silent, and which of their operations to send again: first the ends, then
-    /// all if the owner has answered the ends but not the others.
+    /// The slots whose retry timer has fired, and which operations to resend: first the first and the last, then all if
+    /// the owner has answered those but not the others.
     pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut retries = Vec::new();
         for slot in &self.pending_slots {
@@ -264,14 +264,14 @@ impl Operations {
         retries
     }
 
-    /// Makes a slot's operations due again after `ms`.
+    /// Schedules a retry of a slot's operations in `ms` milliseconds.
     pub fn retry_in(&mut self, slot: Slot, ms: u64, now: Millis) {
         if let Some(queue) = self.queues.get_mut(slot) {
             (queue.sent_at, queue.backoff_ms) = (now, ms);
         }
     }
 
-    /// Removes the operations that have waited too long, and returns them.
+    /// Removes and returns the operations that have timed out.
     pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
         let mut expired = Vec::new();
         let queues = &mut self.queues;
@@ -286,7 +286,7 @@ impl Operations {
                 expired.extend(queue.pending.pop_front());
             }
             if expired.len() > before {
-                // The owner may have waited for one of them, and have taken none of the others.
+                // The owner may have been waiting for one of them, and so have accepted none of the later ones.
                 (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
             }
             !queue.pending.is_empty()
@@ -296,23 +296,22 @@ impl Operations {
         expired
     }
 
-    /// Payload bytes that wait.
+    /// The payload bytes of all pending operations.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes the number of bytes that the node may use for all that must be kept. An eighth of them may wait
-    /// here.
+    /// Sets the node's memory limit for retained data. Pending operations may use an eighth of it.
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.bytes_max = OPERATION_BYTES_MAX.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX));
     }
 
-    /// How many wait.
+    /// The number of pending operations.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether none waits.
+    /// Whether no operation is pending.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -339,7 +338,7 @@ mod tests {
         now: Millis,
     ) -> Option<u64> {
         let request = RequestId { shard: ShardId(0), number: 1 };
-        let channel = Channel::parse("c").expect("a name");
+        let channel = Channel::parse("c").expect("a valid name");
         let to = Destination { slot, channel, options: ChannelOptions::default() };
         let body = OperationBody::Publish { message: message.clone(), key: None };
         operations.try_push(request, to, body, now)
@@ -398,7 +397,7 @@ mod tests {
         push(&mut operations, Millis(0));
         let retries = (1..=INITIAL_BACKOFF_MS).map(|ms| {
             let now = Millis(ms);
-            let number = push(&mut operations, now).expect("there is room");
+            let number = push(&mut operations, now).expect("the queue isn't full");
             operations.prepare_send(
                 Slot(1),
                 OperationsToSend::From(number),
@@ -424,7 +423,7 @@ mod tests {
         assert_eq!(
             retries,
             [(Slot(1), OperationsToSend::FirstAndLast)],
-            "the rest is sent again soon"
+            "the remaining operation is retried soon"
         );
     }
 

@@ -1,48 +1,48 @@
-//! Patterns for the names of channels:
+//! Glob patterns for channel names:
 //!
-//! | part | stands for |
+//! | syntax | matches |
 //! | --- | --- |
-//! | `*` | any text, also for none |
+//! | `*` | any string, including the empty one |
 //! | `?` | one character |
 //! | `[ab]`, `[a-z]` | one of these characters |
 //! | `[!ab]` | one character that isn't among these |
-//! | `{a,b*}` | each of these patterns |
-//! | `\*` | the character behind the backslash |
+//! | `{a,b*}` | any of these patterns |
+//! | `\*` | the character after the backslash |
 //!
-//! A pattern becomes a list of steps, and `nfa` follows all ways through them at once. So the time to compare a name
-//! grows with its length alone.
+//! A pattern compiles to a list of instructions, which a bit-parallel NFA runs without backtracking. So the time to
+//! match a name is linear in its length.
 use thiserror::Error;
 
 use self::nfa::Nfa;
 
 mod nfa;
 
-/// Most steps of a pattern: a name of 255 bytes fits in, and so does any pattern of 255 bytes.
+/// The maximum number of instructions: enough for an escaped name of 255 bytes, and for any pattern of 255 bytes.
 const INSTRUCTIONS_MAX: usize = 511;
-/// Most lists in braces. Each takes time at each character of a name.
+/// The maximum number of brace groups. Each one costs time at every character of a name.
 const GROUPS_MAX: usize = 16;
 
-/// Why a text is no pattern.
+/// Why a string isn't a valid pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum PatternError {
-    /// A bracket has no other end.
+    /// A bracket or brace isn't closed.
     #[error("`{0}` isn't closed")]
     Unclosed(char),
-    /// No character can be among those in brackets.
-    #[error("`[…]` needs a character, and the lower end of a range first")]
+    /// A character class is empty or has a reversed range.
+    #[error("`[…]` must contain at least one character, and ranges must be ascending")]
     EmptyClass,
-    /// Nothing is behind the last backslash.
-    #[error("a `\\` at the end stands for nothing: write `\\\\`")]
+    /// The pattern ends with a backslash.
+    #[error("a trailing `\\` escapes nothing; write `\\\\` to match a backslash")]
     TrailingBackslash,
-    /// It has too many steps.
-    #[error("it is too long")]
+    /// The pattern needs too many instructions.
+    #[error("the pattern is too long")]
     TooLong,
-    /// It has too many lists in braces.
-    #[error("it has more than {GROUPS_MAX} lists in `{{…}}`")]
+    /// The pattern has too many brace groups.
+    #[error("the pattern has more than {GROUPS_MAX} `{{…}}` groups")]
     TooManyGroups,
 }
 
-/// A pattern; see the module.
+/// A compiled glob pattern. The module documentation describes the syntax.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
     program: Vec<Instruction>,
@@ -51,37 +51,37 @@ pub struct Pattern {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Instruction {
-    /// This character.
+    /// Matches this character.
     Char(char),
-    /// Any character.
+    /// Matches any character.
     AnyChar,
-    /// Any text.
+    /// Matches any string.
     Star,
-    /// A character in one of these ranges, or in none of them.
+    /// Matches a character in one of these ranges or, unless `inclusive`, in none of them.
     Class { inclusive: bool, ranges: Vec<(char, char)> },
-    /// Nothing: the next step or this one.
+    /// Continues both at the next instruction and at this index, without consuming input.
     Split(usize),
-    /// Nothing: this step follows.
+    /// Continues at this index, without consuming input.
     Jump(usize),
 }
 
-/// Alternatives that aren't closed yet.
+/// A brace group that isn't closed yet.
 struct Group {
-    /// The fork before the last of them.
+    /// The index of the split before its last alternative.
     split: usize,
-    /// The jumps behind the others, which lead to the end.
+    /// The indexes of the jumps after the other alternatives, which lead to the end of the group.
     jumps: Vec<usize>,
 }
 
 impl Pattern {
-    /// Reads a pattern. Every name fits an empty one.
+    /// Parses a pattern. The empty pattern matches every name.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let program = if text.is_empty() { vec![Instruction::Star] } else { compile(text)? };
         let nfa = Nfa::new(&program);
         Ok(Self { program, nfa })
     }
 
-    /// The only name that fits, if there is one.
+    /// The only name that matches, if the pattern is a literal.
     pub fn literal(&self) -> Option<String> {
         let as_char = |instruction: &Instruction| match instruction {
             Instruction::Char(as_char) => Some(*as_char),
@@ -90,14 +90,14 @@ impl Pattern {
         self.program.iter().map(as_char).collect()
     }
 
-    /// Whether a name fits.
+    /// Whether the pattern matches a name.
     pub fn matches(&self, name: &str) -> bool {
         self.nfa.matches(name)
     }
 }
 
 impl Instruction {
-    /// Whether it stands for one character, and for this one.
+    /// Whether this is a single-character instruction that matches `ch`.
     fn accepts(&self, ch: char) -> bool {
         match self {
             Self::Char(expected) => *expected == ch,
@@ -119,7 +119,7 @@ fn compile(text: &str) -> Result<Vec<Instruction>, PatternError> {
         let instruction = match (ch, groups.last_mut()) {
             ('*', _) if program.last() == Some(&Instruction::Star) => {
                 if last_group_end != Some(program.len()) {
-                    // Two of them are like one.
+                    // Consecutive stars are equivalent to one.
                     continue;
                 }
                 program.push(Instruction::Jump(program.len() + 1));
@@ -161,7 +161,7 @@ fn compile(text: &str) -> Result<Vec<Instruction>, PatternError> {
     if groups.is_empty() { Ok(program) } else { Err(PatternError::Unclosed('{')) }
 }
 
-/// The pattern that only this name fits.
+/// Returns the pattern that matches only this name.
 pub fn escape(name: &str) -> String {
     let mut pattern = String::with_capacity(name.len());
     for ch in name.chars() {
@@ -173,7 +173,7 @@ pub fn escape(name: &str) -> String {
     pattern
 }
 
-/// Reads what is behind a `[`.
+/// Parses a character class, starting after its `[`.
 fn parse_class(chars: &mut std::str::Chars<'_>) -> Result<Instruction, PatternError> {
     let inclusive = !chars.as_str().starts_with('!');
     if !inclusive {
@@ -279,7 +279,7 @@ mod tests {
             assert_eq!(pattern.literal().as_deref(), Some(name));
             assert!(pattern.matches(name));
         }
-        assert_eq!(Pattern::parse("a?").expect("a pattern").literal(), None);
+        assert_eq!(Pattern::parse("a?").expect("a valid pattern").literal(), None);
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(too_many, Err(PatternError::TooManyGroups));
     }
 
-    /// Whether a text fits the steps from a place on, tried one way after the other.
+    /// The reference matcher: whether `name` matches the program from index `pc` on.
     fn matches_by_backtracking(program: &[Instruction], pc: usize, name: &str) -> bool {
         let mut chars = name.chars();
         let first = chars.next();
@@ -327,7 +327,7 @@ mod tests {
             pattern in r"([ab*?ä]|\[a-b\]|\[!a\]|\{[ab*]?(,[ab*?]{0,2}){0,2}\}){0,8}",
             name in "[abä]{0,6}",
         ) {
-            let program = compile(&pattern).expect("a pattern");
+            let program = compile(&pattern).expect("a valid pattern");
             let expected = pattern.is_empty() || matches_by_backtracking(&program, 0, &name);
             proptest::prop_assert_eq!(is_match(&pattern, &name), expected);
         }

@@ -1,6 +1,6 @@
-//! The router: sends requests of this node's clients to the owners of their channels, and deliveries of the
-//! owners to the shards that want them. It asks again when an owner changes or is silent. The router itself only
-//! hands each event to the part that it concerns.
+//! The router sends requests of local clients to the owners of their channels, and deliveries from the owners to the
+//! shards with subscribers. It retries when an owner changes or doesn't respond. This file only dispatches each event
+//! to the responsible submodule.
 mod anti_entropy;
 mod await_applied;
 mod context;
@@ -32,10 +32,10 @@ use reads::Reads;
 use search::{SearchTarget, Searches};
 use subscriptions::Subscriptions;
 
-/// Pause before a question goes again to a node that said it isn't the owner, or isn't ready.
+/// The delay before retrying a request to a node that responded that it isn't the owner, or isn't ready.
 const NOT_OWNER_BACKOFF_MS: u64 = 50;
 
-/// See the module.
+/// Routes requests to owners, and deliveries to shards.
 #[derive(Debug, Default)]
 pub struct Router {
     subscriptions: Subscriptions,
@@ -48,18 +48,18 @@ pub struct Router {
 }
 
 impl Router {
-    /// The channels that this node's clients want.
+    /// The channels that local clients subscribe to.
     pub fn interests(&self) -> &Interests {
         &self.subscriptions.interests
     }
 
-    /// Sets how many bytes the node may use for all that must be kept.
+    /// Sets the node's memory limit for retained data, in bytes.
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.operations.set_memory_limit(bytes);
         self.queries.set_memory_limit(bytes);
     }
 
-    /// Whether nothing waits for an owner.
+    /// Whether no request is pending.
     pub fn is_idle(&self) -> bool {
         self.operations.is_empty()
             && self.queries.is_empty()
@@ -68,7 +68,7 @@ impl Router {
             && self.searches.is_empty()
     }
 
-    /// Takes a request of a client or the API.
+    /// Handles a request from a client or the server API.
     pub fn handle_request(&mut self, request: Request, context: &mut Context<'_>) {
         let Request { id, channel, options, kind } = request;
         let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
@@ -92,8 +92,8 @@ impl Router {
             }
             RequestKind::Read(query) => self.reads.read(id, to, query, queries, context),
             RequestKind::Fanout(message) => {
-                // The owner answers when it has taken the publication. The router sends it again only if an owner has
-                // said that it didn't take it.
+                // The owner responds once it has accepted the publication. The router resends it only if an owner has
+                // reported that it didn't accept it.
                 queries.submit_or_fail(id, to, Query::Fanout(message), Purpose::Reply(id), context);
             }
             RequestKind::AwaitApplied(channel) => {
@@ -113,7 +113,7 @@ impl Router {
         }
     }
 
-    /// Takes a frame from an owner. Returns the frame if it is for another part.
+    /// Handles a frame from an owner. Returns the frame if it isn't for the router.
     pub fn handle(
         &mut self,
         from: Incarnation,
@@ -155,8 +155,7 @@ impl Router {
                 subscriptions.query_user_state(slot, &channel, queries, context);
             }
             PeerFrame::StreamLost { slot, channel } => {
-                // Only the node to which this one has promised the slot can decide this. Otherwise ask the
-                // owner.
+                // Only the node to which this node has promised the slot can decide this. Otherwise, query the owner.
                 if context.ownership.promised(slot).owner == from {
                     subscriptions.drop_subscribers(slot, channel, queries, context);
                 } else {
@@ -210,7 +209,7 @@ impl Router {
         slots.any(|slot| ranges_contain(ranges, slot))
     }
 
-    /// Sends the new owner of slots what waits for them.
+    /// Sends the pending requests for these slots to their new owner.
     pub fn handle_owned(
         &mut self,
         from: Incarnation,
@@ -226,8 +225,8 @@ impl Router {
         self.queries.send_to(from, in_range, context);
     }
 
-    /// Sends again what waits for slots whose owner has changed, or for the owner `renewed`, whose link is
-    /// new.
+    /// Resends pending requests whose owner has changed, or whose owner is the `reconnected` node, which has a new
+    /// link.
     pub fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
         self.operations.reroute(reconnected, context);
         self.queries.reroute(reconnected, context);
@@ -237,12 +236,12 @@ impl Router {
         }
     }
 
-    /// Goes on with a search.
+    /// Advances a channel search.
     pub fn continue_search(&mut self, context: &mut Context<'_>) {
         self.searches.advance(&self.subscriptions.interests, context);
     }
 
-    /// Sends again what is due, gives up what has waited too long, compares interest.
+    /// Retries and times out pending requests, and compares interest with the owners.
     pub fn tick(&mut self, context: &mut Context<'_>) {
         self.operations.tick(context);
         self.fail_queries(self.queries.timed_out(context.now), context);
@@ -260,7 +259,7 @@ fn ranges_contain(ranges: &[RangeTerm], slot: Slot) -> bool {
     ranges.iter().any(|range| range.slots.contains(slot))
 }
 
-/// The client as the owner of an inbox must know it, if the operator's backend is told of each connection.
+/// The client information that the owner of an inbox needs if connection webhooks are enabled.
 fn client_info_for_webhooks(
     channel: &Channel,
     client: ClientId,

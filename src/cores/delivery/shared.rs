@@ -1,10 +1,10 @@
-//! An answer for all requests that asked for it: built once and encoded once.
+//! A response that several requests share: it is built once, and encoded once per format.
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-/// See the module. A clone is the same answer.
+/// A reference-counted response with a cache of its encodings.
 #[derive(Debug)]
 pub struct Shared<T>(Arc<Inner<T>>);
 
@@ -14,19 +14,19 @@ struct Inner<T> {
     encoded: [OnceLock<Bytes>; 3],
 }
 
-/// For whom an answer is encoded.
+/// The format in which a response is encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseEncoding {
-    /// Clients of the gateway that speak JSON.
+    /// For gateway clients that use JSON.
     JsonClient,
-    /// Clients of the gateway that speak Protobuf.
+    /// For gateway clients that use Protobuf.
     ProtobufClient,
-    /// Callers of the server API.
+    /// For callers of the server API.
     ServerApi,
 }
 
 impl<T> Shared<T> {
-    /// The value as `encode` writes it. Only the first call for a reader runs that.
+    /// Returns the encoded value. Only the first call for each encoding runs `encode`.
     pub fn encoded(&self, encoding: ResponseEncoding, encode: impl FnOnce() -> Bytes) -> Bytes {
         self.0.encoded[encoding as usize].get_or_init(encode).clone()
     }
@@ -68,7 +68,7 @@ mod tests {
         let other = one.clone();
         assert_eq!(one.encoded(ResponseEncoding::JsonClient, || one.to_string().into()), "7");
         assert_eq!(
-            other.encoded(ResponseEncoding::JsonClient, || unreachable!("it is encoded")),
+            other.encoded(ResponseEncoding::JsonClient, || unreachable!("the encoding is cached")),
             "7"
         );
         assert_eq!(other.encoded(ResponseEncoding::ServerApi, || "seven".into()), "seven");

@@ -1,5 +1,5 @@
-//! `StateMachine`: the two cores of a node as one machine. The engine and the simulator drive it: an event in,
-//! actions out. It handles frames from this node to itself at once.
+//! `StateMachine` combines a node's ownership and delivery state machines. The engine and the simulator drive it: events go in,
+//! actions come out. It handles frames from this node to itself immediately.
 use std::collections::VecDeque;
 
 use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
@@ -20,10 +20,10 @@ use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
 use crate::protocol::value::{ValueKey, ValueState};
 
-/// Frames for which room is kept between two events.
+/// Capacity that the frame buffers keep between events.
 const FRAME_BUFFER_CAPACITY: usize = 256;
 
-/// See the module.
+/// The ownership and delivery state machines of one node.
 #[derive(Debug)]
 pub struct StateMachine {
     me: Incarnation,
@@ -32,9 +32,9 @@ pub struct StateMachine {
     router: Router,
     leaving: bool,
     drained: bool,
-    /// Counts publications while somebody looks.
+    /// Counts publications while channel statistics are being collected.
     publication_counter: Option<Box<PublicationCounter>>,
-    /// Both are empty between two events. Their room serves the next one.
+    /// `out` and `loopback` are empty between events. They are kept to reuse their allocations.
     out: Output,
     loopback: VecDeque<PeerFrame>,
 }
@@ -44,14 +44,14 @@ pub struct StateMachine {
 pub struct Settings {
     /// How many slots the cluster has.
     pub slots: u16,
-    /// How many nodes hold everything, 1 to 5.
+    /// The replication factor, 1 to 5.
     pub copies: u8,
-    /// When users count as gone.
+    /// When users count as offline, and when their records expire.
     pub sessions: SessionTimeouts,
 }
 
 impl StateMachine {
-    /// The cores of a node that has just started. `seed` is the source of all their randomness.
+    /// Creates the state machine of a node that has just started. `seed` is its only source of randomness.
     pub fn new(me: Incarnation, settings: Settings, seed: u64) -> Self {
         let Settings { slots, copies, sessions } = settings;
         Self {
@@ -67,7 +67,7 @@ impl StateMachine {
         }
     }
 
-    /// Handles one event and appends what is to be done to `actions`, in order.
+    /// Handles one event and appends the resulting actions to `actions`, in order.
     pub fn handle(&mut self, event: Event, now: Millis, actions: &mut Vec<Action>) {
         let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
         let is_tick = matches!(event, Event::Tick);
@@ -138,8 +138,8 @@ impl StateMachine {
         }
     }
 
-    /// Handles a request that another event follows at once. What is gathered for other nodes, such as changes for
-    /// followers, leaves with that event: so one frame serves many requests.
+    /// Handles a request as part of a batch; another event must follow immediately. Buffered output, such as changes
+    /// for followers, is sent with that event, so one frame serves many requests.
     pub fn handle_batched(&mut self, request: Request, now: Millis, actions: &mut Vec<Action>) {
         let mut out = std::mem::take(&mut self.out);
         let mut context = context(self.slots, &self.ownership, now, &mut out, actions);
@@ -148,7 +148,7 @@ impl StateMachine {
         self.out = out;
     }
 
-    /// The answer that a request to read this key would get, if that takes neither another node nor any waiting.
+    /// Reads a key locally. Returns `None` if the read would need another node or would have to wait.
     pub fn try_read_value(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         self.ownership.try_read_value(key.slot(self.slots), key, now)
     }
@@ -188,14 +188,14 @@ impl StateMachine {
             frame => frame,
         };
         let Some(frame) = self.ownership.handle(from, frame, now, out) else { return };
-        // The rest is for the router: every frame has exactly one reader.
+        // All other frames are for the router: each frame has exactly one handler.
         let mut context = context(self.slots, &self.ownership, now, out, actions);
         let unread = self.router.handle(from, frame, &mut context);
         let for_frontends = unread.as_ref().is_none_or(PeerFrame::is_for_io_layer);
-        debug_assert!(for_frontends, "nobody reads {unread:?}");
+        debug_assert!(for_frontends, "no handler for {unread:?}");
     }
 
-    /// Turns frames for other nodes into actions, and handles those for this node in their turn.
+    /// Turns frames for other nodes into actions, and handles frames for this node in order.
     fn flush(&mut self, out: &mut Output, now: Millis, actions: &mut Vec<Action>) {
         loop {
             if std::mem::take(&mut out.caught_up) {
@@ -223,14 +223,14 @@ impl StateMachine {
         }
     }
 
-    /// A leaving node may go when it owns nothing and its clients wait for nothing.
+    /// A leaving node is drained when it owns no slots and has no pending client requests.
     fn check_drained(&mut self, now: Millis, actions: &mut Vec<Action>) {
         if !self.leaving || self.drained {
             return;
         }
         let cluster_state = self.ownership.cluster_state();
-        // Without another member, up or joining, there is nobody to hand over to. But members that vanished a
-        // moment ago may only hang, or this node did.
+        // With no other member up or joining, there is no node to hand over to. But members that disappeared recently
+        // may only be stalled, or this node was stalled itself.
         let members_may_return = self.ownership.has_missing_members(now);
         let mut members = cluster_state.view.members().iter().chain(&cluster_state.joining);
         let has_peers =
@@ -243,12 +243,12 @@ impl StateMachine {
         }
     }
 
-    /// The cores' report on themselves.
+    /// Returns the current status.
     pub fn status(&self) -> StateMachineStatus {
         self.status_with_report(self.ownership.replication_report())
     }
 
-    /// The same with an earlier report on the copies. A new one takes a look at each slot that has data.
+    /// Returns the status with an earlier replication report. Computing a new report scans every slot that has data.
     pub fn status_with_report(&self, report: ReplicationReport) -> StateMachineStatus {
         let roles = self.ownership.roles();
         let ((_, parked), usage) = (self.ownership.sizes(), self.ownership.usage());
@@ -268,13 +268,13 @@ impl StateMachine {
         }
     }
 
-    /// Whether a search through many channels isn't at its end. [`Event::ContinueSearch`] brings it on, and so does a tick.
+    /// Whether a channel search is in progress. [`Event::ContinueSearch`] and ticks advance it.
     pub fn is_searching(&self) -> bool {
         !self.router.searches.is_empty()
     }
 
-    /// Adds the largest channels of some slots to a survey, from this slot on. Returns where to go on, so that other work
-    /// goes between them.
+    /// Adds the largest channels of a batch of slots to `stats`, starting at slot `from`. Returns the slot at which to
+    /// continue, so that other work can run between batches.
     pub fn collect_channel_stats(&self, from: Slot, stats: &mut ChannelStats) -> Option<Slot> {
         let mut scanned = 0;
         for slot in (from.0..self.slots).map(Slot) {
@@ -297,43 +297,42 @@ impl StateMachine {
         None
     }
 
-    /// Begins or ends to count publications by channel. Returns what was counted so far.
+    /// Starts or stops counting publications per channel. Returns the counts so far.
     pub fn count_publications(&mut self, enabled: bool) -> Option<PublicationCounter> {
         let counted = self.publication_counter.take();
         self.publication_counter = enabled.then(Box::default);
         counted.map(|counter| *counter)
     }
 
-    /// Sets how many bytes of memory the cores may use for all that must be kept.
+    /// Sets the memory limit, in bytes, for all data that the state machine must retain.
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.ownership.set_memory_limit(bytes);
         self.router.set_memory_limit(bytes);
     }
 
-    /// The memory in use for streams and records, and for operations of this node's clients that wait for
-    /// owners.
+    /// The memory used by streams, records, and operations of local clients that wait for owners.
     pub fn usage(&self) -> MemoryUsage {
         let mut usage = self.ownership.usage();
         usage.queued_bytes += self.router.operations.bytes() as u64;
         usage
     }
 
-    /// Sets how many shards of the gateway there are. Their ids begin with 0.
+    /// Sets the number of gateway shards. Their ids start at 0.
     pub fn set_shards(&mut self, shards: u16) {
         self.router.control.shards = shards;
     }
 
-    /// Sets which events the operator's backend wants. Call this before the first outlook.
+    /// Sets which webhook events the backend subscribes to. Call this before the first cluster state arrives.
     pub fn set_webhook_filter(&mut self, filter: EventFilter) {
         self.ownership.set_webhook_filter(filter);
     }
 
-    /// The core on the slots' side.
+    /// The ownership state machine.
     pub fn ownership(&self) -> &Ownership {
         &self.ownership
     }
 
-    /// The node's disk, which is told what the cores hold.
+    /// The persistence interface, through which the disk writer gets this node's data.
     pub fn disk(&mut self) -> DiskState<'_> {
         self.ownership.disk()
     }

@@ -1,17 +1,17 @@
-//! The bytes that a node keeps on its disk. The shell `data_dir` has the files; here is what stands in them.
+//! The on-disk format. The I/O layer `data_dir` manages the files; this module defines their contents.
 //!
-//! A disk carries data, never identity: a node that starts again is a new incarnation, and begins with what its disk
-//! has as if it had pulled a copy from another node. `ownership::replay` reads the records as a follower takes changes.
+//! A disk stores data, never identity. A restarted node is a new incarnation, and treats the data on its disk like a
+//! snapshot pulled from another node. `ownership::replay` applies the records the way a follower applies changes.
 //!
-//! **Segments.** A file is a row of frames: four bytes of length, eight of checksum, and a [`Record`] in MessagePack.
-//! The first record is a [`Head`]. It names the format, so that every later version can read it. Times are
-//! milliseconds left or passed, as in the copies that nodes send each other, counted from the last [`Record::ClusterTime`]:
-//! the time in which all nodes were down counts for nothing.
+//! **Segments.** A file is a sequence of frames: a 4-byte length, an 8-byte checksum, and a [`Record`] in MessagePack.
+//! The first record is a [`SegmentHeader`]. It states the format, so that every later version can read the file. Times
+//! are relative milliseconds, as in the snapshots that nodes send each other. They count from the last
+//! [`Record::ClusterTime`], so the time during which all nodes were down doesn't count.
 //!
-//! **Damage.** A power loss can cut a file anywhere, and a disk can lose bits. A frame that can't be read ends its
-//! segment. What stands before it counts. So each record must leave its slot in a state in which the slot once was.
-//! Changes behind damage aren't used before the next whole copy of their slot: with a hole in it, a stream could make
-//! other nodes believe that it has dropped publications by its limits.
+//! **Corruption.** A power loss can truncate a file anywhere, and a disk can flip bits. Reading a segment stops at the
+//! first unreadable frame, and the records before it are used. So each record must leave its slot in a state that the
+//! slot once had. Changes after the corruption are ignored until the next full snapshot of their slot: a stream with a
+//! hole could make other nodes believe that it has evicted publications because of its limits.
 mod segment;
 
 use std::collections::BTreeSet;
@@ -27,34 +27,34 @@ pub use segment::{SegmentReader, append};
 /// The format that this version writes. Format 2 adds the history of values to format 1.
 pub const FORMAT: u8 = 2;
 
-/// A piece of what is kept.
+/// One record of a segment.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Record {
-    /// The first of each segment.
+    /// The first record of each segment.
     #[serde(rename = "Head")]
     Header(SegmentHeader),
-    /// Nodes of the cluster. Of two such records in a row, the first has the stable membership, which earlier versions
-    /// neither write nor miss. The last has the nodes that wait for each other when all of them start again.
+    /// Nodes of the cluster. These records come in pairs. The first lists the stable membership, which earlier versions
+    /// neither write nor need. The second lists the nodes that wait for each other after a full cluster restart.
     Members {
-        /// Their names.
+        /// The node names.
         names: Vec<NodeName>,
     },
-    /// The records behind this one were written when the cluster had lived for so long.
+    /// The cluster time at which the following records were written.
     #[serde(rename = "Lived")]
     ClusterTime {
-        /// In milliseconds, without the times when all nodes were down.
+        /// The cluster's running time in milliseconds, excluding periods when all nodes were down.
         ms: u64,
     },
-    /// A part of all that the node held of a slot. Once the last part is read, they take the place of everything before
-    /// them of the same slot.
+    /// One part of a full snapshot of a slot. Once the last part is read, the snapshot replaces all earlier records of
+    /// that slot.
     Slot {
         /// The highest epoch that the node promised for the slot.
         promised: Epoch,
         /// The number of the part, from 0.
         part: u32,
-        /// How many parts there are.
+        /// The total number of parts.
         parts: u32,
-        /// The part.
+        /// The data of this part.
         snapshot: SlotSnapshot,
     },
     /// Changes that the slot's owner made, in order.
@@ -70,40 +70,40 @@ pub enum Record {
         /// Changes up to this index were committed.
         committed: u64,
     },
-    /// A copy from another node, which was united with what the node held.
+    /// A snapshot from another node, which was merged into the local slot data.
     Merged {
-        /// The copy.
+        /// The snapshot.
         snapshot: SlotSnapshot,
         /// Whether it came from the slot's owner.
         from_owner: bool,
     },
-    /// All that the node held of a slot was committed.
+    /// All local data of a slot was committed.
     #[serde(rename = "Settled")]
     Committed {
         /// The slot.
         slot: Slot,
     },
-    /// Nothing is missing before this: the node shut down cleanly.
+    /// The node shut down cleanly, so no record before this one is missing.
     #[serde(rename = "End")]
     CleanShutdown,
 }
 
-/// The nodes that a disk names. They tell its node at the next start what it may have missed.
+/// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// Those that were there lately.
+    /// The nodes that were recently members.
     pub recent: Vec<NodeName>,
     /// The stable membership.
     pub stable: Vec<NodeName>,
 }
 
 impl Members {
-    /// All of them.
+    /// The nodes of both lists.
     pub fn all(&self) -> BTreeSet<&NodeName> {
         self.recent.iter().chain(&self.stable).collect()
     }
 
-    /// Notes that a node has another name now.
+    /// Records that a node was renamed. Does nothing if the new name is listed already.
     pub fn rename(&mut self, old_name: &NodeName, new_name: &NodeName) {
         if !self.all().contains(new_name) {
             let names = self.recent.iter_mut().chain(&mut self.stable);
@@ -111,50 +111,50 @@ impl Members {
         }
     }
 
-    /// The records that say so.
+    /// The two records that store these lists.
     pub fn records(&self) -> [Record; 2] {
         [&self.stable, &self.recent].map(|names| Record::Members { names: names.clone() })
     }
 }
 
-/// Says what a segment is.
+/// The header of a segment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SegmentHeader {
-    /// The format of the records behind it.
+    /// The format version of the following records.
     pub format: u8,
     /// The name of the cluster.
     pub cluster: String,
-    /// The number of its slots.
+    /// The cluster's number of slots.
     pub slots: u16,
     /// The name of the node.
     pub node: NodeName,
-    /// How long the cluster had lived, in milliseconds.
+    /// The cluster's running time, in milliseconds.
     pub cluster_time_ms: u64,
-    /// The number of the first file that was written since the node began to write from memory: at its start, and after
-    /// a failure. Nothing before it is continued.
+    /// The number of the first file of this run. A run starts when the node begins to write from memory: at startup,
+    /// and after a failure. It doesn't continue any earlier file.
     pub run: u64,
 }
 
 /// Why a segment can't be read to its end.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SegmentError {
-    /// It ends in the middle of a frame.
-    #[error("it is cut off after {0} bytes")]
+    /// The segment is truncated in the middle of a frame.
+    #[error("the file is truncated after {0} bytes")]
     Truncated(u64),
     /// The checksum of a frame is wrong.
-    #[error("its bytes have changed after the first {0}")]
+    #[error("checksum mismatch at byte {0}")]
     ChecksumMismatch(u64),
-    /// The checksum is right, and the record can't be read.
-    #[error("it has a record that this version doesn't know after {0} bytes: {1}")]
+    /// The checksum is correct, but the record can't be decoded.
+    #[error("unknown record at byte {0}: {1}")]
     UnknownRecord(u64, String),
-    /// It has no head.
-    #[error("it doesn't begin as a file of Orbweb")]
+    /// The segment has no header.
+    #[error("not an Orbweb data file: the header is missing")]
     MissingHeader,
-    /// The system can't read it.
-    #[error("it can't be read: {0}")]
+    /// An I/O error occurred.
+    #[error("the file can't be read: {0}")]
     Io(String),
-    /// A later version wrote it.
-    #[error("it has format {0}, and this version reads up to {FORMAT}")]
+    /// A newer version wrote the segment.
+    #[error("the file has format {0}, but this version supports only formats up to {FORMAT}")]
     UnsupportedFormat(u8),
 }
 

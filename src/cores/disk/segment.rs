@@ -1,4 +1,4 @@
-//! Frames in a segment.
+//! Writes and reads the checksummed frames of a segment.
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORMAT, Record, SegmentError, SegmentHeader};
@@ -23,22 +23,23 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     Ok(())
 }
 
-/// Depends on the length, too. Zeros, which a file may have behind a power loss, are no frame.
+/// The checksum is seeded with the length. So a run of zeros, which a file may contain after a power loss, isn't a
+/// valid frame.
 fn checksum(body: &[u8]) -> u64 {
     xxh3_64_with_seed(body, body.len() as u64 + 1)
 }
 
-/// Reads the records of a segment in order. It ends behind the last one, or with a damage.
+/// Reads the records of a segment in order. Iteration stops after the last record or the first error.
 #[derive(Debug)]
 pub struct SegmentReader<'a> {
     bytes: &'a [u8],
     offset: usize,
-    /// Its first record.
+    /// The first record of the segment.
     pub header: SegmentHeader,
 }
 
 impl<'a> SegmentReader<'a> {
-    /// Reads the head.
+    /// Reads the header.
     pub fn open(bytes: &'a [u8]) -> Result<Self, SegmentError> {
         let (record, position) = read_record(bytes, 0).map_err(|_| SegmentError::MissingHeader)?;
         match record {
@@ -64,7 +65,7 @@ impl Iterator for SegmentReader<'_> {
     }
 }
 
-/// The record at a place, and where the next one begins.
+/// Reads the record at a byte offset. Returns it with the offset of the next one.
 fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), SegmentError> {
     let offset = position as u64;
     let (length, rest) = bytes[position..]

@@ -1,4 +1,4 @@
-//! Segments that are whole, cut or changed.
+//! Tests of intact, truncated and corrupted segments.
 use proptest::prelude::*;
 
 use super::*;
@@ -18,7 +18,7 @@ fn header() -> Record {
     })
 }
 
-/// One of two parts of a slot. It has nothing but the number of an operation.
+/// One of the two parts of a slot snapshot. It contains only an operation number.
 fn part(slot: u16, part: u32, number: u64) -> Record {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
@@ -31,7 +31,7 @@ fn part(slot: u16, part: u32, number: u64) -> Record {
 fn segment(records: &[Record]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for record in records {
-        append(&mut bytes, record).expect("our own types can be written");
+        append(&mut bytes, record).expect("records can be encoded");
     }
     bytes
 }
@@ -66,7 +66,7 @@ fn a_snapshot_is_used_once_all_parts_are_read() {
         slot_data.applied().last(Incarnation(1))
     };
     let intact = [header(), part(3, 0, 5), part(3, 1, 6), part(3, 0, 8)];
-    assert_eq!(last(&intact), 6, "the second copy was cut off");
+    assert_eq!(last(&intact), 6, "the second snapshot is truncated");
     assert_eq!(last(&[&intact[..], &[part(3, 0, 7), part(3, 1, 7)]].concat()), 7);
 }
 
@@ -99,7 +99,11 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
         on_disk.members
     };
     let [_, last] = members.records();
-    assert_eq!(last, Record::Members { names: names(&["n1"]) }, "that is all they read of it");
+    assert_eq!(
+        last,
+        Record::Members { names: names(&["n1"]) },
+        "earlier versions read only this record"
+    );
     let both = [&[header()][..], &members.records()[..], &[Record::ClusterTime { ms: 1 }]].concat();
     assert_eq!(read(&both), members);
     let earlier = [both, vec![Record::Members { names: names(&["n3"]) }]].concat();
@@ -108,7 +112,7 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
 
 #[test]
 fn a_file_of_a_newer_version_is_reported_as_unsupported() {
-    let Record::Header(mut newer) = header() else { unreachable!("it is a head") };
+    let Record::Header(mut newer) = header() else { unreachable!("it is a header") };
     newer.format = FORMAT + 1;
     let (_, error) = read(&segment(&[Record::Header(newer)]));
     assert_eq!(error, Some(SegmentError::UnsupportedFormat(FORMAT + 1)));
@@ -117,7 +121,7 @@ fn a_file_of_a_newer_version_is_reported_as_unsupported() {
 }
 
 proptest! {
-    /// Wherever a file is cut or changed, the records before that place are read, and no other ones.
+    /// Wherever a file is truncated or corrupted, exactly the records before that offset are read.
     #[test]
     fn corruption_loses_only_the_records_after_it(offset in 0_usize..2_000, bit in 0_u8..8, truncate in any::<bool>()) {
         let records = some_records();

@@ -1,5 +1,5 @@
-//! `Ownership`: this node's part in all slots, as owner, claimant and holder. It passes on what comes: to one slot, which
-//! decides by itself, or to a procedure that spans several slots. Frames to send go into [`Output`].
+//! `Ownership`: this node's state in all slots, as owner, claimant and replica. It dispatches each event to one slot,
+//! which makes its own decisions, or to a procedure that spans several slots. Frames to send go into [`Output`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,12 +30,12 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotTail};
 use crate::protocol::time::Millis;
 
-/// See the module.
+/// The ownership state machine of one node.
 #[derive(Debug)]
 pub struct Ownership {
     pub(super) node: NodeState,
     pub(super) slots: Slots,
-    /// The number of copies that this node is set to. The cluster goes by the one in the outlook.
+    /// This node's `copies` setting. The replication factor in effect is the one in the cluster state.
     pub(super) configured_replication_factor: u8,
     pub(super) claims: Claims,
     pub(super) pulls: Pulls,
@@ -48,8 +48,8 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// The ownership of a node that has just started. `copies` is the configured number, 1 to 5, which this
-    /// node only reports. `seed` is for the random part of pauses.
+    /// Creates the state of a node that has just started. `replication_factor` is the configured value, 1 to 5, which
+    /// this node only reports. `seed` seeds the backoff jitter.
     pub fn new(
         me: Incarnation,
         slots: u16,
@@ -72,8 +72,8 @@ impl Ownership {
         }
     }
 
-    /// Takes a new outlook: forgets dead nodes, claims the slots that now belong here, and
-    /// chooses new followers.
+    /// Applies a new cluster state: removes dead nodes, claims the slots whose preferred owner is this node, and
+    /// assigns new followers.
     pub fn set_cluster_state(&mut self, cluster: Arc<ClusterState>, now: Millis, out: &mut Output) {
         let me = self.node.me;
         let before = self.node.cluster.clone();
@@ -124,7 +124,7 @@ impl Ownership {
         }
     }
 
-    /// Does everything that is due by now.
+    /// Runs all work that is due at `now`.
     pub fn tick(&mut self, now: Millis, out: &mut Output) {
         self.detect_stall(now);
         self.node.parked.expire(now);
@@ -150,7 +150,7 @@ impl Ownership {
         self.slots.measure_memory(now, &mut self.node);
     }
 
-    /// Sends what was gathered while an event was handled, such as changes for followers. The delivery core
+    /// Sends what was buffered while an event was handled, such as changes for followers. The delivery state machine
     /// calls this after each event.
     pub fn flush(&mut self, now: Millis, out: &mut Output) {
         self.reconcile_replicas(now, out);
@@ -164,12 +164,12 @@ impl Ownership {
         self.node.replies.flush(out);
     }
 
-    /// Whether sending has left more to do.
+    /// Whether the last flush has created more work, so that another one is needed.
     pub fn needs_flush(&self) -> bool {
         !self.node.pending.to_reconcile.is_empty()
     }
 
-    /// Takes a frame for an owner, claimant or holder. Returns any other frame.
+    /// Handles a frame for an owner, claimant or replica. Returns any other frame unhandled.
     pub fn handle(
         &mut self,
         from: Incarnation,
@@ -233,9 +233,9 @@ impl Ownership {
         None
     }
 
-    /// Takes changes from an owner. `awaits_position` says whether this node waits for the owner's answer about a channel's
-    /// position. If it waits for a channel that has a new publication, the owner shows all of the slot's new
-    /// publications instead.
+    /// Applies changes from an owner. `awaits_position` returns whether this node waits for the owner's response about
+    /// a channel's position. If it does for a channel with a new publication, there is no early delivery: the owner
+    /// delivers all of the slot's new publications.
     pub fn handle_replicate(
         &mut self,
         owner: Incarnation,
@@ -255,23 +255,23 @@ impl Ownership {
         }
     }
 
-    /// Sets which events the backend wants. Call this before the first outlook.
+    /// Sets which webhook events the backend subscribes to. Call this before the first cluster state is set.
     pub fn set_webhook_filter(&mut self, filter: EventFilter) {
         self.node.webhook_filter = filter;
     }
 
-    /// Sets how many bytes streams, records and waiting operations may take together.
+    /// Sets how many bytes streams, records and waiting operations may use together.
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.node.memory.usage.max_bytes = bytes;
     }
 
-    /// Sets which other nodes have little room, or none.
+    /// Sets the headroom of the other nodes that have little or none.
     pub fn set_peer_headroom(&mut self, headroom: BTreeMap<Incarnation, Headroom>) {
         self.node.memory.peers = headroom;
     }
 }
 
-// Answers to others. Nothing here changes anything.
+// Read-only accessors.
 impl Ownership {
     /// The highest epoch that this node has promised for a slot.
     pub fn promised(&self, slot: Slot) -> Epoch {
@@ -283,46 +283,46 @@ impl Ownership {
         self.slots.owns(slot)
     }
 
-    /// This node's data of a slot, if it holds any.
+    /// This node's data for a slot, if it has any.
     pub fn slot_data(&self, slot: Slot) -> Option<&SlotData> {
         self.slots.data(slot)
     }
 
-    /// Whether an owned slot was won a moment ago while a node was missing.
+    /// Whether an owned slot was won recently while a node was missing.
     pub fn is_incomplete(&self, slot: Slot, now: Millis) -> bool {
         let owned = self.slots.get(slot).and_then(SlotState::owner);
         owned.is_some_and(|owned: &OwnerState| owned.is_incomplete(now))
     }
 
-    /// Whether members disappeared a moment ago without saying that they leave.
+    /// Whether members disappeared recently without a graceful leave.
     pub fn has_missing_members(&self, now: Millis) -> bool {
         self.node.departures.has_recent_failures(now)
     }
 
-    /// The latest outlook.
+    /// The latest cluster state.
     pub fn cluster_state(&self) -> &ClusterState {
         &self.node.cluster
     }
 
-    /// The slots that this node owns, and how many it claims.
+    /// The slots that this node owns, and how many it is claiming.
     pub fn roles(&self) -> Roles {
         let NodeState { me, cluster, .. } = &self.node;
         self.slots.roles(|slot| cluster.placement.preferred_owner(slot) == Some(*me))
     }
 
-    /// How many slots have data here, and how many requests are parked.
+    /// The number of slots with data on this node, and the number of parked requests.
     pub fn sizes(&self) -> (usize, u64) {
         (self.node.slots_with_data.len(), self.node.parked.len() as u64)
     }
 
-    /// The counters of this node's slots since the start.
+    /// The counters of this node's slots since it started.
     pub fn counters(&self) -> SlotCounters {
         let (claims_started, refused_for_memory) =
             (self.claims.started(), self.node.memory.refused());
         SlotCounters { claims_started, refused_for_memory, ..self.node.counters }
     }
 
-    /// The bytes in use.
+    /// The memory usage.
     pub fn usage(&self) -> MemoryUsage {
         let usage = self.node.memory.usage;
         let is_disk_failing = self.node.journal.unsynced.is_disk_failing();
@@ -332,7 +332,7 @@ impl Ownership {
         }
     }
 
-    /// Whether the backend is told of each connection.
+    /// Whether the backend gets an event for each connection.
     pub fn reports_connections(&self) -> bool {
         self.node.webhook_filter.connections
     }

@@ -1,25 +1,26 @@
-//! Data may use nothing but itself. A slot may use its data and the cluster. Only the rest knows several slots.
+//! Checks the layering. `data` depends only on itself. A slot may use its data and the cluster state. Only the
+//! procedures and `owner.rs` know more than one slot.
 use std::fs;
 use std::path::Path;
 
-/// Each folder, with the folders that its files may use beside itself.
+/// Each directory, with the other modules that its files may use.
 const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 4] = [
     ("data", &[]),
     ("cluster", &[]),
     ("slot", &["data", "cluster"]),
-    ("across", &["data", "cluster", "slot", "owner"]),
+    ("procedures", &["data", "cluster", "slot", "owner"]),
 ];
 
-/// The names behind `ownership::` in the files below a folder, with the file of each.
+/// The names that follow `ownership::` in the files under a directory, each with its file.
 fn imports(directory: &Path) -> Vec<(String, String)> {
     let mut imported = Vec::new();
-    for entry in fs::read_dir(directory).expect("a folder") {
+    for entry in fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             imported.extend(self::imports(&path));
             continue;
         }
-        let source = fs::read_to_string(&path).expect("a source");
+        let source = fs::read_to_string(&path).expect("a source file");
         for rest in source.split("ownership::").skip(1) {
             let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next();
             imported.push((name.unwrap_or_default().to_owned(), path.display().to_string()));
@@ -39,7 +40,7 @@ fn no_layer_depends_on_a_higher_one() {
         );
         for (name, file) in imported {
             let is_allowed = name == directory || allowed.contains(&name.as_str());
-            assert!(is_allowed, "{file} uses {name}, which is above it");
+            assert!(is_allowed, "{file} uses {name}, which is in a higher layer");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Checks the frames of peers before the cores take them. Peers are authenticated, but may be faulty or of
-//! another version: nothing that they send may cause unbounded work or an overflow.
+//! Validates frames from peers before the state machines handle them. Peers are authenticated, but may be faulty or run
+//! another version. Nothing that they send may cause unbounded work or an overflow.
 mod values;
 
 use thiserror::Error;
@@ -19,39 +19,39 @@ use crate::protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
 /// Terms, offsets and indices stay below this, so that adding to them never overflows.
 const COUNTER_MAX: u64 = u64::MAX / 4;
-/// Longest time to live: ten years in milliseconds.
+/// The maximum TTL: ten years, in milliseconds.
 const TTL_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
 
-/// Most nodes that an answer to a claim may name.
+/// The maximum number of nodes in a response to a claim.
 pub const NODES_MAX: usize = 4_096;
 
 /// Why a frame was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum InvalidFrame {
-    /// A slot that the cluster doesn't have, or that isn't the slot of its channel.
-    #[error("a slot is out of range or isn't its channel's")]
+    /// A slot that the cluster doesn't have, or that doesn't match its channel.
+    #[error("a slot is out of range or doesn't match its channel")]
     Slot,
-    /// Ranges that aren't in order, or overlap.
+    /// Slot ranges that are out of order or overlap.
     #[error("slot ranges are not in order")]
     Ranges,
-    /// An epoch, offset, number or time to live that is out of range.
+    /// An epoch, offset, sequence number or TTL that is out of range.
     #[error("an epoch, offset or number is out of range")]
     OutOfRange,
     /// More nodes than a cluster can have.
-    #[error("more than {NODES_MAX} nodes are named")]
+    #[error("more than {NODES_MAX} nodes are listed")]
     Nodes,
-    /// A user's record for a channel that isn't an inbox, or a part of a record over its limit.
-    #[error("a user's record is out of bounds")]
+    /// A user record for a channel that isn't an inbox, or a field of a record that exceeds its limit.
+    #[error("a user record is invalid or exceeds a limit")]
     User,
-    /// A value or a transaction over its limit.
-    #[error("a value is out of bounds")]
+    /// A value or a transaction that exceeds its limit.
+    #[error("a value is invalid or exceeds a limit")]
     Value,
-    /// Parts of a stream that contradict each other.
-    #[error("a copy of a stream contradicts itself")]
+    /// A snapshot whose parts contradict each other.
+    #[error("a snapshot is inconsistent")]
     Snapshot,
 }
 
-/// Checks a frame in a cluster of `slots` slots.
+/// Validates a frame for a cluster with `slots` slots.
 pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
     let check_slot = |slot: Slot, channel: &Channel| match channel.slot(slots) == slot {
         true => Ok(()),
@@ -76,7 +76,7 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             }
             if let OperationBody::User(change) = body {
                 check_user_change(channel, change)?;
-                // Only the owner sets these, because it sees who is connected.
+                // Only the owner sets these fields, because it sees who is connected.
                 let is_owner_only =
                     matches!(change.field(), RecordField::Status | RecordField::Connection(_));
                 ensure(!is_owner_only, InvalidFrame::User)?;
@@ -113,7 +113,7 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         }) => {
             values::check_known_sets(replica_sets, slots)?;
             ensure(live.len().max(departed.len()) <= NODES_MAX, InvalidFrame::Nodes)?;
-            // An epoch of the receiver itself is harmless: it has claimed again since it asked.
+            // An epoch of the receiver itself is harmless: the receiver has started another claim since its request.
             check_slot_epochs(promised, slots)
         }
         PeerFrame::Fenced { slots: promised }
@@ -158,7 +158,7 @@ fn check_options(options: ChannelOptions) -> Result<(), InvalidFrame> {
     ensure(options.history_ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)
 }
 
-/// Checks ranges of one term each. All must be in range, and together no longer than the cluster's slots.
+/// Checks slot ranges with one term each. All must be valid, and together no longer than the number of slots.
 fn check_slot_ranges(ranges: &[RangeTerm], slots: u16) -> Result<(), InvalidFrame> {
     let mut total = 0_usize;
     for RangeTerm { slots: range, term } in ranges {
@@ -288,7 +288,7 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
 }
 
 fn check_user_change(user: &Channel, change: &UserChange) -> Result<(), InvalidFrame> {
-    // A channel has only a status: whether it has subscribers.
+    // A channel's record has only a status: whether the channel has subscribers.
     let has_field = match user.inbox_user() {
         Some(_) => true,
         None => user.status_user().is_none() && change.field() == RecordField::Status,
@@ -310,7 +310,7 @@ fn check_stamped(user: &Channel, stamped: &StampedChange) -> Result<(), InvalidF
     check_user_change(user, &stamped.change)
 }
 
-/// Checks an entry, and that it follows the offset before its own.
+/// Checks an entry, and that `follows` is the offset right before it.
 fn check_entry(follows: Option<Position>, entry: &EntrySnapshot) -> Result<(), InvalidFrame> {
     let Position { epoch, offset } = entry.publication.position();
     ensure(
@@ -339,7 +339,7 @@ fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
         entries.iter().all(|entry| entry.operation.number < COUNTER_MAX),
         InvalidFrame::OutOfRange,
     )?;
-    // `top` is small enough to add to it; the other numbers may be any.
+    // Adding to `top` can't overflow. The other numbers are still unchecked.
     let is_sorted = lineage.windows(2).all(|pair| pair[0].first <= pair[1].first);
     let has_valid_start = lineage.first().is_some_and(|start| start.first >= 1);
     let has_valid_end = lineage.last().is_some_and(|start| start.first <= *top + 1);

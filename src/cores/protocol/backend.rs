@@ -1,6 +1,6 @@
-//! Events for the operator's backend: it is told of users and their connections, of channels that get their first
-//! subscriber or lose their last one, and of publications. The cores find out and keep the events. The node sends
-//! them.
+//! Webhook events for the operator's backend: about users and their connections, about channels that get their first
+//! subscriber or lose their last one, and about publications. The state machines detect and store the events. The node
+//! sends them.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use super::message::Message;
 use super::peer::{EventDetail, PendingEvent};
 use super::user::{Stamp, UserChange};
 
-/// The events that the backend wants. This must be the same on all nodes.
+/// Selects the events that the backend receives. It must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EventFilter {
-    /// Whether it is told when users come online or go offline.
+    /// Whether to report when users come online or go offline.
     pub users: bool,
-    /// Whether it is told of each connection of a user.
+    /// Whether to report each connection of a user.
     pub connections: bool,
-    /// The namespaces of the channels of which it is told each publication.
+    /// The namespaces for which each publication is reported.
     pub publications: Option<Arc<BTreeSet<String>>>,
-    /// The namespaces of the channels of which it is told whether they have subscribers. The empty text stands for
-    /// channels without a namespace. `None`: it is told this of no channel.
+    /// The namespaces for which channels are reported as occupied or vacated. The empty string stands for channels
+    /// without a namespace. `None` = no channels.
     pub namespaces: Option<Arc<BTreeSet<String>>>,
-    /// The namespaces of the channels of which it is told each user who joins or leaves.
+    /// The namespaces for which each user who joins or leaves a channel is reported.
     pub members: Option<Arc<BTreeSet<String>>>,
 }
 
@@ -36,7 +36,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether there are events about the user whose inbox this is, or about this channel or seat.
+    /// Whether events are reported for this channel or presence entry, or for the user of this inbox.
     pub fn includes_subject(&self, subject: &Channel) -> bool {
         if subject.inbox_user().is_some() {
             return self.users;
@@ -47,7 +47,7 @@ impl EventFilter {
         is_in_namespaces(subject, self.namespaces.as_deref())
     }
 
-    /// Whether there is an event about a change of the record that belongs to this inbox or channel.
+    /// Whether an event is reported for a change of the record that belongs to this inbox or channel.
     pub fn includes_change(&self, subject: &Channel, change: &UserChange) -> bool {
         if change.is_connection_change() {
             self.connections
@@ -56,12 +56,12 @@ impl EventFilter {
         }
     }
 
-    /// Whether there are events about the users who join and leave this channel.
+    /// Whether users who join and leave this channel are reported.
     pub fn includes_members(&self, channel: &Channel) -> bool {
         is_in_namespaces(channel, self.members.as_deref())
     }
 
-    /// Whether an event is one of these. Those that tell of a gap always are.
+    /// Whether an event passes the filter. Events that report a gap always do.
     pub fn matches(&self, kind: &EventKind) -> bool {
         match kind {
             EventKind::Online { .. } | EventKind::Offline { .. } => self.users,
@@ -77,7 +77,7 @@ impl EventFilter {
         }
     }
 
-    /// Whether there is an event about each publication to this channel.
+    /// Whether each publication to this channel is reported.
     pub fn includes_publications(&self, channel: &Channel) -> bool {
         is_in_namespaces(channel, self.publications.as_deref())
     }
@@ -89,11 +89,11 @@ fn is_in_namespaces(channel: &Channel, namespaces: Option<&BTreeSet<String>>) ->
     channel.user().is_none() && namespaces.contains(channel.namespace().unwrap_or_default())
 }
 
-/// One event.
+/// One webhook event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackendEvent {
-    /// Each event has its own, for ever. The backend may be told an event more than once, and knows it by the id. Of
-    /// two events about one user or channel, the later one has the greater id, compared as text.
+    /// A unique id, which is never reused. The backend may receive an event more than once, and deduplicates by the id.
+    /// Of two events about the same user or channel, the later one has the lexicographically larger id.
     pub id: String,
     /// The event itself.
     pub kind: EventKind,
@@ -109,19 +109,20 @@ pub enum EventKind {
         /// The user id.
         user: String,
     },
-    /// A user has had no connection for as long as `session.offline_after` says. It happened when the last one ended.
+    /// A user has had no connection for the duration of `session.offline_after`. The time of the event is when the last
+    /// connection closed.
     Offline {
         /// The user id.
         user: String,
     },
-    /// A connection of a user has begun.
+    /// A connection of a user has opened.
     Connected {
         /// The user id.
         user: String,
         /// The connection.
         client: ClientId,
     },
-    /// A connection of a user has ended.
+    /// A connection of a user has closed.
     Disconnected {
         /// The user id.
         user: String,
@@ -133,20 +134,21 @@ pub enum EventKind {
         /// The channel.
         channel: Channel,
     },
-    /// A channel has had no subscriber for as long as `session.offline_after` says. It happened when the last one left.
+    /// A channel has had no subscriber for the duration of `session.offline_after`. The time of the event is when the
+    /// last subscriber left.
     Vacated {
         /// The channel.
         channel: Channel,
     },
-    /// A user is in a channel.
+    /// A user has joined a channel.
     Joined {
         /// The channel.
         channel: Channel,
         /// The user id.
         user: String,
     },
-    /// A user has had no subscription to a channel for as long as `session.offline_after` says. It happened when the last
-    /// one ended.
+    /// A user has had no subscription to a channel for the duration of `session.offline_after`. The time of the event
+    /// is when the user last unsubscribed.
     Left {
         /// The channel.
         channel: Channel,
@@ -157,21 +159,21 @@ pub enum EventKind {
     Published {
         /// The channel.
         channel: Channel,
-        /// The position that it got at first. After a split it may have another one.
+        /// The publication's original position. It may have a different one after a network partition.
         position: Position,
         /// The publication.
         message: Arc<Message>,
     },
-    /// Events were dropped, because the backend didn't confirm them and there were too many. All that are told after
-    /// this one are later than the dropped ones.
+    /// Events were dropped, because too many were waiting for the backend's acknowledgement. All events sent after this
+    /// one are newer than the dropped ones.
     Dropped {
-        /// How many at most: some of them may have been told before.
+        /// An upper bound of the number of lost events: some may have been delivered before.
         count: u64,
     },
 }
 
 impl EventKind {
-    /// The kind of an event that waits for the backend.
+    /// The kind of a pending event.
     pub fn from_pending(event: PendingEvent) -> Self {
         let PendingEvent { subject: channel, is_present, detail, .. } = event;
         if let Some((user, channel)) = channel.as_presence_entry() {
@@ -200,18 +202,19 @@ impl EventKind {
     }
 }
 
-/// Events of one slot, in order. The next ones of the slot come when these are confirmed.
+/// Events of one slot, in order. The slot's next batch follows once this one is acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventBatch {
     /// The slot.
     pub slot: Slot,
-    /// The number that confirms them.
+    /// The number with which the batch is acknowledged.
     pub number: u64,
     /// The events.
     pub events: Vec<BackendEvent>,
 }
 
-/// The id of the event that a change with this stamp made. Changes of other slots may have the same stamp.
+/// The id of the event that the change with this stamp triggered. It includes the slot, because changes of other slots
+/// may have the same stamp.
 pub fn event_id(Stamp { epoch, index }: Stamp, slot: Slot) -> String {
     format!("{:012x}-{:032x}-{index:012x}-{:04x}", epoch.term, { epoch.owner.0 }, slot.0)
 }

@@ -8,33 +8,33 @@ use thiserror::Error;
 
 use super::ids::{Slot, impl_validated_string};
 
-/// Longest channel name in bytes, as in Centrifuge servers. A comma in a user id counts as one, however it is
-/// written.
+/// Maximum length of a channel name in bytes, as in Centrifuge servers. An escaped comma in a user id counts as one
+/// byte.
 pub const CHANNEL_BYTES_MAX: usize = 255;
 
-/// Begins the name of a [seat](Channel::presence_entry), and ends its user.
+/// Starts the name of a [presence entry](Channel::presence_entry), and terminates the user id in it.
 const PRESENCE_MARKER: char = '\u{1}';
 
 /// Why a channel name is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChannelError {
-    /// No name at all.
+    /// The name is empty.
     #[error("the channel name is empty")]
     Empty,
-    /// Too long.
+    /// The name is too long.
     #[error("the channel name has {0} bytes; at most {CHANNEL_BYTES_MAX} are allowed")]
     TooLong(usize),
 }
 
-/// A channel's name: `name`, `namespace:name`, `name#user1,user2` (only for these users, who follow the last `#`),
-/// `#user` (that user's inbox) or `@user` (whether that user is connected). A comma in a user id is written `&comma;`:
-/// see [`escape_user_id`].
+/// A channel's name: `name`, `namespace:name`, `name#user1,user2` (limited to the users after the last `#`), `#user`
+/// (that user's inbox) or `@user` (that user's online status). A comma in a user id is escaped as `&comma;`: see
+/// [`escape_user_id`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Channel(Arc<str>);
 
 impl Channel {
-    /// Checks a name from outside.
+    /// Validates an untrusted name.
     pub fn parse(name: &str) -> Result<Self, ChannelError> {
         match counted_len(name) {
             0 => Err(ChannelError::Empty),
@@ -48,8 +48,8 @@ impl Channel {
         Self::parse(&format!("#{}", escape_user_id(user)))
     }
 
-    /// The name by which orders of the server API reach clients without a user. They have no inbox: nobody is
-    /// subscribed to it.
+    /// The name that control commands of the server API use to address anonymous clients. These have no inbox, so this
+    /// channel has no subscribers.
     pub fn anonymous() -> Self {
         Self("#".into())
     }
@@ -59,42 +59,42 @@ impl Channel {
         &*self.0 == "#"
     }
 
-    /// The name as text.
+    /// The name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The user whose inbox this is, if it is one: `#user`, a single name behind the sign.
+    /// The escaped user id, if this is an inbox: `#` followed by a single user.
     pub fn inbox_user(&self) -> Option<&str> {
         self.0.strip_prefix('#').filter(|user| !user.is_empty() && !user.contains(','))
     }
 
-    /// The id of the user whose inbox this is, as the user's token has it.
+    /// The unescaped user id, as in the user's token, if this is an inbox.
     pub fn inbox_user_id(&self) -> Option<String> {
         self.inbox_user().map(unescape_user_id)
     }
 
-    /// The user whose status this channel tells, if it is such a channel: `@user`.
+    /// The escaped user id, if this is a status channel: `@user`.
     pub fn status_user(&self) -> Option<&str> {
         self.0.strip_prefix('@').filter(|user| !user.is_empty() && !user.contains(','))
     }
 
-    /// The user whose inbox or status this channel is, if it is one.
+    /// The escaped user id, if this is an inbox or a status channel.
     pub fn user(&self) -> Option<&str> {
         self.inbox_user().or(self.status_user())
     }
 
-    /// The channel of the user's status, for an inbox.
+    /// Converts an inbox into the status channel of the same user.
     pub fn to_status_channel(&self) -> Self {
         Self(format!("@{}", self.inbox_user().unwrap_or_default()).into())
     }
 
-    /// The user's inbox, for a status channel.
+    /// Converts a status channel into the inbox of the same user.
     pub fn to_inbox(&self) -> Self {
         Self(format!("#{}", self.status_user().unwrap_or_default()).into())
     }
 
-    /// Whether the name lets `user` use this channel: true unless it limits the users.
+    /// Whether the name allows `user` to use this channel. True unless the channel is limited to other users.
     pub fn allows_user(&self, user: &str) -> bool {
         if self.status_user().is_some() {
             return true;
@@ -109,8 +109,8 @@ impl Channel {
         }
     }
 
-    /// The name under which the owner of this channel notes whether a user is in it. Nobody subscribes to a seat. `None`:
-    /// the user has no id, or one that seats can't name.
+    /// The name of the presence entry in which this channel's owner records whether a user is in the channel. Nobody
+    /// subscribes to it. `None` if the user id is empty or can't be encoded in such a name.
     pub fn presence_entry(&self, user: &str) -> Option<Self> {
         let is_valid = !user.is_empty()
             && !user.contains(PRESENCE_MARKER)
@@ -118,13 +118,13 @@ impl Channel {
         is_valid.then(|| Self(format!("{PRESENCE_MARKER}{user}{PRESENCE_MARKER}{self}").into()))
     }
 
-    /// The user and the channel, if this is a seat.
+    /// The user and the channel, if this is the name of a presence entry.
     pub fn as_presence_entry(&self) -> Option<(&str, Self)> {
         let (user, channel) = self.0.strip_prefix(PRESENCE_MARKER)?.split_once(PRESENCE_MARKER)?;
         Some((user, Self(channel.into())))
     }
 
-    /// The namespace in front of the first `:`, if any.
+    /// The namespace before the first `:`, if any.
     pub fn namespace(&self) -> Option<&str> {
         if self.status_user().is_some() {
             return None;
@@ -133,8 +133,8 @@ impl Channel {
         base_name.split_once(':').map(|(namespace, _)| namespace)
     }
 
-    /// The text that gives the slot: the user id for an inbox or a status channel, else the name. A seat lies with its
-    /// channel.
+    /// The string that determines the slot: the user id for an inbox or a status channel, otherwise the name. A
+    /// presence entry is in the slot of its channel.
     pub fn key(&self) -> &str {
         let entry = self
             .0
@@ -151,7 +151,7 @@ impl Channel {
 
 impl_validated_string!(Channel, Channel::parse, ChannelError);
 
-/// The bytes of a name as people write it.
+/// The length that counts towards the limit. For a presence entry, that of its channel or of its user.
 fn counted_len(name: &str) -> usize {
     match name.strip_prefix(PRESENCE_MARKER).and_then(|entry| entry.split_once(PRESENCE_MARKER)) {
         Some((user, channel)) if name.len() > CHANNEL_BYTES_MAX => {
@@ -171,10 +171,9 @@ fn unescaped_len(name: &str) -> usize {
     name.len() - escape_overhead("&comma;", ",") - escape_overhead("&amp;", "&")
 }
 
-/// A user id as it is written in channel names, where commas separate users: `Ng, Alice` becomes
-/// `Ng&comma; Alice`. Each id has its own spelling: `&comma;` itself becomes `&amp;comma;`, that becomes
-/// `&amp;amp;comma;`, and so on. All other ids stay as they are. Nodes without this rule take such a name for
-/// that of another user.
+/// Escapes a user id for channel names, in which commas separate users: `Ng, Alice` becomes `Ng&comma; Alice`. The
+/// escaping is injective: `&comma;` itself becomes `&amp;comma;`, that becomes `&amp;amp;comma;`, and so on. All other
+/// ids are unchanged. Nodes without this rule treat an escaped id as that of another user.
 pub fn escape_user_id(user: &str) -> Cow<'_, str> {
     if !user.contains(',') && !user.contains("comma;") {
         return Cow::Borrowed(user);
@@ -192,7 +191,7 @@ pub fn escape_user_id(user: &str) -> Cow<'_, str> {
     Cow::Owned(name)
 }
 
-/// The user id that [`escape_user_id`] writes so.
+/// The inverse of [`escape_user_id`].
 fn unescape_user_id(name: &str) -> String {
     let mut user = String::with_capacity(name.len());
     let mut rest = name;
@@ -219,18 +218,18 @@ fn unescape_user_id(name: &str) -> String {
 /// owner needs no channel configuration of its own, and nodes can be reconfigured one by one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ChannelOptions {
-    /// Publications kept; 0 = ephemeral, at most once.
+    /// The number of publications to retain; 0 = ephemeral, with at-most-once delivery.
     pub history_size: u32,
-    /// How long they are kept, in milliseconds.
+    /// How long publications are retained, in milliseconds.
     pub history_ttl_ms: u64,
     /// Whether the owner keeps a list of the subscribers.
     pub presence: bool,
-    /// Whether subscribers learn of others joining and leaving.
+    /// Whether subscribers are notified when others join and leave.
     pub join_leave: bool,
 }
 
 impl ChannelOptions {
-    /// Whether the channel has a stream: numbered, kept, resumable publications.
+    /// Whether the channel has a stream: publications are numbered, retained and recoverable.
     pub fn is_stream(&self) -> bool {
         self.history_size > 0 && self.history_ttl_ms > 0
     }
@@ -272,7 +271,7 @@ mod tests {
     fn a_presence_entry_is_in_the_slot_of_its_channel_and_encodes_user_and_channel() {
         let channel = Channel::parse(&format!("app:{}", "x".repeat(250))).expect("a short name");
         for user in ["7", "Ng, Alice", "a:b#c", &"u".repeat(254)] {
-            let entry = channel.presence_entry(user).expect("a seat");
+            let entry = channel.presence_entry(user).expect("a presence entry");
             assert_eq!(entry.as_presence_entry(), Some((user, channel.clone())));
             assert_eq!(entry.slot(16_384), channel.slot(16_384));
             assert_eq!((entry.user(), Channel::parse(entry.as_str())), (None, Ok(entry.clone())));
@@ -348,7 +347,7 @@ mod tests {
         assert_eq!(Channel::parse(""), Err(ChannelError::Empty));
         assert!(Channel::parse(&"x".repeat(255)).is_ok());
         assert_eq!(Channel::parse(&"x".repeat(256)), Err(ChannelError::TooLong(256)));
-        // User ids have 254 bytes, whatever is in them.
+        // A user id may have 254 bytes, whatever characters it contains.
         for user in [
             ",".repeat(254),
             "&comma;".repeat(36),
@@ -358,6 +357,6 @@ mod tests {
             assert_eq!(Channel::parse(inbox.as_str()), Ok(inbox));
         }
         assert_eq!(Channel::inbox(&",".repeat(255)), Err(ChannelError::TooLong(256)));
-        assert!(Channel::parse(&"&comma;".repeat(37)).is_err(), "nobody's user id is in it");
+        assert!(Channel::parse(&"&comma;".repeat(37)).is_err(), "the name contains no user id");
     }
 }

@@ -1,10 +1,8 @@
-//! Golden files: the bytes that nodes of released versions send and understand. A cluster is upgraded
-//! node by node, so a line that stands in one of these files never changes.
+//! Golden files: the bytes that nodes of released versions send and understand. A cluster is upgraded node by node, so
+//! an existing line in these files never changes.
 //!
-//! A new kind of frame or a new field adds lines. The test that fails prints them; add them to the
-//! file of the newest version.
-//! Nodes never send these to a node that speaks an older version of the protocol: see
-//! [`super::link::PROTOCOL_MAX`].
+//! A new kind of frame or a new field adds lines. The failing test prints them; add them to the file of the newest
+//! version. Nodes never send new frames to a node with an older protocol version: see [`super::link::PROTOCOL_MAX`].
 mod frames;
 mod parts;
 mod replicas;
@@ -37,7 +35,7 @@ const FRAMES: &str = concat!(
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/golden/link-frames-1.txt");
 
-/// The name of a value in its file: the names of its enums, outermost first.
+/// The label of encoded bytes in a golden file: the wire name of the outermost variant. `Refuse` is the only struct.
 fn name_of(bytes: &[u8]) -> String {
     let name = rmp_serde::from_slice::<String>(bytes).ok();
     let map = rmp_serde::from_slice::<BTreeMap<String, IgnoredAny>>(bytes).ok();
@@ -66,8 +64,8 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// Compares values with the lines of a golden file. Each value must be encoded to the bytes of a line, and
-/// the bytes of each line must be read as one of the values.
+/// Compares values with the lines of a golden file. Each value must encode to the bytes of a line, and the bytes of
+/// each line must decode to one of the values.
 fn compare<T: PartialEq + Debug>(
     values: &[T],
     golden: &str,
@@ -88,24 +86,24 @@ fn compare<T: PartialEq + Debug>(
         let (name, bytes) = line.split_once(' ').expect("a name and bytes");
         let value = decode(&unhex(bytes));
         assert_eq!(name_of(&encode(&value)), name);
-        assert!(values.contains(&value), "{name} is read as something else: {value:?}");
+        assert!(values.contains(&value), "{name} decodes to something else: {value:?}");
     }
 }
 
-/// Checks that every variant is in the encoded bytes, where MessagePack writes its name as a short text.
+/// Checks that every variant occurs in the encoded bytes, where MessagePack writes its name as a short string.
 fn assert_all_covered<T: DeserializeOwned + Debug>(encoded: &[Vec<u8>]) {
     for variant in variants::<T>() {
-        let mut text = rmp_serde::to_vec(&variant).expect("a text");
-        // A text of 32 bytes and more has a longer head; no name is that long.
+        let mut text = rmp_serde::to_vec(&variant).expect("a string");
+        // A string of 32 bytes or more has a longer header; no name is that long.
         assert_eq!(text.len(), variant.len() + 1, "{variant}");
         let covered = encoded.iter().any(|bytes| bytes.windows(text.len()).any(|w| w == text));
-        assert!(covered, "no golden frame shows {variant} of {}", std::any::type_name::<T>());
+        assert!(covered, "no golden frame contains {variant} of {}", std::any::type_name::<T>());
         text.clear();
     }
 }
 
 fn to_msgpack(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(value).expect("our own types")
+    rmp_serde::to_vec(value).expect("frames can be encoded")
 }
 
 #[test]
@@ -135,14 +133,15 @@ fn peer_frames_match_released_versions() {
 #[test]
 fn link_frames_match_released_versions() {
     let decode = |bytes: &[u8]| LinkFrame::decode(bytes).expect("a frame");
-    let encode = |frame: &LinkFrame| frame.encode().expect("our own types");
+    let encode = |frame: &LinkFrame| frame.encode().expect("frames can be encoded");
     let (refused, links): (Vec<&str>, Vec<&str>) =
         LINK_FRAMES.lines().partition(|line| line.starts_with("Refuse "));
     compare(&link_frames(), &links.join("\n"), encode, decode);
     // The text is for people, so later versions may change it.
     let refuse = |reason| Refuse { text: "why".to_owned(), reason };
     let refuses: Vec<Refuse> = refusals().into_iter().map(refuse).collect();
-    let encode = |refuse: &Refuse| rmp_serde::to_vec_named(refuse).expect("our own types");
+    let encode =
+        |refuse: &Refuse| rmp_serde::to_vec_named(refuse).expect("refusals can be encoded");
     let decode = |bytes: &[u8]| rmp_serde::from_slice::<Refuse>(bytes).expect("a refusal");
     compare(&refuses, &refused.join("\n"), encode, decode);
     let encoded: Vec<Vec<u8>> = refuses.iter().map(encode).collect();

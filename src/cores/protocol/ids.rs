@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Slots of a cluster, unless configured otherwise. Fewer would spread too unevenly over a ring of 100 nodes.
+/// The default number of slots. Fewer would be distributed too unevenly over a ring of 100 nodes.
 pub const SLOTS_DEFAULT: u16 = 16384;
-/// Longest node name in bytes: it travels in gossip, certificates and logs.
+/// Maximum length of a node name in bytes. The name appears in gossip, certificates and logs.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 
-/// Why a text isn't a valid identifier.
+/// Why a string isn't a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum IdError {
     /// A node name that isn't 1 to 64 bytes of letters, digits, `.`, `_` and `-`.
@@ -24,7 +24,7 @@ pub enum IdError {
     /// Not 32 hexadecimal digits.
     #[error("{0:?} is not 32 hexadecimal digits")]
     Hex(String),
-    /// A stream epoch that no node made.
+    /// A stream epoch that no node could have issued.
     #[error("{0:?} is not a stream epoch")]
     StreamEpoch(String),
 }
@@ -35,7 +35,7 @@ pub enum IdError {
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// The name as text.
+    /// The name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -52,7 +52,7 @@ impl FromStr for NodeName {
     }
 }
 
-/// Lets a type that holds a checked text be read from that text, and written as it.
+/// Implements string conversions and formatting for a newtype around a validated string.
 macro_rules! impl_validated_string {
     ($name:ident, $read:path, $error:ty) => {
         impl TryFrom<String> for $name {
@@ -135,7 +135,7 @@ macro_rules! hex_u128 {
 
 hex_u128!(
     Incarnation,
-    "The random half of a node's identity, drawn at each start: a restarted process is a different holder of data."
+    "The random half of a node's identity, generated at each start: a restarted process is a different replica."
 );
 hex_u128!(
     ClientId,
@@ -143,22 +143,23 @@ hex_u128!(
 );
 
 impl ClientId {
-    /// No connection has this id: they are drawn at random.
+    /// An id that matches no connection, because real ids are random.
     pub const INVALID: Self = Self(u128::MAX);
 }
 
-/// The digits of an id that is written as a UUID. Databases that keep it in a column for these give it back so.
+/// Removes the dashes from an id in UUID format. Databases return the id in this format if it is stored in a UUID
+/// column.
 fn without_dashes(text: &str) -> Cow<'_, str> {
     let parts = text.split('-').map(str::len);
     if parts.eq([8, 4, 4, 4, 12]) { text.replace('-', "").into() } else { text.into() }
 }
 
-/// One process: the operator's name and the incarnation.
+/// Identifies one process by its node name and its incarnation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId {
-    /// The operator's name.
+    /// The name that the operator configured.
     pub name: NodeName,
-    /// Which start of the node.
+    /// Distinguishes the starts of the node.
     pub incarnation: Incarnation,
 }
 
@@ -186,48 +187,48 @@ impl Slot {
         Self::for_bytes(key.as_bytes(), slots)
     }
 
-    /// The same for a key that may be no text.
+    /// Like [`Slot::for_key`], for a key that may not be UTF-8.
     pub fn for_bytes(key: &[u8], slots: u16) -> Self {
         Self((xxh3_64(key) % u64::from(slots.max(1))) as u16)
     }
 
-    /// As an index into a table of all slots.
+    /// The slot as an index into a table of all slots.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// One ownership of a slot. A node that has promised a greater epoch refuses lesser ones.
+/// One period of ownership of a slot. A node that has promised an epoch refuses all lower ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Counts claims; 0 = nobody has claimed yet.
+    /// Increases with each claim; 0 = never claimed.
     pub term: u64,
-    /// The incarnation that claimed.
+    /// The incarnation that claimed the slot.
     pub owner: Incarnation,
 }
 
 impl Epoch {
-    /// The term, and a hash of the owner: each slot's history names many epochs.
+    /// The term and a hash of the owner. This form saves space, because each slot's history lists many epochs.
     pub fn compact(self) -> (u64, u64) {
         (self.term, (self.owner.0 >> 64) as u64 ^ self.owner.0 as u64)
     }
 
-    /// Lower than every epoch that a node can take.
+    /// Lower than every epoch that a node can claim.
     pub const NONE: Self = Self { term: 0, owner: Incarnation(0) };
 }
 
-/// The epoch of a stream, as clients keep it. The index of a change makes it unique: a stream that is deleted
-/// and made anew never gets an old epoch.
+/// The epoch of a stream, as clients store it. The index of a change makes it unique: a stream that is deleted and
+/// recreated never reuses an epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct StreamEpoch {
     /// The slot's epoch.
     pub epoch: Epoch,
-    /// The index, in the slot, of the change with which this epoch began in this stream.
+    /// The index of the slot's change that started this epoch in this stream.
     pub index: u64,
 }
 
 impl StreamEpoch {
-    /// The epoch of no stream.
+    /// A placeholder for when there is no stream.
     pub const NONE: Self = Self { epoch: Epoch::NONE, index: 0 };
 }
 
@@ -256,16 +257,16 @@ impl FromStr for StreamEpoch {
     }
 }
 
-/// A point in a stream. It stands for everything up to and including `offset` on the line of `epoch`.
+/// A point in a stream. It covers everything up to and including `offset` on the branch of `epoch`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Position {
-    /// The epoch in which the offset was given.
+    /// The epoch in which the offset was assigned.
     pub epoch: StreamEpoch,
     /// Offset of the last publication seen; 0 = none yet.
     pub offset: u64,
 }
 
-// Streams, copies and records contain many of these.
+// Streams, snapshots and records contain many positions, so the size matters.
 const _: () = assert!(size_of::<Position>() == 40);
 
 #[cfg(test)]

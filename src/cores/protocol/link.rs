@@ -1,6 +1,6 @@
-//! Control frames of a link: hello, accept, refusal, ping, gossip. They are MessagePack with field names. A
-//! reader skips fields that it doesn't know, so versions can mix. The frames of the cores travel beside them
-//! and have no field names: read [`PROTOCOL_MAX`] before you change one.
+//! Control frames of a link: hello, accept, refusal, ping, gossip. They are MessagePack with field names. A decoder
+//! skips unknown fields, so versions can be mixed. The same link carries the frames of the state machines, which have
+//! no field names: read [`PROTOCOL_MAX`] before you change one.
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -11,105 +11,104 @@ use thiserror::Error;
 use super::ids::{Incarnation, NodeId};
 use super::msgpack;
 
-/// The protocol's name in TLS. A change that no negotiation can bridge needs a new name.
+/// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
 pub const ALPN: &[u8] = b"orbweb/1";
-/// The oldest version of peer frames that this build speaks.
+/// The oldest version of peer frames that this build supports.
 pub const PROTOCOL_MIN: u16 = 4;
-/// The newest version of peer frames that this build speaks. Version 4 is that of release 0.3, and has the
-/// frames in `tests/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
+/// The newest version of peer frames that this build supports. Release 0.3 uses version 4, which has the frames in
+/// `tests/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
 ///
 /// To add a frame, or a field to one:
 ///
-/// 1. If the released version speaks the present number, raise this constant.
-/// 2. Put a field last in its struct, as an `Option` that is left out if it is `None`, like `KeySnapshot::position`. Put a
-///    frame under the version that the constant names in `src/cores/protocol/peer.rs`, and handle it in
-///    `Ownership::handle` or `Router::handle`.
-/// 3. Send it only to nodes that speak the new version: others close the link when they read a kind or a field that
-///    they don't know. `ClusterState::has_older_nodes` says whether there are any, and `PeerFrame::downgrade` then removes
-///    the new fields.
-/// 4. Check its content in `src/cores/ownership/validate.rs`.
+/// 1. If the latest release uses the current version, increment this constant.
+/// 2. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
+///    frame under the heading of the new version in `src/cores/protocol/peer.rs`, and handle it in `Ownership::handle`
+///    or `Router::handle`.
+/// 3. Send it only to nodes that support the new version: others close the link when they read an unknown variant or
+///    field. `ClusterState::has_older_nodes` returns whether there are any, and `PeerFrame::downgrade` then removes the new
+///    fields.
+/// 4. Validate its content in `src/cores/ownership/validate.rs`.
 /// 5. Add a sample to `src/cores/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
 ///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
 pub const PROTOCOL_MAX: u16 = 5;
 /// The first version in which values have a history and a replica set.
 pub const PROTOCOL_OF_REPLICA_SETS: u16 = 5;
-/// Longest gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds
-/// 56,000.
+/// Maximum size of a gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;
-/// Longest control frame: a gossip message and its envelope.
+/// Maximum size of a control frame: a gossip message and its envelope.
 pub const LINK_FRAME_BYTES_MAX: usize = GOSSIP_BYTES_MAX + (4 << 10);
-/// Proofs in a hello. There is one for each secret, so two while a secret is being replaced; a few more are
+/// Maximum number of proofs in a hello. There is one for each secret, so two during a secret rotation; a few more are
 /// tolerated.
 pub const PROOFS_MAX: usize = 4;
 
-/// A frame of a link's own stream.
+/// A control frame of a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LinkFrame {
     /// The sender introduces itself. The first frame in both directions.
     Hello(Box<Hello>),
-    /// The receiver's hello is fine. The second frame; the link is up when both nodes have sent it.
+    /// The sender accepts the receiver's hello. The second frame; the link is up when both nodes have sent it.
     Accept(Accept),
-    /// Asks for a `Pong`.
+    /// Requests a `Pong`.
     Ping {
-        /// The answer repeats it.
+        /// The pong echoes this number.
         number: u64,
     },
-    /// Answers a ping and all before it.
+    /// Acknowledges a ping and all earlier ones.
     Pong {
         /// The ping's number.
         number: u64,
     },
-    /// A message of the gossip between both nodes.
+    /// A gossip message.
     Gossip(Bytes),
 }
 
-/// A node's identity, its cluster, and what it speaks.
+/// A node's identity, its cluster, and the protocol versions that it supports.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The oldest version of peer frames that it speaks.
+    /// The oldest version of peer frames that the node supports.
     pub version_min: u16,
-    /// The newest version of peer frames that it speaks.
+    /// The newest version of peer frames that the node supports.
     pub version_max: u16,
     /// Name and incarnation; the certificate must name the same node.
     pub node: NodeId,
     /// The cluster's name.
     pub cluster: String,
-    /// Slots of the cluster.
+    /// The cluster's number of slots.
     pub slots: u16,
-    /// The copies of each publication and record that it is set to.
+    /// The node's configured replication factor.
     pub copies: u8,
     /// The address for other nodes.
     pub advertise: SocketAddr,
     /// The address for clients.
     #[serde(default)]
     pub url: Option<String>,
-    /// How long the process has been running, in milliseconds. If two nodes have one name, the younger
-    /// yields.
+    /// The uptime of the process, in milliseconds. If two nodes have the same name, the one that started later gives it
+    /// up.
     #[serde(default)]
     pub age_ms: u64,
-    /// How many working links it has.
+    /// The node's number of working links.
     #[serde(default)]
     pub links: u32,
-    /// Proofs that it knows the cluster's secret: one for each secret that it accepts.
+    /// Proofs that the node knows the cluster's secret: one for each secret that it accepts.
     pub proofs: Vec<Bytes>,
 }
 
 impl Hello {
-    /// The newest version that both speak.
+    /// The newest version that both nodes support.
     pub fn common_version(&self, min: u16, max: u16) -> Option<u16> {
         let newest = self.version_max.min(max);
         (newest >= self.version_min && newest >= min).then_some(newest)
     }
 }
 
-/// The answer to a valid hello.
+/// The response to a valid hello.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Accept {
-    /// The version of peer frames that both will speak.
+    /// The negotiated version of peer frames.
     pub version: u16,
 }
 
-/// Why a node closes a link: the application's error code in QUIC.
+/// Why a node closes a link: the QUIC application error code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum CloseCode {
@@ -117,31 +116,30 @@ pub enum CloseCode {
     Shutdown = 0,
     /// The hello was refused; the reason is an encoded [`Refuse`].
     Refused = 1,
-    /// A frame broke a limit or couldn't be read.
+    /// A frame exceeded a limit or couldn't be decoded.
     Invalid = 2,
-    /// Another link to the same node took its place.
+    /// Another link to the same node replaced this one.
     Replaced = 3,
-    /// No complete hello came in time.
+    /// No complete hello arrived before the timeout.
     HandshakeTimeout = 4,
-    /// The closing node takes the other one for dead. If that one reads this, it is alive, and makes a new
-    /// link.
+    /// The closing node has declared its peer dead. A peer that reads this code is alive, and opens a new link.
     Dead = 5,
 }
 
-/// Why a node refuses a link. The texts speak to the refused node: "yours" is its value, "ours" that of the
-/// node that refuses.
+/// Why a node refuses a link. The messages address the refused node: "yours" is its value, "ours" that of the refusing
+/// node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, Error)]
 pub enum Refusal {
     /// No common version.
-    #[error("protocol versions {} to {} are yours, {} to {} are ours: none in common", .yours.0, .yours.1, .ours.0, .ours.1)]
+    #[error("no protocol version in common: you support {} to {}, we support {} to {}", .yours.0, .yours.1, .ours.0, .ours.1)]
     Version {
         /// Oldest and newest version of the refused node.
         yours: (u16, u16),
         /// Oldest and newest version of the refusing node.
         ours: (u16, u16),
     },
-    /// Each side chooses the newest version that both speak. A node that accepts with another one would
-    /// misread the frames that it gets.
+    /// Each side chooses the newest version that both support. A node that accepts with another version would decode
+    /// frames incorrectly.
     #[error("you accept with protocol version {yours}, the newest in common is {ours}")]
     Accepted {
         /// The version in the refused node's accept.
@@ -149,7 +147,7 @@ pub enum Refusal {
         /// The version in the refusing node's accept.
         ours: u16,
     },
-    /// The nodes belong to two clusters.
+    /// The nodes belong to different clusters.
     #[error("your cluster is named {yours:?}, ours {ours:?}")]
     Cluster {
         /// The refused node's cluster.
@@ -165,30 +163,30 @@ pub enum Refusal {
         /// The refusing node's number.
         ours: u16,
     },
-    /// The nodes are set to different numbers of copies. Only a node of an earlier version says so, on behalf of still
-    /// earlier ones in its cluster that take only their own number.
+    /// The nodes have different replication factors. Only a node of an earlier version sends this, on behalf of even
+    /// older nodes in its cluster that accept only their own replication factor.
     #[error(
-        "your node has copies = {yours}, ours has copies = {ours}, and some nodes are of a version that takes only its own number: give your node the same one, and change it when all nodes are upgraded"
+        "your node has copies = {yours}, ours has copies = {ours}, and some nodes run a version that requires the same value everywhere: give your node the same value, and change it when all nodes are upgraded"
     )]
     Copies {
-        /// The refused node's number.
+        /// The refused node's replication factor.
         yours: u8,
-        /// The refusing node's number.
+        /// The refusing node's replication factor.
         ours: u8,
     },
-    /// The certificate or the proof doesn't come from our secret.
+    /// The certificate or the proof isn't derived from our secret.
     #[error("your secret is not ours")]
     Secret,
     /// The certificate is for another node.
-    #[error("you say that you are {hello}, your certificate says {certificate}")]
+    #[error("your hello names {hello}, but your certificate names {certificate}")]
     Identity {
         /// The node that the hello names.
         hello: String,
         /// The node that the certificate names.
         certificate: String,
     },
-    /// Another node has this name and answers.
-    #[error("node name {} is taken: by {yours}, and by {theirs}, which answers", .holder.name)]
+    /// Another node has this name and is responsive.
+    #[error("node name {} is taken: {yours} uses it, and so does the running node at {theirs}", .holder.name)]
     DuplicateName {
         /// The node that keeps the name.
         holder: NodeId,
@@ -196,16 +194,16 @@ pub enum Refusal {
         yours: SocketAddr,
         /// Address of the node that keeps the name.
         theirs: SocketAddr,
-        /// How long the node that keeps the name has been running, in milliseconds.
+        /// The uptime of the node that keeps the name, in milliseconds.
         age_ms: u64,
         /// Working links that this node is known to have.
         links: u32,
     },
     /// The two nodes have a working link already.
-    #[error("you and I have a working link already")]
+    #[error("the two nodes already have a working link")]
     AlreadyLinked,
     /// A node dialled itself.
-    #[error("you are {0}, and so am I")]
+    #[error("the node dialled itself: both endpoints are incarnation {0}")]
     #[serde(rename = "Myself")]
     SelfDial(Incarnation),
     /// A reason that this build doesn't know.
@@ -213,7 +211,7 @@ pub enum Refusal {
     Other(String),
 }
 
-/// A refusal as it travels. A node that doesn't know the reason shows the text.
+/// A refusal on the wire. A node that doesn't know the reason displays the text.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refuse {
     /// The reason as text.
@@ -241,40 +239,40 @@ impl Refusal {
         }
     }
 
-    /// Encodes it for the close of a link.
+    /// Encodes the refusal as the close reason of a link.
     pub fn encode(&self) -> Vec<u8> {
         let refuse = Refuse { text: self.to_string(), reason: self.clone() };
         rmp_serde::to_vec_named(&refuse).unwrap_or_default()
     }
 
-    /// Reads it from the close of a link.
+    /// Decodes a refusal from the close reason of a link.
     pub fn decode(reason: &[u8]) -> Self {
         if let Ok(refuse) = msgpack::decode::<Refuse>(reason) {
             return refuse.reason;
         }
         let text = msgpack::decode::<RefuseText>(reason).map(|refuse| refuse.text);
-        Self::Other(text.unwrap_or_else(|_| "no reason that could be read".to_owned()))
+        Self::Other(text.unwrap_or_else(|_| "the reason could not be decoded".to_owned()))
     }
 }
 
-/// Why a control frame could not be read or written.
+/// Why a control frame could not be decoded or encoded.
 #[derive(Debug, Error)]
 pub enum LinkFrameError {
-    /// It isn't a control frame that this build knows.
-    #[error("a control frame could not be read: {0}")]
+    /// The bytes aren't a control frame that this build knows.
+    #[error("a control frame could not be decoded: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
     /// A frame of this node can't be encoded.
-    #[error("a control frame could not be written: {0}")]
+    #[error("a control frame could not be encoded: {0}")]
     Encode(#[from] rmp_serde::encode::Error),
 }
 
 impl LinkFrame {
-    /// The frame as named MessagePack.
+    /// Encodes the frame as MessagePack with field names.
     pub fn encode(&self) -> Result<Vec<u8>, LinkFrameError> {
         Ok(rmp_serde::to_vec_named(self)?)
     }
 
-    /// Reads a frame; unknown fields are skipped, unknown kinds are errors that a reader may skip.
+    /// Decodes a frame. Unknown fields are skipped. An unknown variant is an error, which the caller may ignore.
     pub fn decode(bytes: &[u8]) -> Result<Self, LinkFrameError> {
         Ok(msgpack::decode(bytes)?)
     }
@@ -283,12 +281,12 @@ impl LinkFrame {
 impl fmt::Display for CloseCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Shutdown => "it is leaving",
+            Self::Shutdown => "the node is leaving",
             Self::Refused => "refused",
-            Self::Invalid => "a frame broke a limit or could not be read",
-            Self::Replaced => "another link took its place",
-            Self::HandshakeTimeout => "no complete hello in time",
-            Self::Dead => "the other end is taken for dead",
+            Self::Invalid => "a frame exceeded a limit or could not be decoded",
+            Self::Replaced => "replaced by another link",
+            Self::HandshakeTimeout => "timed out waiting for a complete hello",
+            Self::Dead => "the peer was declared dead",
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Publications and their senders, as they travel between nodes and to clients.
+//! Publications and their senders, as nodes send them to each other and to clients.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::{ClientId, Incarnation, Position, StreamEpoch};
 
-/// Most bytes of a publication's payload: as many as fit into a message of a client.
+/// Maximum size of a publication's payload in bytes. It equals the limit of a client message.
 pub const DATA_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of all tags of a publication together.
+/// Maximum total size of a publication's tags in bytes.
 pub const TAG_BYTES_MAX: usize = 4096;
-/// Most bytes that a publication takes in a frame beside its content: names, times, lengths.
+/// Maximum overhead of a publication in a frame, in bytes: names, times and lengths.
 pub const PUBLICATION_OVERHEAD_BYTES: usize = 160;
-/// Further bytes of a client in a presence as JSON, which names its id twice.
+/// Extra bytes for each client in a JSON presence reply, which contains the client id twice.
 const PRESENCE_OVERHEAD_BYTES: usize = 100;
 
 /// The client that published something or is present in a channel.
@@ -24,49 +24,48 @@ pub struct ClientInfo {
     pub user: Arc<str>,
     /// The connection.
     pub client: ClientId,
-    /// JSON given by the connect token's `info`; empty = none.
+    /// JSON from the `info` claim of the connect token; empty = none.
     pub conn_info: Bytes,
-    /// JSON given for the channel; empty = none.
+    /// JSON that is specific to the channel; empty = none.
     pub chan_info: Bytes,
 }
 
 impl ClientInfo {
-    /// Most bytes that it takes in a frame.
+    /// An upper bound of the encoded size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.user.len() + self.conn_info.len() + self.chan_info.len() + 48
     }
 
-    /// Bytes to reserve for an answer that lists these clients. See [`Publication::reply_capacity`].
+    /// The buffer capacity to reserve for a reply that lists these clients. See [`Publication::reply_capacity`].
     pub fn reply_capacity(clients: &[Self]) -> usize {
         clients.iter().map(|client| client.size_bytes() + PRESENCE_OVERHEAD_BYTES).sum()
     }
 }
 
-/// Identifies an operation for ever: the gateway that sent it, and its number among those that this gateway
-/// sent to the slot.
+/// Uniquely identifies an operation by the gateway that sent it, and by that gateway's sequence number for the slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct OperationId {
     /// The sender's incarnation.
     pub gateway: Incarnation,
-    /// Counts from 1 in each slot.
+    /// The sequence number. It starts at 1 in each slot.
     pub number: u64,
 }
 
-/// A published message, without its place in a stream.
+/// A published message, without its position in a stream.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, Default)]
 pub struct Message {
-    /// The payload: JSON text from JSON clients, carried as it came.
+    /// The payload. JSON from JSON clients is passed through unchanged.
     pub data: Bytes,
     /// The publishing client, absent for the server API.
     pub info: Option<ClientInfo>,
-    /// Tags given by the server API.
+    /// Tags set through the server API.
     pub tags: BTreeMap<String, String>,
-    /// Wall-clock milliseconds at the gateway that took it; for display only.
+    /// The wall-clock time in milliseconds at the gateway that accepted the message; for display only.
     pub time_ms: u64,
 }
 
 impl Message {
-    /// Bytes of its content.
+    /// The size of the content in bytes.
     pub fn size_bytes(&self) -> usize {
         let tags = self.tags.iter().map(|(name, value)| name.len() + value.len() + 10);
         self.data.len() + self.info.as_ref().map_or(0, ClientInfo::size_bytes) + tags.sum::<usize>()
@@ -76,54 +75,54 @@ impl Message {
 /// One publication of a stream with its position.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Publication {
-    /// The epoch in which it got its offset.
+    /// The epoch in which the offset was assigned.
     pub epoch: StreamEpoch,
-    /// Its offset, from 1, counting on across epochs.
+    /// The offset. It starts at 1 and keeps increasing across epochs.
     pub offset: u64,
     /// The message; shared, never copied on the way to clients.
     pub message: Arc<Message>,
 }
 
 impl Publication {
-    /// Most bytes that it takes in a frame.
+    /// An upper bound of the encoded size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.message.size_bytes() + PUBLICATION_OVERHEAD_BYTES
     }
 
-    /// Bytes to reserve for an answer that lists these publications. A buffer that grows is copied several times, and the
-    /// blocks that it leaves stay with the process for a moment.
+    /// The buffer capacity to reserve for a reply that lists these publications. A growing buffer is copied several
+    /// times, and the process retains the freed blocks for a while.
     pub fn reply_capacity(publications: &[Self]) -> usize {
         publications.iter().map(Self::size_bytes).sum()
     }
 
-    /// Its position in the stream.
+    /// The publication's position in the stream.
     pub fn position(&self) -> Position {
         Position { epoch: self.epoch, offset: self.offset }
     }
 }
 
-/// How much a subscribing client has seen.
+/// The point from which a subscribing client recovers missed publications.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Recover {
-    /// Nothing: it starts now.
+    /// No recovery: the client starts at the current position.
     No,
-    /// Everything up to here.
+    /// The client has seen everything up to this position.
     From(Position),
-    /// Everything up to this offset, in the present epoch.
+    /// The client has seen everything up to this offset, in the current epoch.
     Offset(u64),
-    /// Its position isn't one that a node of this cluster gave, so nothing is recovered.
+    /// No node of this cluster issued the client's position, so nothing is recovered.
     Unknown,
 }
 
 /// Which part of a stream to read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct HistoryQuery {
-    /// Most publications to return; 0 = only the position.
+    /// Maximum number of publications to return; 0 = only the position.
     pub limit: u32,
-    /// Start behind this position (before it if reversed).
+    /// Start after this position (before it if reversed).
     pub since: Option<Position>,
     /// Newest first.
     pub reverse: bool,
-    /// Most bytes of publications to return; the first is returned whatever its size.
+    /// Maximum total size of the returned publications in bytes. The first one is returned whatever its size.
     pub bytes: u32,
 }

@@ -1,5 +1,4 @@
-//! Names, numbers, messages and frames that all other parts use. The code here only parses, orders and
-//! encodes.
+//! Identifiers, messages and frames that all other modules use. The code here only parses, compares and encodes.
 pub mod backend;
 pub mod channel;
 pub mod client;

@@ -1,30 +1,30 @@
-//! Payloads from outside. They go to clients as they came.
+//! Validation and encoding of untrusted payloads. Clients receive them unchanged.
 //!
-//! A payload is JSON wherever nodes keep or carry it, so that it fits into JSON frames. Protobuf clients may
-//! publish any bytes. If those aren't JSON, the payload is a JSON text that has them in base64, behind a tab as
-//! the mark. JSON clients read that text, and Protobuf clients get the bytes.
+//! Nodes always store and send a payload as JSON, so that it can be embedded in JSON frames. Protobuf clients may
+//! publish arbitrary bytes. If those aren't JSON, the payload is a JSON string with the bytes in base64, prefixed with
+//! a tab as a marker. JSON clients receive that string, and Protobuf clients receive the original bytes.
 //!
-//! A JSON payload that a client's parser refuses would end every subscriber, so every one must pass a check.
+//! A JSON payload that a client's parser rejects would disconnect every subscriber, so every payload is validated.
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 use thiserror::Error;
 
-/// Levels of lists and objects. Python's parser fails at 991 and PHP's at 512; in an answer, a publication
-/// lies up to eight levels deep.
+/// Maximum nesting depth of arrays and objects. Python's parser fails at 991 and PHP's at 512, and a reply nests a
+/// publication up to eight levels deep.
 pub const NESTING_MAX: usize = 200;
-/// Digits in a row that a number may have. Python refuses an integer of more than 4300 digits, and can be
-/// told to refuse one of more than 640.
+/// Maximum number of consecutive digits in a number. Python rejects an integer of more than 4300 digits, and can be
+/// configured to reject one of more than 640.
 pub const DIGITS_MAX: usize = 640;
 
-/// Payloads that aren't JSON begin with this, and few others do.
+/// The prefix of encoded binary payloads. Few JSON payloads start with it.
 pub const BINARY_MARKER: &[u8] = b"\t\"";
 
 /// Why the parsers of some clients would refuse the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PayloadError {
-    /// Lists and objects are nested too deeply.
+    /// Arrays and objects are nested too deeply.
     #[error("lists and objects are nested more than {NESTING_MAX} levels deep")]
     Nesting,
     /// A number is too long.
@@ -35,14 +35,14 @@ pub enum PayloadError {
 /// A payload as a client publishes it.
 #[derive(Debug, Clone, Copy)]
 pub enum Payload<'a> {
-    /// From a JSON client. It can't begin with white space, so it never looks marked.
+    /// From a JSON client. It can't start with whitespace, so it never has the binary marker.
     Json(&'a RawValue),
     /// From a Protobuf client.
     Bytes(&'a [u8]),
 }
 
 impl Payload<'_> {
-    /// The payload in the form in which nodes carry it.
+    /// Validates the payload and converts it to the form that nodes store and send.
     pub fn to_internal(self) -> Result<Bytes, PayloadError> {
         match self {
             Self::Json(json) => {
@@ -57,8 +57,8 @@ impl Payload<'_> {
     }
 }
 
-/// The bytes as a text of JSON. `None` if they are something else, or if Protobuf clients would get other bytes,
-/// because they look marked.
+/// The bytes as JSON. `None` if they aren't JSON, or if they look like an encoded binary payload, because Protobuf
+/// clients would then receive different bytes.
 fn as_json(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     serde_json::from_str::<&RawValue>(text).ok()?;
@@ -74,12 +74,12 @@ fn encode_binary(bytes: &[u8]) -> Bytes {
     text.into()
 }
 
-/// The text of a payload that looks marked.
+/// The base64 part of a payload that has the binary marker.
 fn base64_part(internal: &[u8]) -> Option<&[u8]> {
     internal.strip_prefix(BINARY_MARKER)?.strip_suffix(b"\"")
 }
 
-/// Appends the bytes that were published.
+/// Appends the original bytes of a payload, as they were published.
 pub fn write_original(out: &mut Vec<u8>, internal: &[u8]) {
     let start = out.len();
     if base64_part(internal).is_none_or(|text| STANDARD.decode_vec(text, out).is_err()) {
@@ -88,7 +88,7 @@ pub fn write_original(out: &mut Vec<u8>, internal: &[u8]) {
     }
 }
 
-/// Checks valid JSON. Most payloads need only the two quick checks.
+/// Checks the limits on valid JSON. Most payloads need only the two quick checks.
 pub fn check(json: &str) -> Result<(), PayloadError> {
     let json = json.as_bytes();
     if has_many_brackets(json) && is_nested_too_deep(json) {
@@ -100,18 +100,18 @@ pub fn check(json: &str) -> Result<(), PayloadError> {
     Ok(())
 }
 
-/// Whether there are enough opening brackets for too deep a nesting. Brackets in texts count, too.
+/// Whether there are enough opening brackets to exceed the nesting limit. Brackets in strings count, too.
 fn has_many_brackets(json: &[u8]) -> bool {
     if json.len() <= 2 * NESTING_MAX {
         return false;
     }
-    // Each piece is short enough to count in a byte. So the compiler can compare many bytes at once.
+    // The count for each chunk fits into a byte, so the compiler can vectorize the comparison.
     let opening = |chunk: &[u8]| chunk.iter().map(|byte| u8::from(byte | 0x20 == b'{')).sum::<u8>();
     json.chunks(128).map(|chunk| usize::from(opening(chunk))).sum::<usize>() > NESTING_MAX
 }
 
-/// Whether more than `DIGITS_MAX` digits stand in a row, in a text or not. It looks at every `DIGITS_MAX`th
-/// byte: a longer row covers one of them.
+/// Whether there are more than `DIGITS_MAX` consecutive digits, inside or outside strings. It samples every
+/// `DIGITS_MAX`th byte, because a longer run must cover one of them.
 fn has_many_digits(json: &[u8]) -> bool {
     let digit = |byte: &&u8| byte.is_ascii_digit();
     (DIGITS_MAX..json.len()).step_by(DIGITS_MAX).any(|offset| {
@@ -157,8 +157,8 @@ fn has_long_number(json: &[u8]) -> bool {
     false
 }
 
-/// The place of the closing quote of the text that begins at `start`. `None` if a line feed or the end comes
-/// first: no JSON text contains a line feed.
+/// The offset of the closing quote of the string that starts at `start`. `None` if a line feed or the end of the input
+/// comes first: a JSON string never contains a line feed.
 pub(super) fn end_of_string(json: &[u8], start: usize) -> Option<usize> {
     let mut index = start + 1;
     loop {
@@ -247,10 +247,10 @@ mod tests {
     fn the_digit_limit_applies_at_any_offset() {
         for before in 0..700 {
             let payload = |digits| format!("[\"{}\",{}]", "x".repeat(before), "7".repeat(digits));
-            assert_eq!(check(&payload(DIGITS_MAX)), Ok(()), "behind {before} letters");
+            assert_eq!(check(&payload(DIGITS_MAX)), Ok(()), "after {before} characters");
             let long = check(&payload(DIGITS_MAX + 1));
-            assert_eq!(long, Err(PayloadError::Digits), "behind {before} letters");
+            assert_eq!(long, Err(PayloadError::Digits), "after {before} characters");
         }
-        assert_eq!(check(&format!("\"{}\"", "7".repeat(5000))), Ok(()), "a text of digits");
+        assert_eq!(check(&format!("\"{}\"", "7".repeat(5000))), Ok(()), "a string of digits");
     }
 }

@@ -1,6 +1,5 @@
-//! Frames between the cores of two nodes. Links carry them. A frame that a node sends to itself takes the
-//! same way, but isn't encoded. [`PROTOCOL_MAX`](super::link::PROTOCOL_MAX) says how to add a frame or a
-//! field.
+//! Frames between the state machines of two nodes. Links carry them. A frame that a node sends to itself takes the same
+//! path, but isn't encoded. [`PROTOCOL_MAX`](super::link::PROTOCOL_MAX) explains how to add a frame or a field.
 mod change;
 mod claim;
 mod control;
@@ -48,30 +47,30 @@ pub use value::{
     ValueHistory, ValueSnapshot, ValuesSnapshot,
 };
 
-/// Longest frame: an answer full of publications of the greatest length.
+/// Maximum size of a frame: a response full of publications of the maximum size.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
-/// Stands for the fingerprint in a `DigestResponse` that the gateway didn't ask for: the gateway lacks
+/// Replaces the fingerprint in a `DigestResponse` that the gateway didn't request. It means that the gateway is missing
 /// something.
 pub const UNSOLICITED: u64 = 0;
 
-/// Which of a link's streams carries a frame; each is ordered in itself.
+/// The stream of a link that carries a frame. Frames are ordered within a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
-    /// Claims and acknowledgements: small, and never behind a backlog.
+    /// Claims and acknowledgements. They are small, and never wait behind a backlog.
     Control,
-    /// Operations, deliveries, and frames that must keep their order with these.
+    /// Operations, deliveries, and frames that must stay in order with them.
     Data,
-    /// Copies of slots, and long answers to reads.
+    /// Slot snapshots, and large responses to reads.
     Bulk,
 }
 
-/// A frame between two cores.
+/// A frame between the state machines of two nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum PeerFrame {
     // From a gateway to an owner, on the data lane.
-    /// A numbered operation: applied once, in the order of the numbers.
+    /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
-    /// A publication to an ephemeral channel. The owner sends it on to all nodes with subscribers.
+    /// A publication to an ephemeral channel. The owner forwards it to all nodes with subscribers.
     Fanout {
         /// The channel's slot.
         slot: Slot,
@@ -79,24 +78,24 @@ pub enum PeerFrame {
         channel: Channel,
         /// The message.
         message: Arc<Message>,
-        /// Whether a node that isn't the owner has passed it on already.
+        /// Whether a node that isn't the owner has forwarded it already.
         forwarded: bool,
     },
-    /// A question: a read, a subscription, or a publication of the server API to a channel without history.
-    /// The asker may send it again; a publication only if the receiver said that it isn't the owner.
+    /// A query: a read, a subscription, or a publication of the server API to a channel without history. The requester
+    /// may retry it. It retries a publication only if the receiver responded that it isn't the owner.
     #[serde(rename = "Ask")]
     Query {
-        /// The asker's number for it.
+        /// The request number.
         number: u64,
         /// The channel's slot.
         slot: Slot,
-        /// The highest epoch of the slot that the asker promised.
+        /// The highest epoch of the slot that the requester promised.
         epoch: Epoch,
         /// The channel.
         channel: Channel,
-        /// The channel's configuration at the asker.
+        /// The requester's configuration of the channel.
         options: ChannelOptions,
-        /// The question.
+        /// The query.
         query: Query,
     },
     /// A client has left a channel.
@@ -107,7 +106,8 @@ pub enum PeerFrame {
         channel: Channel,
         /// The client.
         client: ClientId,
-        /// Whether it was the gateway's last subscriber. The gateway then no longer wants the channel.
+        /// Whether the client was the gateway's last subscriber. If so, the gateway withdraws its interest in the
+        /// channel.
         detach: bool,
     },
     /// Fingerprints of the sender's interest in slots of the receiver.
@@ -115,8 +115,8 @@ pub enum PeerFrame {
         /// One for each slot.
         slots: Vec<SlotDigest>,
     },
-    /// The sender's whole interest in one span of a slot. It replaces what the receiver has noted for that
-    /// span.
+    /// The sender's complete interest in one span of a slot. It replaces the interest that the receiver has stored for
+    /// that span.
     Interest {
         /// The interest.
         interest: SlotInterest,
@@ -134,19 +134,19 @@ pub enum PeerFrame {
         /// The outcome.
         outcome: Outcome,
     },
-    /// The answer to an `Query`. Long answers to reads use the bulk lane.
+    /// The response to a [`PeerFrame::Query`]. Large responses to reads use the bulk lane.
     #[serde(rename = "Answer")]
     Response {
-        /// The asker's number.
+        /// The request number.
         number: u64,
-        /// The answer.
+        /// The response.
         response: Response,
     },
-    /// The receiver of an `Query` doesn't own the slot.
+    /// The receiver of a [`PeerFrame::Query`] doesn't own the slot.
     NotOwner {
-        /// The asker's number.
+        /// The request number.
         number: u64,
-        /// The owner, as the receiver of the `Query` sees it.
+        /// The owner in the view of the responding node.
         owner: Option<Incarnation>,
     },
     /// A publication of a stream.
@@ -155,7 +155,7 @@ pub enum PeerFrame {
         slot: Slot,
         /// The channel.
         channel: Channel,
-        /// The position before it; `None` if that is the previous offset of the same epoch.
+        /// The preceding position; `None` if that is the previous offset of the same epoch.
         follows: Option<Position>,
         /// The publication.
         publication: Publication,
@@ -169,7 +169,7 @@ pub enum PeerFrame {
         /// The message.
         message: Arc<Message>,
     },
-    /// A client has come to a channel or has left it.
+    /// A client has joined or left a channel.
     Presence {
         /// The channel's slot.
         slot: Slot,
@@ -177,10 +177,10 @@ pub enum PeerFrame {
         channel: Channel,
         /// The client.
         info: ClientInfo,
-        /// Whether it came.
+        /// Whether the client has joined.
         joined: bool,
     },
-    /// The subscriptions or the status of a user have changed: the gateway must ask for them.
+    /// The subscriptions or the status of a user have changed: the gateway must fetch them.
     UserChanged {
         /// The user's slot.
         slot: Slot,
@@ -195,234 +195,230 @@ pub enum PeerFrame {
         /// The channel.
         channel: Channel,
     },
-    /// The answer to a `Digest`, for each slot that the sender owns.
+    /// The response to a `Digest`, for the slots that the sender owns.
     #[serde(rename = "DigestAnswer")]
     DigestResponse {
-        /// One answer for each slot.
+        /// One result for each slot.
         slots: Vec<SlotComparison>,
     },
-    /// The sender owns these slots: the receiver can send what waits for their owner. Owners tell this to all
-    /// nodes that it may concern, on the data lane or the control lane.
+    /// Announces that the sender owns these slots, so the receiver can send the requests that wait for their owner. An
+    /// owner sends this to all nodes that may be affected, on the data lane or the control lane.
     Owned {
         /// The slots, with the terms of the sender's epochs.
         slots: Vec<RangeTerm>,
-        /// Whether the slots belong to the receiver in the sender's view, so that the receiver can claim them
-        /// back.
+        /// Whether the receiver is the preferred owner in the sender's view, and so may reclaim the slots.
         is_preferred_owner: bool,
     },
 
     // Claims.
-    /// Asks the receiver to promise these epochs, to step down as owner, and to say what it holds (control
-    /// lane).
+    /// Asks the receiver to promise these epochs, to step down as owner, and to report what data it has (control lane).
     Prepare {
         /// The claimant's number for its claim.
         claim: u64,
-        /// Counts how often the claimant has asked this receiver.
+        /// How many times the claimant has sent this request to this receiver.
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
-        /// A hash of the live nodes that the claimant saw when it began. It allows a [`CompactResponse`] (version 4).
+        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows a [`CompactResponse`]
+        /// (version 4).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         live_hash: Option<u64>,
     },
-    /// A part of the answer to `Prepare` (data lane).
+    /// One part of the response to `Prepare` (data lane).
     Promise(ClaimResponse),
-    /// Asks for what the sender lacks of these slots (control lane).
+    /// Requests the data of these slots that the sender is missing (control lane).
     Pull {
         /// The sender's number for its claim; 0 = the pull belongs to no claim.
         claim: u64,
         /// The sender's number for the pull.
         pull: u64,
-        /// For each slot, the streams that the sender has, and how far.
+        /// For each slot, the streams that the sender has, and their last positions.
         slots: Vec<SlotTops>,
     },
-    /// The answer to `Pull`, in parts (bulk lane).
+    /// One part of the response to `Pull` (bulk lane).
     Pulled {
         /// The receiver's number for its claim.
         claim: u64,
         /// The receiver's number for the pull.
         pull: u64,
-        /// Counts the parts.
+        /// The sequence number of the part.
         number: u64,
-        /// Copies of slots or parts of them.
+        /// Slot snapshots, or parts of them.
         snapshots: Vec<SlotSnapshot>,
         /// Whether this is the last part.
         last: bool,
     },
 
-    /// The node that pulls has taken this part and all before it (control lane).
+    /// The pulling node acknowledges this part and all earlier ones (control lane).
     PulledAck {
-        /// Its number for the pull.
+        /// The sender's number for the pull.
         pull: u64,
-        /// The part; 0 = no more of the pull is wanted.
+        /// The sequence number of the part; 0 cancels the pull.
         number: u64,
     },
 
-    /// Fingerprints of what the sender holds of slots that it doesn't own (control lane).
+    /// Fingerprints of the sender's replicas of slots that it doesn't own (control lane).
     #[serde(rename = "Stray")]
     OrphanReport {
         /// One for each slot.
         slots: Vec<SlotDigest>,
     },
 
-    /// The sender owns these slots, and all nodes that must hold them have what the receiver reported
-    /// (control lane).
+    /// The sender owns these slots, and all required replicas have the data that the receiver reported (control lane).
     #[serde(rename = "Kept")]
     OrphanAck {
-        /// One answer for each slot.
+        /// One acknowledgement for each slot.
         slots: Vec<AckedOrphan>,
     },
 
-    // Replication, between an owner and the nodes that hold copies.
+    // Replication, between an owner and its replicas.
     /// The newest changes of slots that the sender owns (data lane).
     Replicate {
         /// One tail for each slot.
         tails: Vec<SlotTail>,
     },
-    /// Which changes the sender holds; answers `Replicate` (control lane).
+    /// Acknowledges the changes that the sender has stored. The response to `Replicate` (control lane).
     Replicated {
-        /// One answer for each slot.
+        /// One acknowledgement for each slot.
         slots: Vec<TailAck>,
     },
-    /// The sender has promised these slots to other nodes, so the receiver's epochs are over (control lane).
+    /// The sender has promised these slots to other nodes, so the receiver's epochs are superseded (control lane).
     Fenced {
         /// The slots, with the epochs promised.
         slots: Vec<SlotEpoch>,
     },
-    /// Asks the receiver to hold whole copies of these slots, and to pull what it lacks of them (control
-    /// lane).
+    /// Asks the receiver to keep full replicas of these slots, and to pull the data that it is missing (control lane).
     Follow {
         /// One entry for each slot.
         slots: Vec<FollowRequest>,
     },
-    /// The sender holds whole copies, as `Follow` asked (control lane).
+    /// The sender has the full replicas that `Follow` requested (control lane).
     Followed {
-        /// One answer for each slot.
+        /// One acknowledgement for each slot.
         slots: Vec<FollowAck>,
     },
     /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
     Confirm {
-        /// The sender's number for the question.
+        /// The request number.
         number: u64,
-        /// The slots, with the terms of its epochs.
+        /// The slots, with the terms of the sender's epochs.
         slots: Vec<SlotTerm>,
     },
-    /// The answer to `Confirm`: these epochs are still the highest. `Fenced` names the others (control lane).
+    /// The response to `Confirm`: these epochs are still the highest. `Fenced` lists the others (control lane).
     Confirmed {
-        /// The asker's number.
+        /// The request number.
         number: u64,
-        /// The slots, with the terms that were asked about.
+        /// The slots, with the terms from the request.
         slots: Vec<SlotTerm>,
     },
-    /// The receiver is joining. It now has whole copies of all slots of the sender that it will own or follow
+    /// Notifies a joining node that it has full replicas of all of the sender's slots that it will own or follow
     /// (control lane).
     #[serde(rename = "Covered")]
     CaughtUp,
 
     // Status.
-    /// Asks the receiver for its report on itself (control lane).
+    /// Requests the receiver's status report (control lane).
     Inspect {
-        /// The asker's number.
+        /// The request number.
         number: u64,
     },
-    /// The answer to `Inspect` (control lane).
+    /// The response to `Inspect` (control lane).
     Inspected {
-        /// The asker's number.
+        /// The request number.
         number: u64,
         /// The report, as JSON.
         report: Bytes,
     },
 
     // Version 2.
-    /// Asks the receiver to answer once its connections of a user follow the user's record for one channel
-    /// (data lane).
+    /// Asks the receiver to respond once it has applied a user's record for one channel to the user's connections (data
+    /// lane).
     #[serde(rename = "Heed")]
     WaitApplied {
-        /// The asker's number.
+        /// The request number.
         number: u64,
         /// The user's inbox.
         user: Channel,
         /// The channel that the user was subscribed to or unsubscribed from.
         channel: Channel,
     },
-    /// The answer to `WaitApplied`: they follow it now (data lane).
+    /// The response to `WaitApplied`: the record is applied (data lane).
     #[serde(rename = "Heeded")]
     Applied {
-        /// The asker's number.
+        /// The request number.
         number: u64,
     },
-    /// Brings commands that a client sent to another node than the one that holds its connection (data lane).
+    /// Forwards commands that a client sent to a node other than the one that has its connection (data lane).
     #[serde(rename = "Carry")]
     ForwardCommands {
-        /// The sender's number.
+        /// The request number.
         number: u64,
         /// The connection.
         client: ClientId,
-        /// The secret that the connect reply told the client.
+        /// The secret that the client received in the connect reply.
         session: ClientId,
         /// The commands, as the client sent them.
         commands: Bytes,
     },
-    /// The answer to `ForwardCommands` (data lane).
+    /// The response to `ForwardCommands` (data lane).
     #[serde(rename = "Carried")]
     CommandsForwarded {
-        /// The sender's number.
+        /// The request number.
         number: u64,
-        /// Whether the receiver has the connection and took the commands.
+        /// Whether the node has the connection and accepted the commands.
         accepted: bool,
     },
-    /// Has the receiver do something at its connections, or tell something about them (data lane).
+    /// Asks the receiver to act on its connections, or to report on them (data lane).
     #[serde(rename = "Order")]
     ControlCommand {
-        /// The sender's number.
+        /// The request number.
         number: u64,
-        /// The order.
+        /// The control command.
         command: Arc<ControlCommand>,
     },
-    /// The answer to `ControlCommand`: it is done (data lane).
+    /// The response to a control command that was executed (data lane).
     #[serde(rename = "Ordered")]
     ControlResult {
-        /// The sender's number.
+        /// The request number.
         number: u64,
-        /// The connections or channels that it concerned.
+        /// The matching connections or channels.
         result: ControlResult,
     },
-    /// A letter between the parts of two nodes that serve applications of GatewayWorker (data lane).
+    /// A packet between the GatewayWorker frontends of two nodes (data lane).
     GatewayWorker {
-        /// The letter. Only these parts read it.
+        /// The packet. It is opaque to all other modules.
         packet: Bytes,
     },
 
     // Version 3.
-    /// Asks the receiver something for a person who looks at the cluster. The answer is an `Inspected` (control
-    /// lane).
+    /// A query from an operator who inspects the cluster. The response is an `Inspected` (control lane).
     #[serde(rename = "Question")]
     AdminQuery {
-        /// The asker's number.
+        /// The request number.
         number: u64,
-        /// The question in JSON. A node that doesn't know it answers with `null`.
+        /// The query in JSON. A node that doesn't know it responds with `null`.
         query: Bytes,
     },
 
     // Version 4.
-    /// A letter between the buses of two nodes, which carry messages between processes (data lane).
+    /// A packet between the buses of two nodes, which carry messages between processes (data lane).
     Bus {
-        /// The letter. Only the buses read it.
+        /// The packet. It is opaque to all other modules.
         packet: Bytes,
     },
 
     // Version 5.
-    /// Asks the receiver to remember replica sets, and to promise their slots to the sender (data lane). It has all
-    /// sets that have changed since the last frame that the receiver has answered.
+    /// Asks the receiver to store replica sets, and to promise their slots to the sender (data lane). It contains all
+    /// sets that have changed since the last frame that the receiver acknowledged.
     Register {
-        /// The highest number that the sender has given to a change of sets.
+        /// The highest number that the sender has assigned to a change of sets.
         number: u64,
         /// The sets.
         sets: Vec<Registration>,
     },
-    /// The answer to `Register` (control lane).
+    /// The response to `Register` (control lane).
     Registered {
-        /// The number of that frame.
+        /// The number of the acknowledged frame.
         number: u64,
         /// Slots for which the sender has promised a higher epoch, and that epoch.
         rejected: Vec<SlotEpoch>,
@@ -430,20 +426,20 @@ pub enum PeerFrame {
 }
 
 impl PeerFrame {
-    /// Appends its MessagePack to `bytes`. Other crates call this and [`Self::decode`], because each crate that uses
-    /// serde on a frame compiles the codec of all frames again, which takes minutes.
+    /// Appends the frame to `bytes` as MessagePack. Other crates call this and [`Self::decode`], because each crate
+    /// that uses serde on a frame compiles the codec of all frames again, which takes minutes.
     #[inline(never)]
     pub fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
         rmp_serde::encode::write(bytes, self)
     }
 
-    /// Reads a frame.
+    /// Decodes a frame.
     #[inline(never)]
     pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
         msgpack::decode(bytes)
     }
 
-    /// Whether it is for other parts of the node than the cores.
+    /// Whether an I/O layer handles the frame, rather than the state machines.
     pub fn is_for_io_layer(&self) -> bool {
         matches!(
             self,

@@ -1,5 +1,4 @@
-//! News of other nodes that links and gossip pass to each other. Neither imports the other: the node passes
-//! the news on.
+//! Information about peers that the link layer and gossip exchange. Neither imports the other: the node forwards it.
 use std::net::SocketAddr;
 
 use super::ids::{Incarnation, NodeId};
@@ -13,24 +12,24 @@ pub struct DialTarget {
     pub address: SocketAddr,
 }
 
-/// The result of a look at a peer's port, after its lifeline had ended or when a new one was made.
+/// The result of probing a peer's port, after its liveness connection was closed or when a new one was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeResult {
     /// The peer.
     pub node: NodeId,
-    /// The answer at its port.
+    /// The state of the peer's port.
     pub port: PortStatus,
-    /// Whether its link answered a ping.
+    /// Whether the peer responded to a ping on its link.
     pub link_responds: bool,
 }
 
-/// The answer at a peer's port.
+/// The state of a peer's port, as a probe found it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortStatus {
-    /// No process is there: the kernel refuses connections.
+    /// No process is listening: the kernel refuses connections.
     Refused,
-    /// This incarnation, which proved its identity.
+    /// This incarnation is listening, and has proved its identity.
     Open(Incarnation),
-    /// Nothing is known: no answer, or none that proves anything.
+    /// The probe got no response, or an inconclusive one.
     Unknown,
 }

@@ -1,19 +1,18 @@
-//! The two clocks: the one that the cores get as an argument, and the wall clock, which they never see. The
-//! cores read neither.
+//! The two clocks: the monotonic time that the state machines get as an argument, and the wall clock, which they never
+//! see. The state machines read neither clock themselves.
 use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-/// How long a gateway waits for an owner. Then it gives a request up and tells its client that it may try again, before
-/// SDKs stop waiting after 5 s.
+/// How long a gateway waits for an owner. The request then times out, and the client gets a retryable error before the
+/// SDK's own timeout of 5 s.
 pub const OWNER_TIMEOUT_MS: u64 = 4_500;
-/// How long a request may wait for an owner; its sender has given up by then.
+/// How long a request may stay parked while it waits for an owner. Its sender has timed out by then.
 pub const PARKED_TIMEOUT_MS: u64 = 5_000;
 
-/// Milliseconds on a clock that never goes back, and that also counts the time for which the machine was
-/// suspended. Compare them within one process only. Between nodes, a time travels as the milliseconds that
-/// remain.
+/// Milliseconds on a monotonic clock that keeps running while the machine is suspended. Values are comparable only
+/// within one process. Nodes send each other times as remaining milliseconds.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
@@ -40,11 +39,10 @@ impl Sub<u64> for Millis {
     }
 }
 
-/// Reads the time since 1970, for credentials and for display. It may jump, and the clocks of other nodes
-/// differ.
+/// Returns the time since the Unix epoch, for credentials and for display. It may jump, and it differs between nodes.
 pub type WallClock = fn() -> Duration;
 
-/// The wall clock of the machine.
+/// The system's wall clock.
 pub fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! The record that the cluster keeps of a user beside the inbox, and its changes. For each field, a record
-//! holds the last change.
+//! The record that the cluster stores for a user in addition to the inbox, and its changes. A record stores the last
+//! change of each field.
 mod revocation;
 
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use super::channel::Channel;
 use super::ids::{ClientId, Epoch};
 pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
 
-/// Bytes of an attribute's key: a name, not content.
+/// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
-/// Bytes of an attribute's value. With [`ATTRIBUTES_MAX`], this keeps a record below 256 KiB, which is what
-/// one part of a copy carries.
+/// Maximum size of an attribute's value in bytes. With [`ATTRIBUTES_MAX`], this keeps a record below 256 KiB, the size
+/// of one snapshot part.
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 4 * 1024;
-/// Attributes of a user.
+/// Maximum number of attributes of a user.
 pub const ATTRIBUTES_MAX: usize = 48;
-/// Server-side subscriptions of a user. One connection has room for them, for the inbox, and for some
-/// subscriptions of its own.
+/// Maximum number of server-side subscriptions of a user. One connection has capacity for these, for the inbox, and for
+/// some subscriptions of its own.
 pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
 
-/// When a change was made: the owner's epoch and the index of the change in it. No two changes of a slot have
-/// the same stamp, so every node knows without a clock which is the later one.
+/// The logical timestamp of a change: the owner's epoch and the index of the change in it. No two changes of a slot
+/// have the same stamp, so every node can order them without a clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     /// The owner's epoch.
@@ -40,30 +40,30 @@ pub enum UserChange {
     Subscribe(Channel),
     /// All connections of the user are unsubscribed from a channel.
     Unsubscribe(Channel),
-    /// An attribute has this value.
+    /// An attribute is set.
     Set {
-        /// Its key.
+        /// The attribute's key.
         key: Arc<str>,
         /// JSON on one line.
         value: Bytes,
     },
-    /// An attribute is gone.
+    /// An attribute is deleted.
     Delete {
-        /// Its key.
+        /// The attribute's key.
         key: Arc<str>,
     },
-    /// The user has a connection. The owner itself makes this change and the next.
+    /// The user has a connection. Only the owner makes this change.
     Online,
-    /// The user has no connection any more.
+    /// The user has no connection any more. Only the owner makes this change.
     Offline {
         /// How long the user had been offline when the change was made, in milliseconds.
         ago_ms: u64,
     },
 
-    // Version 2. Made only if the operator's backend is told of connections.
-    /// One of the user's connections has begun. The owner itself makes this change and the next.
+    // Version 2. These changes are made only if the backend gets webhook events for connections.
+    /// One of the user's connections has opened. Only the owner makes this change.
     Connected(ClientId),
-    /// One of the user's connections has ended.
+    /// One of the user's connections has closed. Only the owner makes this change.
     Disconnected(ClientId),
 }
 
@@ -72,9 +72,9 @@ pub enum UserChange {
 pub enum Status {
     /// The user has a connection on some node.
     Online,
-    /// The user has had no connection for so many milliseconds.
+    /// The user has had no connection for this many milliseconds.
     Offline(u64),
-    /// Nothing is known: never connected, or long ago.
+    /// The user has never connected, or was last connected long ago.
     Unknown,
 }
 
@@ -84,8 +84,8 @@ impl Status {
         self == Self::Online
     }
 
-    /// The status as clients and callers of the API get it: `online`, and `last_seen_ms_ago` if the cluster
-    /// knows since when the user is offline.
+    /// The status as clients and API callers receive it: `online`, and `last_seen_ms_ago` if the cluster knows when the
+    /// user went offline.
     pub fn to_json(self) -> String {
         match self {
             Self::Online => r#"{"online":true}"#.to_owned(),
@@ -97,10 +97,10 @@ impl Status {
     }
 }
 
-/// The state of a user, as subscribers of the user's inbox or status channel learn it.
+/// The state of a user, as subscribers of the user's inbox or status channel receive it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum UserState {
-    /// Nothing: it is another channel, or the owner of the inbox doesn't know yet.
+    /// No state: the channel is of another kind, or the owner of the inbox doesn't know the state yet.
     #[default]
     None,
     /// For an inbox: the channels that its user is subscribed to.
@@ -114,7 +114,7 @@ pub enum UserState {
     WithRevocations {
         /// The channels that its user is subscribed to.
         channels: Vec<Channel>,
-        /// The tokens that its connections may not have.
+        /// The tokens that the user's connections may not use.
         revoked: Vec<TokenRevocation>,
     },
 }
@@ -130,13 +130,13 @@ impl UserState {
         }
     }
 
-    /// The tokens that the user's connections may not have.
+    /// The tokens that the user's connections may not use.
     pub fn revoked(&self) -> &[TokenRevocation] {
         if let Self::WithRevocations { revoked, .. } = self { revoked } else { &[] }
     }
 }
 
-/// The field that a change sets. The latest change of a field counts.
+/// The field that a change sets. The latest change of a field wins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RecordField {
     /// The subscription to a channel.
@@ -145,35 +145,35 @@ pub enum RecordField {
     Attribute(Arc<str>),
     /// Whether the user is connected.
     Status,
-    /// Whether one of the user's connections is there.
+    /// Whether one of the user's connections is open.
     Connection(ClientId),
 }
 
 /// A change with its stamp.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct StampedChange {
-    /// When it was made.
+    /// The stamp of the change.
     pub stamp: Stamp,
     /// The change.
     pub change: UserChange,
 }
 
-/// A key or value over its limit. Nothing was changed.
+/// A key or value of an attribute is invalid. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum UserLimitError {
-    /// The length of the key.
+    /// The key is empty or too long.
     #[error("the key has {0} bytes; 1 to {ATTRIBUTE_KEY_BYTES_MAX} are allowed")]
     Key(usize),
-    /// The length of the value.
+    /// The value is too large.
     #[error("the value has {0} bytes; at most {ATTRIBUTE_VALUE_BYTES_MAX} are allowed")]
     Value(usize),
-    /// The first character of the key.
-    #[error("the key begins with a character that attributes can't have there")]
+    /// The key starts with a reserved character.
+    #[error("the key starts with a reserved character (NUL)")]
     Reserved,
 }
 
 impl UserChange {
-    /// The field that it changes.
+    /// The field that this change sets.
     pub fn field(&self) -> RecordField {
         match self {
             Self::Subscribe(channel) | Self::Unsubscribe(channel) => {
@@ -187,14 +187,14 @@ impl UserChange {
         }
     }
 
-    /// Whether it only records that something is gone.
+    /// Whether the change only records a deletion.
     pub fn is_tombstone(&self) -> bool {
         let is_disconnect = matches!(self, Self::Offline { .. } | Self::Disconnected(_));
         is_disconnect || matches!(self, Self::Unsubscribe(_) | Self::Delete { .. })
     }
 
-    /// Whether it is about an attribute or a subscription. Holders remember which of these changes they have had; an
-    /// owner corrects the others by what it sees.
+    /// Whether the change affects an attribute or a subscription. Replicas track which of these changes they have
+    /// applied. An owner corrects the other fields from the connections that it observes.
     pub fn is_tracked(&self) -> bool {
         matches!(
             self,
@@ -202,12 +202,12 @@ impl UserChange {
         )
     }
 
-    /// Whether it is about one connection.
+    /// Whether the change affects a single connection.
     pub fn is_connection_change(&self) -> bool {
         matches!(self, Self::Connected(_) | Self::Disconnected(_))
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Subscribe(channel) | Self::Unsubscribe(channel) => channel.as_str().len(),
@@ -217,13 +217,13 @@ impl UserChange {
         }
     }
 
-    /// Whether it has no bytes; a valid change always has some.
+    /// Whether the size is zero, which is never true of a valid change.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether a client or a caller may ask for it: keys and values are within their limits, and the key isn't
-    /// one of the cluster's own.
+    /// Checks a change that a client or an API caller requests: keys and values are within their limits, and the key
+    /// isn't reserved.
     pub fn check(&self) -> Result<(), UserLimitError> {
         match self {
             Self::Set { key, .. } | Self::Delete { key } if is_reserved(key) => {
@@ -233,7 +233,7 @@ impl UserChange {
         }
     }
 
-    /// Whether keys and values are within their limits.
+    /// Checks that keys and values are within their limits.
     pub fn check_sizes(&self) -> Result<(), UserLimitError> {
         match self {
             Self::Set { key, .. } | Self::Delete { key }

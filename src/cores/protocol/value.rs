@@ -1,5 +1,5 @@
-//! Values: bytes that the cluster keeps under a key, until their end or for ever. Jobs that wait in a queue are values,
-//! too. This module has what a gateway asks of the owner of a key, and what the owner answers.
+//! Values: replicated key-value entries with an optional TTL. Jobs in a queue are values, too. This module defines the
+//! requests that a gateway sends to the owner of a key, and the owner's replies.
 mod key;
 mod step;
 #[cfg(test)]
@@ -16,65 +16,67 @@ use super::user::Stamp;
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
 pub use step::{Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep};
 
-/// Bytes of a value or a job. A frame has room for one that is written and one that is told.
+/// Maximum size of a value or a job in bytes. A frame can carry one that is written and one that is returned.
 pub const VALUE_BYTES_MAX: usize = 10 << 20;
-/// Bytes that one transaction may bring. The values that it writes have the same limit, and so have those that it tells.
+/// Maximum size of a transaction in bytes. The same limit applies to the values that it writes, and to those that it
+/// returns.
 pub const TRANSACTION_BYTES_MAX: usize = 11 << 20;
-/// Bytes counted for each step, guard and value beside its key and content.
+/// Bytes of overhead that are counted for each step, guard and value, in addition to its key and content.
 pub const STEP_OVERHEAD_BYTES: usize = 96;
-/// The longest time to live: a hundred years. Longer ones are cut to it.
+/// The maximum TTL: a hundred years. Longer ones are clamped to it.
 pub const VALUE_TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
-/// For this long, a job that was taken isn't given to another worker. Its taker confirms it or gives it back before.
+/// The lease of a job: for this long, no other worker gets it. Its worker acknowledges or requeues it before the lease
+/// expires.
 pub const JOB_LEASE_MS: u64 = 15_000;
-/// Keys in one answer, unless more have the same place.
+/// Maximum number of keys in one response, unless more keys share one cursor.
 pub const LIST_KEYS_MAX: usize = 512;
 
-/// Tells whether a key was changed. It differs after each change, also after one that wrote the same bytes again, and
-/// after the value's end.
+/// The version of a key, for detecting changes. It differs after each change, even one that wrote the same bytes, and
+/// after the value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ValueVersion {
     /// The last change, if the owner remembers one.
     pub stamp: Option<Stamp>,
-    /// Whether there is a value.
+    /// Whether the key has a value.
     pub exists: bool,
 }
 
-/// A key as its owner has it.
+/// The state of a key at its owner.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ValueState {
     /// The value, if there is one.
     pub value: Option<StoredValue>,
-    /// For a [`ValueGuard`].
+    /// The version, for use in a [`ValueGuard`].
     pub version: ValueVersion,
 }
 
-/// Lets a transaction run only if a key still is as it was read.
+/// An optimistic lock: the transaction runs only if a key is unchanged since it was read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueGuard {
     /// The key.
     pub key: ValueKey,
-    /// Its version when it was read.
+    /// The key's version when it was read.
     pub version: ValueVersion,
 }
 
-/// Steps on keys of one slot. The owner runs them in order, with nothing between them, and only if all guards hold. A
-/// step that fails doesn't stop the others.
+/// Steps on keys of one slot. The owner runs them in order, without interleaving, and only if all guards match. A step
+/// that fails doesn't stop the others.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Transaction {
-    /// All must hold.
+    /// The guards, which must all match.
     pub guards: Vec<ValueGuard>,
-    /// In order.
+    /// The steps, in order.
     pub steps: SmallVec<[ValueStep; 1]>,
 }
 
 impl Transaction {
-    /// The keys of its guards and steps.
+    /// The keys of all guards and steps.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let guarded = self.guards.iter().map(|guard| &guard.key);
         guarded.chain(self.steps.iter().map(|step| &step.key))
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let guards = self.guards.iter().map(|guard| guard.key.name().len() + STEP_OVERHEAD_BYTES);
         guards.chain(self.steps.iter().map(ValueStep::size_bytes)).sum()
@@ -87,24 +89,24 @@ impl From<ValueStep> for Transaction {
     }
 }
 
-/// A change of values. The owner makes it once, however often it is sent.
+/// A request to change values. The owner applies it once, however often it is sent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueRequest {
-    /// Run a transaction. Answered by [`ValueReply::Executed`] or [`ValueReply::Conflict`].
+    /// Run a transaction. The reply is [`ValueReply::Executed`] or [`ValueReply::Conflict`].
     Run(Transaction),
-    /// Add a job at the end of a queue. Answered by [`ValueReply::Queued`].
+    /// Append a job to a queue. The reply is [`ValueReply::Queued`].
     Enqueue {
         /// The queue.
         queue: QueueName,
         /// The job.
         job: Bytes,
     },
-    /// Lend the first job of a queue that isn't lent. Answered by [`ValueReply::Leased`].
+    /// Lease the first job of a queue that isn't leased. The reply is [`ValueReply::Leased`].
     Take(QueueName),
 }
 
 impl ValueRequest {
-    /// The slot that it is about.
+    /// The slot of the request's keys or queue.
     pub fn slot(&self, slots: u16) -> Result<Slot, ValueLimitError> {
         let transaction = match self {
             Self::Run(transaction) => transaction,
@@ -115,7 +117,7 @@ impl ValueRequest {
         key_slots.all(|slot| slot == first).then_some(first).ok_or(ValueLimitError::CrossSlot)
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Run(transaction) => transaction.size_bytes(),
@@ -124,7 +126,7 @@ impl ValueRequest {
         }
     }
 
-    /// Whether it is within the limits.
+    /// Checks the size limits.
     pub fn check(&self) -> Result<(), ValueLimitError> {
         let largest = match self {
             Self::Run(it) => it.steps.iter().map(|step| step.edit.size_bytes()).max().unwrap_or(0),
@@ -138,7 +140,8 @@ impl ValueRequest {
         }
     }
 
-    /// Whether it may make the owner keep more than before. A full node refuses only such requests.
+    /// Whether the request may increase the owner's memory use. A node that is out of memory refuses only such
+    /// requests.
     pub fn may_grow(&self) -> bool {
         match self {
             Self::Run(transaction) => transaction.steps.iter().any(|step| step.edit.may_grow()),
@@ -148,7 +151,7 @@ impl ValueRequest {
     }
 }
 
-/// A request as an operation carries it.
+/// A request in the form in which an operation carries it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueOperation {
     /// The request.
@@ -163,24 +166,24 @@ impl From<ValueRequest> for ValueOperation {
     }
 }
 
-/// The answer to a [`ValueRequest`].
+/// The reply to a [`ValueRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueReply {
     /// The outcome of each step.
     #[serde(rename = "Ran")]
     Executed(SmallVec<[StepOutcome; 1]>),
-    /// A guard didn't hold, so no step ran.
+    /// A guard didn't match, so no step ran.
     #[serde(rename = "Outdated")]
     Conflict,
-    /// The job waits in its queue, under this key.
+    /// The job was enqueued under this key.
     Queued(ValueKey),
-    /// The job, if one waited.
+    /// The leased job, if one was available.
     #[serde(rename = "Lent")]
     Leased(Option<LeasedJob>),
 }
 
 impl ValueReply {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let returned_bytes =
             |it: &StepOutcome| it.previous.as_ref().map_or(0, |value| value.bytes.len());
@@ -198,45 +201,45 @@ impl ValueReply {
 /// A job that no other worker gets for [`JOB_LEASE_MS`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeasedJob {
-    /// The key under which the queue has it.
+    /// The job's key in its queue.
     pub key: ValueKey,
     /// The job.
     pub bytes: Bytes,
 }
 
 impl LeasedJob {
-    /// The step that removes it from its queue.
+    /// The step that acknowledges the job, which removes it from its queue.
     pub fn ack_step(&self) -> ValueStep {
         ValueStep::new(self.key.clone(), ValueEdit::Delete)
     }
 
-    /// The step that lets the next worker have it.
+    /// The step that releases the lease, so that the next worker can take the job.
     pub fn requeue_step(&self) -> ValueStep {
         ValueStep::new(self.key.clone(), ValueEdit::SetTtl(Ttl::Infinite))
     }
 }
 
-/// A question about values. It changes nothing.
+/// A read-only query on values.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum ValueQuery {
-    /// Answered by [`ValueResponse::State`].
+    /// Read a key. The response is [`ValueResponse::State`].
     Read(ValueKey),
-    /// The keys of a slot. Answered by [`ValueResponse::Keys`].
+    /// List the keys of a slot. The response is [`ValueResponse::Keys`].
     List {
         /// The slot.
         slot: Slot,
-        /// Only keys of this space.
+        /// Only keys of this key space.
         space: KeySpace,
-        /// Only keys from this [place](ValueKey::cursor) on.
+        /// Only keys from this [cursor](ValueKey::cursor) on.
         from: u32,
     },
-    /// A worker is free. Answered by [`ValueResponse::JobAvailable`] when there is a job for it. The gateway gives the question up after some
-    /// seconds, as any other.
+    /// A worker is idle. The response is [`ValueResponse::JobAvailable`], once a job is available for it. Like any query, it
+    /// times out at the gateway after a few seconds.
     Reserve(QueueName),
 }
 
 impl ValueQuery {
-    /// The slot that it is about.
+    /// The slot of the query.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
             Self::Read(key) => key.slot(slots),
@@ -245,7 +248,7 @@ impl ValueQuery {
         }
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Read(key) => key.name().len(),
@@ -255,25 +258,25 @@ impl ValueQuery {
     }
 }
 
-/// The answer to a [`ValueQuery`].
+/// The response to a [`ValueQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueResponse {
-    /// The key.
+    /// The state of the key.
     State(ValueState),
-    /// Keys that have values, in the order of their places.
+    /// Keys that have values, in cursor order.
     Keys {
         /// The keys.
         keys: Vec<ValueKey>,
-        /// The place from which more follow.
+        /// The cursor of the next page, if there is one.
         next: Option<u32>,
     },
-    /// A job waits, and the worker is the first in line.
+    /// A job is available, and this worker is the first in the queue of idle workers.
     #[serde(rename = "Turn")]
     JobAvailable,
 }
 
 impl ValueResponse {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::State(state) => state.value.as_ref().map_or(0, |value| value.bytes.len()),

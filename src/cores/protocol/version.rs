@@ -1,36 +1,37 @@
-//! Versions of publications: a caller of the server API numbers the states that it publishes, and one that is late
-//! doesn't follow a newer one. The cluster keeps a version as an idempotency key that nobody else can use. So it has
-//! the same copies and the same way through the death of an owner or a split, and nodes that speak version 1 of the
-//! frames hold copies of it, too.
+//! Versions of publications. A caller of the server API numbers the states that it publishes, so that a stale state is
+//! never published after a newer one. The cluster stores a version as a reserved idempotency key. So a version is
+//! replicated like such a key and survives an owner's failure or a network partition in the same way. Nodes that speak
+//! version 1 of the frames replicate it, too.
 use std::sync::Arc;
 
-/// Keys of versions begin with this character. It also ends the epoch.
+/// The first character of a version key. It also terminates the epoch in the key.
 const RESERVED: char = '\0';
-/// Digits of the highest number.
+/// The number of decimal digits of the largest version.
 const DIGITS: usize = 20;
 
-/// Whether a key stands for a version.
+/// Whether a key encodes a version.
 pub fn is_version(key: &str) -> bool {
     key.starts_with(RESERVED)
 }
 
-/// Whether a text can be an epoch of versions, or an idempotency key.
+/// Whether a string is allowed as a version epoch or as an idempotency key.
 pub fn is_allowed(text: &str) -> bool {
     !text.contains(RESERVED)
 }
 
-/// The key for a version. Versions are only compared within one `epoch`, which must be [allowed](is_allowed).
+/// Encodes a version as a key. Versions are only compared within one `epoch`, which must be [allowed](is_allowed).
 pub fn version_key(epoch: &str, number: u64) -> Arc<str> {
     format!("{RESERVED}{epoch}{RESERVED}{number:0DIGITS$}").into()
 }
 
-/// The beginning that the keys of all versions of an epoch share; `None` if the key stands for no version.
+/// The prefix that all version keys of this key's epoch share; `None` if it isn't a version key.
 pub fn epoch_prefix(key: &str) -> Option<&str> {
     let end = key.len().checked_sub(DIGITS).filter(|_| is_version(key))?;
     key.get(..end)
 }
 
-/// The highest key that stands for the same as this one: for a version, that of the last one in its epoch.
+/// The largest key that makes this one a duplicate. For a version, that is the largest version of its epoch. For an
+/// ordinary idempotency key, it is the key itself.
 pub fn max_equivalent_key(key: &Arc<str>) -> Arc<str> {
     let last = epoch_prefix(key).map(|epoch| format!("{epoch}{:0DIGITS$}", u64::MAX).into());
     last.unwrap_or_else(|| key.clone())

@@ -1,4 +1,4 @@
-//! A node on a small volume. It is killed again and again, and its volume gets full.
+//! Compaction tests with a node on a small volume. The node is killed repeatedly, and its volume fills up.
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,12 +12,12 @@ use crate::protocol::message::OperationId;
 use crate::protocol::peer::SlotSnapshot;
 
 const SLOTS: u16 = 64;
-/// Bytes of a file; all else is as small in comparison with a real disk.
+/// The segment size. All other sizes are scaled down from a real disk in the same way.
 const TEST_SEGMENT_BYTES: u64 = 16 << 10;
-/// Bytes of whole slots that are written at once.
+/// Bytes of slot snapshots in one write.
 const BATCH_BYTES: usize = 4 << 10;
 
-/// Files in memory, with so much room.
+/// In-memory files, and the capacity of their volume.
 #[derive(Clone)]
 struct Volume(Arc<Mutex<BTreeMap<u64, Vec<u8>>>>, u64);
 
@@ -27,7 +27,7 @@ impl Volume {
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<u8>>> {
-        self.0.lock().expect("nobody panics with it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     fn used(&self) -> u64 {
@@ -75,7 +75,7 @@ impl LogFiles for Volume {
 struct Node {
     log: DiskLog<Volume>,
     to_rewrite: BTreeSet<Slot>,
-    /// The bytes of each slot.
+    /// The size of each slot.
     slot_bytes: usize,
     writes: u64,
 }
@@ -103,7 +103,7 @@ impl Node {
         self.slot_bytes as u64 * u64::from(SLOTS)
     }
 
-    /// All of a slot, or a change of it.
+    /// A snapshot of a slot, or a change to it.
     fn record(&self, slot: Slot, is_snapshot: bool) -> Record {
         let id = |number: usize| OperationId {
             gateway: Incarnation(u128::MAX - number as u128),
@@ -119,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Writes once: a change of one slot, and some of those that are to be written whole.
+    /// Writes one batch: a change to one slot, and snapshots of some slots that must be rewritten.
     fn write(&mut self) -> io::Result<()> {
         self.writes += 1;
         let changed = Slot((self.writes * 29 % u64::from(SLOTS)) as u16);
@@ -151,22 +151,22 @@ fn repeated_crashes_do_not_fill_the_volume() {
     let mut node = Node::start(&volume, 1 << 10);
     let mut peak = 0;
     for _ in 0..1_000 {
-        node.write().expect("there is room");
+        node.write().expect("enough free space");
         peak = peak.max(volume.used());
     }
     let bound = 2 * node.live_bytes() + 4 * TEST_SEGMENT_BYTES;
-    assert!(peak < bound, "{peak} bytes in a node that runs");
+    assert!(peak < bound, "{peak} bytes without crashes");
     for crash in 0..100 {
         let mut node = Node::start(&volume, 1 << 10);
         for _ in 0..crash % 7 {
-            node.write().expect("there is room");
+            node.write().expect("enough free space");
         }
-        // The last write was under way.
+        // The last write was in progress.
         let record = node.record(Slot(0), true);
         let mut bytes = vec![];
-        crate::disk::append(&mut bytes, &record).expect("our own types can be written");
+        crate::disk::append(&mut bytes, &record).expect("the record can be encoded");
         let mut disk = volume.clone();
-        disk.append(&bytes[..bytes.len() / 2]).expect("there is room");
+        disk.append(&bytes[..bytes.len() / 2]).expect("enough free space");
         peak = peak.max(volume.used());
     }
     assert!(peak < bound, "{peak} bytes after crashes");
@@ -177,7 +177,10 @@ fn a_full_volume_accepts_writes_again_when_old_data_has_expired() {
     let volume = Volume::new(10 * TEST_SEGMENT_BYTES);
     let mut node = Node::start(&volume, 1 << 10);
     while node.write().is_ok() {
-        assert!(node.live_bytes() < volume.1, "it can't take all");
+        assert!(
+            node.live_bytes() < volume.1,
+            "a write must fail before the live data fills the volume"
+        );
         node.slot_bytes += 4;
     }
     assert!(node.live_bytes() > volume.1 / 2, "{} of {}", node.live_bytes(), volume.1);
@@ -186,7 +189,7 @@ fn a_full_volume_accepts_writes_again_when_old_data_has_expired() {
     }
     node.slot_bytes /= 3;
     for _ in 0..1_000 {
-        node.write().expect("there is room again");
+        node.write().expect("enough free space again");
     }
     assert!(node.to_rewrite.len() < usize::from(SLOTS) / 2);
 }

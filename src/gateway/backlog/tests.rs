@@ -1,4 +1,4 @@
-//! Backlogs: order, room, and which frames may be dropped.
+//! Tests of the backlog: order, capacity and drop policies.
 use super::*;
 
 fn frame(len: usize) -> Bytes {
@@ -13,7 +13,7 @@ fn next_write(backlog: &Backlog) -> Vec<Vec<u8>> {
 fn frames_are_written_in_order_across_partial_writes() {
     let mut backlog = Backlog::default();
     for text in ["ab", "cde", "f"] {
-        backlog.try_push(Bytes::from_static(text.as_bytes()), DropPolicy::KEEP).expect("room");
+        backlog.try_push(Bytes::from_static(text.as_bytes()), DropPolicy::KEEP).expect("capacity");
     }
     let mut written = Vec::new();
     while !backlog.is_empty() {
@@ -29,7 +29,7 @@ fn frames_are_written_in_order_across_partial_writes() {
 #[test]
 fn the_backlog_is_bounded() {
     let mut backlog = Backlog::default();
-    backlog.try_push(frame(BACKLOG_BYTES_MAX), DropPolicy::KEEP).expect("room");
+    backlog.try_push(frame(BACKLOG_BYTES_MAX), DropPolicy::KEEP).expect("capacity");
     assert_eq!(backlog.try_push(frame(1), DropPolicy::KEEP), Err(Full));
     backlog.advance(1);
     assert_eq!(backlog.try_push(frame(1), DropPolicy::KEEP), Ok(()));
@@ -38,7 +38,7 @@ fn the_backlog_is_bounded() {
 #[test]
 fn replies_have_a_separate_limit() {
     let mut backlog = Backlog::default();
-    backlog.try_push_reply(frame(2 * BACKLOG_BYTES_MAX)).expect("room");
+    backlog.try_push_reply(frame(2 * BACKLOG_BYTES_MAX)).expect("capacity");
     assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX), DropPolicy::KEEP), Ok(()));
     assert_eq!(backlog.try_push(frame(1), DropPolicy::KEEP), Err(Full));
     assert_eq!(backlog.try_push_reply(frame(REPLY_BYTES_MAX)), Err(Full));
@@ -47,8 +47,8 @@ fn replies_have_a_separate_limit() {
 #[test]
 fn a_reply_uses_all_its_memory_until_fully_written() {
     let mut backlog = Backlog::default();
-    backlog.try_push_reply(frame(5_000)).expect("room");
-    backlog.try_push_reply(frame(100)).expect("room");
+    backlog.try_push_reply(frame(5_000)).expect("capacity");
+    backlog.try_push_reply(frame(100)).expect("capacity");
     let before = backlog.exclusive_bytes();
     backlog.advance(4_999);
     assert_eq!(backlog.exclusive_bytes(), before);
@@ -59,8 +59,8 @@ fn a_reply_uses_all_its_memory_until_fully_written() {
 #[test]
 fn a_partially_written_frame_is_completed_before_the_final_frame() {
     let mut backlog = Backlog::default();
-    backlog.try_push(frame(10), DropPolicy::KEEP).expect("room");
-    backlog.try_push(frame(10), DropPolicy::KEEP).expect("room");
+    backlog.try_push(frame(10), DropPolicy::KEEP).expect("capacity");
+    backlog.try_push(frame(10), DropPolicy::KEEP).expect("capacity");
     backlog.advance(4);
     backlog.replace_with_final(Bytes::from_static(b"end"));
     assert_eq!(backlog.bytes(), 6 + 3);
@@ -73,14 +73,14 @@ fn a_partially_written_frame_is_completed_before_the_final_frame() {
 fn publications_can_use_the_capacity_of_a_reply_while_it_is_read() {
     let mut backlog = Backlog::default();
     let reply_len = 4 * BACKLOG_BYTES_MAX;
-    backlog.try_push_reply(frame(reply_len)).expect("room");
+    backlog.try_push_reply(frame(reply_len)).expect("capacity");
     backlog.advance(reply_len / 2);
     for _ in 0..2 {
-        backlog.try_push(frame(BACKLOG_BYTES_MAX), DropPolicy::KEEP).expect("room");
+        backlog.try_push(frame(BACKLOG_BYTES_MAX), DropPolicy::KEEP).expect("capacity");
         backlog.advance(BACKLOG_BYTES_MAX);
     }
     assert_eq!((backlog.reply_bytes(), backlog.bytes()), (0, 2 * BACKLOG_BYTES_MAX));
-    // A client that always has something to read gets no more room with each answer.
+    // A client that never empties its backlog doesn't accumulate capacity with each reply.
     backlog.advance(2 * BACKLOG_BYTES_MAX - 1);
     assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX + 1), DropPolicy::KEEP), Err(Full));
 }
@@ -96,7 +96,7 @@ fn the_tail_of_a_partially_written_reply_is_kept() {
             for _ in 0..2 {
                 let pushed =
                     backlog.try_push_shared_reply(head.clone(), tail.clone(), trailer.into());
-                pushed.expect("room");
+                pushed.expect("capacity");
             }
             assert_eq!((backlog.reply_bytes(), backlog.exclusive), (2 * whole.len(), 6));
             backlog.advance(written);
@@ -112,7 +112,7 @@ fn the_tail_of_a_partially_written_reply_is_kept() {
 fn a_ping_of_one_byte_is_kept() {
     let mut backlog = Backlog::default();
     for bytes in [1, 1, 9] {
-        backlog.try_push_reply(frame(bytes)).expect("room");
+        backlog.try_push_reply(frame(bytes)).expect("capacity");
     }
     backlog.replace_with_final(Bytes::from_static(b"end"));
     assert_eq!(next_write(&backlog), [frame(1), Bytes::from_static(b"end")]);
@@ -124,16 +124,16 @@ fn only_droppable_publications_are_dropped() {
     let count = BACKLOG_BYTES_MAX / 1000;
     for n in 0..count {
         let policy = if n.is_multiple_of(2) { DropPolicy::DROP_OLDEST } else { DropPolicy::KEEP };
-        backlog.try_push(Bytes::from(vec![n as u8; 1000]), policy).expect("room");
+        backlog.try_push(Bytes::from(vec![n as u8; 1000]), policy).expect("capacity");
     }
-    backlog.try_push_reply(frame(5)).expect("room");
+    backlog.try_push_reply(frame(5)).expect("capacity");
     backlog.advance(10);
     assert_eq!(backlog.try_push(frame(1000), DropPolicy::DROP_OLDEST), Err(Full));
     let dropped = backlog.drop_oldest(1000);
-    backlog.try_push(frame(1000), DropPolicy::DROP_OLDEST).expect("room");
+    backlog.try_push(frame(1000), DropPolicy::DROP_OLDEST).expect("capacity");
     let headroom = BACKLOG_BYTES_MAX / HEADROOM_DIVISOR / 1000;
     assert!((headroom..headroom + 4).contains(&dropped), "{dropped}");
-    // The first is partly written, so the third is the oldest that can be dropped.
+    // The first frame is partially written, so the third is the oldest that can be dropped.
     let is_dropped = |n: usize| n.is_multiple_of(2) && n > 0 && n <= 2 * dropped;
     let remaining: Vec<u8> = (0..count).filter(|&n| !is_dropped(n)).map(|n| n as u8).collect();
     let (mut seen, mut skip) = (Vec::new(), 10);
@@ -156,7 +156,7 @@ fn the_latest_publication_of_a_topic_supersedes_the_previous_one() {
     ];
     for (n, policy) in policies.into_iter().enumerate() {
         backlog.drop_superseded(policy);
-        backlog.try_push(Bytes::from(vec![n as u8]), policy).expect("room");
+        backlog.try_push(Bytes::from(vec![n as u8]), policy).expect("capacity");
     }
     assert_eq!(next_write(&backlog), [[1], [2], [3]]);
     assert_eq!(backlog.drop_superseded(DropPolicy::keep_latest(16)), 1);
@@ -166,7 +166,7 @@ fn the_latest_publication_of_a_topic_supersedes_the_previous_one() {
 #[test]
 fn the_limit_is_configurable() {
     let mut backlog = Backlog::new(100);
-    backlog.try_push(frame(100), DropPolicy::KEEP).expect("room");
+    backlog.try_push(frame(100), DropPolicy::KEEP).expect("capacity");
     assert_eq!(backlog.try_push(frame(1), DropPolicy::KEEP), Err(Full));
-    backlog.try_push_reply(frame(1000)).expect("answers bring their own room");
+    backlog.try_push_reply(frame(1000)).expect("replies don't count against the limit");
 }

@@ -1,4 +1,4 @@
-//! Carries out the commands of a client, as many as may be now, and decides when it is held back.
+//! Processes a client's commands as far as its limits allow, and decides when to apply backpressure.
 use std::borrow::Cow;
 
 use super::{Connection, ConnectionKey, Deadlines};
@@ -12,28 +12,27 @@ use crate::gateway::timer_wheel::{TICKS_PER_SECOND, TimerWheel};
 use crate::protocol::client::{Commands, Format, json_commands, protobuf_commands};
 use crate::protocol::codes::DisconnectCode;
 
-/// After this time, the shard answers a connect command with the subscriptions that are ready. SDKs wait 5 s.
+/// After this timeout, the shard replies to a connect command with the subscriptions that are ready. SDKs wait 5 s.
 const CONNECT_WAIT_TICKS: u64 = 3 * TICKS_PER_SECOND;
 
-/// Commands that one connection may send at once, unless the configuration says otherwise.
+/// The default burst of commands for one connection.
 pub const COMMANDS_BURST: u32 = 2 * COMMANDS_PER_SECOND;
-/// Commands of one connection a second beyond the burst, unless the configuration says otherwise; a person
-/// needs 1, a busy game 60.
+/// The default sustained rate of commands for one connection. A person needs 1 per second, a busy game 60.
 pub const COMMANDS_PER_SECOND: u32 = ClientLimits::DEFAULT.commands_per_second;
 
-/// The commands of a frame that needn't be kept.
+/// The result of processing the commands in a frame.
 #[derive(Debug)]
 pub(in crate::gateway) struct Processed {
-    /// How many were counted.
+    /// The number of commands that were counted.
     pub(in crate::gateway) commands: u64,
-    /// Whether the frame has others, which are counted at another time.
+    /// Whether the frame has other commands, which are counted at another time.
     pub(in crate::gateway) has_uncounted: bool,
-    /// The length of the part of the frame that needn't be kept.
+    /// The bytes of the frame that were consumed. The caller must keep the rest.
     pub(in crate::gateway) bytes: usize,
 }
 
 impl<S> Connection<S> {
-    /// The commands in these bytes, in the client's format. `None` = they aren't text, and must be.
+    /// Parses commands in the client's format. Returns `None` if the format is JSON and the bytes aren't UTF-8.
     pub(in crate::gateway) fn commands<'f>(&self, frame: &'f [u8]) -> Option<Commands<'f>> {
         match self.wire.format() {
             Format::Protobuf => Some(protobuf_commands(frame)),
@@ -41,7 +40,7 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Carries out the commands of a frame, as many as may be now.
+    /// Processes the commands in a frame, as many as the limits currently allow.
     pub(in crate::gateway) fn process_commands(
         &mut self,
         frame: &[u8],
@@ -58,7 +57,7 @@ impl<S> Connection<S> {
                 if !self
                     .buffer_until_connected(frame.get(stream.byte_offset()..).unwrap_or_default())
                 {
-                    let reason = "too many commands came before the connect reply";
+                    let reason = "too many commands arrived before the connect reply";
                     rules.refusals.record(Cause::Rate, || reason.to_owned());
                     close_rate_limited(effects, reason.into());
                 }
@@ -72,7 +71,7 @@ impl<S> Connection<S> {
                     (true, self.session.hooks.enqueue(frame, start, stream, format));
                 break;
             }
-            // One that comes again with its answer has been counted.
+            // A command that is replayed with its hook response has already been counted.
             if self.session.hooks.has_response() {
                 processed.has_uncounted = true;
             } else if !self.session.requests.has_capacity(bounds)
@@ -112,8 +111,8 @@ impl<S> Connection<S> {
         processed
     }
 
-    /// Counts a command against the limits of the connection, its user and its address. If that of the connection is
-    /// used up, later commands wait for longer.
+    /// Counts a command against the rate limits of the connection, its user and its address. If the connection's bucket
+    /// is empty, later commands are delayed longer.
     pub(in crate::gateway) fn count_command(
         &mut self,
         now: u64,
@@ -123,19 +122,19 @@ impl<S> Connection<S> {
         self.session.quota.count_command()
     }
 
-    /// Keeps commands for after the connect reply; false = there are too many.
+    /// Buffers commands until after the connect reply. Returns false if the buffer is over its limit.
     fn buffer_until_connected(&mut self, commands: &[u8]) -> bool {
         let buffer = self.pre_connect.get_or_insert_default();
         append(&mut buffer.commands, commands, self.wire.format());
         buffer.commands.len() <= DEFERRED_BYTES_MAX
     }
 
-    /// Whether the client may still begin something. If not, the connection is about to close.
+    /// Whether new commands are still accepted. If not, the connection is about to close.
     pub(in crate::gateway) fn accepts_commands(&self, now: u64) -> bool {
         self.draining.as_ref().is_none_or(|drain| drain.stop_commands_at > now)
     }
 
-    /// Whether it is worth while to carry out commands that wait.
+    /// Whether there are deferred commands that can be processed now.
     pub(in crate::gateway) fn can_resume(&mut self, now: u64, bounds: &ClientLimits) -> bool {
         let has_pending = !self.deferred.is_empty() && !self.session.hooks.has_queued();
         let is_ready = has_pending
@@ -144,24 +143,25 @@ impl<S> Connection<S> {
         is_ready && self.bucket.has_tokens(now, bounds)
     }
 
-    /// Whether the shard must not read more from the socket: the client has to read its answers first, or others of its
-    /// commands wait.
+    /// Whether the shard must pause reading from the socket: the client must read its replies first, or some of its
+    /// commands are still pending.
     pub(in crate::gateway) fn must_pause(&mut self, now: u64, bounds: &ClientLimits) -> bool {
         if self.has_too_many_unread_replies() || self.closing {
             return self.has_too_many_unread_replies();
         }
         let has_pending = !self.deferred.is_empty()
             || self.blocked_command_bytes() > bounds.buffered_command_bytes();
-        // Commands of a deaf connection come by post.
+        // If input is discarded, commands arrive through the emulation endpoint.
         (has_pending && !self.discard_input) || !self.bucket.has_tokens(now, bounds)
     }
 
-    /// Whether so many answers wait that the client must read some before its commands are read.
+    /// Whether so many replies are queued that the client must read some before its commands are read.
     pub(in crate::gateway) fn has_too_many_unread_replies(&self) -> bool {
         self.backlog.reply_bytes() > UNREAD_REPLY_BYTES_MAX
     }
 
-    /// Bytes that the client has sent and that wait for more, or for an answer about the client.
+    /// Buffered input in bytes: partial messages, deferred commands, and commands that wait for a response about the
+    /// client.
     pub(in crate::gateway) fn buffered_input_bytes(&self) -> usize {
         self.decoder.buffered_bytes() + self.deferred.bytes() + self.blocked_command_bytes()
     }
@@ -173,19 +173,19 @@ impl<S> Connection<S> {
     }
 }
 
-/// Closes the connection of a client that sends too much.
+/// Closes the connection of a client that exceeds a rate limit.
 fn close_rate_limited(effects: &mut Effects, reason: Cow<'static, str>) {
     (effects.close, effects.close_reason) = (Some(DisconnectCode::TooManyRequests), reason);
 }
 
-/// A token bucket whose time is the shard's ticks.
+/// A token bucket that measures time in shard ticks.
 #[derive(Debug)]
 pub(super) struct TokenBucket {
-    /// Commands times ticks a second, so that no part of one is lost. Below 0, the client has sent more than it may, and
-    /// waits.
+    /// Commands multiplied by ticks per second, so that no fraction is lost to rounding. If negative, the client has
+    /// exceeded its rate and must wait.
     tokens: i64,
     refilled_at: u64,
-    /// When it last took one.
+    /// The tick at which the last token was taken.
     pub(super) last_used_at: u64,
 }
 
@@ -194,14 +194,14 @@ impl TokenBucket {
         Self { tokens: capacity(bounds), refilled_at: now, last_used_at: now }
     }
 
-    /// Takes one, even if none is left.
+    /// Takes a token, even if the balance becomes negative.
     fn take(&mut self, now: u64, bounds: &ClientLimits) {
         self.refill(now, bounds);
         self.tokens = self.tokens.saturating_sub_unsigned(TICKS_PER_SECOND);
         self.last_used_at = now;
     }
 
-    /// Whether any are left.
+    /// Whether the balance is positive.
     fn has_tokens(&mut self, now: u64, bounds: &ClientLimits) -> bool {
         self.refill(now, bounds);
         self.tokens > 0
@@ -214,7 +214,7 @@ impl TokenBucket {
     }
 }
 
-/// The content of a full bucket.
+/// The balance of a full bucket.
 fn capacity(bounds: &ClientLimits) -> i64 {
     i64::try_from(u64::from(bounds.commands_burst()) * TICKS_PER_SECOND).unwrap_or(i64::MAX)
 }
@@ -244,6 +244,6 @@ mod tests {
         let mut bucket = TokenBucket::new(0, bounds);
         (0..COMMANDS_BURST + 2).for_each(|_| bucket.take(0, bounds));
         let next = (0..).find(|now| bucket.has_tokens(*now, bounds));
-        assert_eq!(next, Some(9), "two seconds for what it owes, and a part of the next one");
+        assert_eq!(next, Some(9), "two seconds for the deficit, plus one tick");
     }
 }

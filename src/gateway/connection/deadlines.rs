@@ -1,29 +1,29 @@
-//! The times at which something is due for a connection: pings, timeouts, expiry, and further attempts.
+//! The deadlines of a connection: pings, timeouts, expiry and retries.
 use super::{Connection, ConnectionKey};
 use crate::gateway::rules::Rules;
 use crate::gateway::timer_wheel::{TICKS_PER_SECOND, TimerWheel, ticks};
 
-/// Pause between two attempts at server-side subscriptions that weren't ready.
+/// The retry interval for server-side subscriptions that weren't ready.
 const RETRY_TICKS: u64 = TICKS_PER_SECOND;
 
-/// Ticks at which something is due; 0 = not at all.
+/// Deadlines in ticks; 0 means unset.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::gateway) struct Deadlines {
-    /// The tick of the wheel's entry that counts.
+    /// The tick of the connection's current entry in the timer wheel.
     pub(in crate::gateway) armed: u64,
-    /// Close as stale, or drop if closing.
+    /// When to close the connection as stale, or to drop it if it is already closing.
     pub(in crate::gateway) close: u64,
-    /// Answer the connect command with the subscriptions that are ready.
+    /// When to reply to the connect command with the subscriptions that are ready.
     pub(in crate::gateway) connect: u64,
     pub(in crate::gateway) ping: u64,
     pub(in crate::gateway) pong: u64,
     pub(in crate::gateway) retry: u64,
-    /// Let a client go on that is held back.
+    /// When to resume a paused client.
     pub(in crate::gateway) resume: u64,
 }
 
 impl Deadlines {
-    /// The first tick at which something is due.
+    /// The earliest deadline that is set.
     fn earliest(&self) -> Option<u64> {
         let all = [self.close, self.connect, self.ping, self.pong, self.retry, self.resume];
         all.into_iter().filter(|&tick| tick != 0).min()
@@ -31,8 +31,7 @@ impl Deadlines {
 }
 
 impl<S> Connection<S> {
-    /// Sets the wheel to the time when something is next due. An earlier entry for the connection is then
-    /// stale.
+    /// Arms the timer wheel for the earliest deadline. This makes any previous entry for the connection stale.
     pub(in crate::gateway) fn arm_timer(
         &mut self,
         wheel: &mut TimerWheel<ConnectionKey>,
@@ -57,13 +56,13 @@ impl<S> Connection<S> {
         }
     }
 
-    /// When the connection and the first of its subscriptions end, in seconds of the Unix epoch.
+    /// When the connection and the first of its subscriptions expire, in Unix seconds.
     pub(in crate::gateway) fn expiries(&self, rules: &Rules) -> [Option<u64>; 2] {
         let subscriptions = self.session.subscriptions.expiries(rules);
         [self.session.auth.closes_at(rules), subscriptions.map(|(_, expires_at)| expires_at).min()]
     }
 
-    /// Lets the client go on with the next tick, unless something lets it go on before.
+    /// Resumes the client at the next tick, unless another event resumes it earlier.
     pub(in crate::gateway) fn schedule_resume(
         &mut self,
         wheel: &mut TimerWheel<ConnectionKey>,
@@ -75,7 +74,7 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Sets the time at which the session asks again for subscriptions that weren't ready.
+    /// Schedules the session's next attempt at subscriptions that weren't ready.
     pub(in crate::gateway) fn schedule_retry(&mut self, now: u64) {
         if !self.closing {
             let needs_retry =
@@ -84,7 +83,7 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Gives a client that has just been sent everything as much time for its pong as any other.
+    /// Restarts the pong timeout of a client whose backlog has just emptied, so that it has as much time as any other.
     pub(in crate::gateway) fn extend_pong_deadline(
         &mut self,
         wheel: &mut TimerWheel<ConnectionKey>,

@@ -1,4 +1,4 @@
-//! Puts messages into the backlog of a connection, and writes them to its socket.
+//! Queues messages in a connection's backlog, and writes them to its socket.
 use std::io::ErrorKind;
 
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use crate::protocol::codes::DisconnectCode;
 #[derive(PartialEq, Eq)]
 pub(in crate::gateway) enum WriteOutcome {
     Flushed,
-    /// Everything, and nothing else waits for the client to read. That is so for nearly all clients after nearly every
+    /// Everything is written, and no other work waits for the client to read. This is the outcome of nearly every
     /// write.
     FlushedIdle,
-    /// A part. Others have their turn before the rest.
+    /// The write budget is used up. Other connections are served before the rest is written.
     Partial,
     SocketFull,
     Closed,
@@ -34,7 +34,7 @@ impl WriteOutcome {
 }
 
 impl<S: Socket> Connection<S> {
-    /// Writes what waits, as much as one turn allows.
+    /// Writes queued frames, up to the budget of one turn.
     #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
     pub(in crate::gateway) fn write(&mut self, bytes_out: &Counter) -> WriteOutcome {
         let mut total = 0;
@@ -71,7 +71,7 @@ impl<S: Socket> Connection<S> {
 }
 
 impl<S> Connection<S> {
-    /// The backlog for deliveries. If the connect reply is still to come, they wait for it.
+    /// The backlog for deliveries. Until the connect reply is sent, this is a separate buffer.
     pub(in crate::gateway) fn delivery_backlog(&mut self) -> &mut Backlog {
         match &mut self.pre_connect {
             Some(buffer) => &mut buffer.frames,
@@ -79,7 +79,7 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Adds replies. A frame ends behind each long answer, because many clients share the answer's end.
+    /// Queues replies. Each large reply ends its frame, because its tail is shared by many clients.
     pub(in crate::gateway) fn try_push_replies(
         &mut self,
         mut replies: &[u8],
@@ -94,30 +94,30 @@ impl<S> Connection<S> {
                 tail,
                 wire.trailer(),
             )?;
-            // Line feeds join messages of JSON in one frame, but here another frame begins.
+            // Line feeds separate JSON messages within a frame, but a new frame starts here.
             let stripped = rest.strip_prefix(b"\n").filter(|_| wire.format() == Format::Json);
             replies = stripped.unwrap_or(rest);
         }
         if replies.is_empty() { Ok(()) } else { backlog.try_push_reply(wire.frames(replies)) }
     }
 
-    /// Tells an `EventSource` its place in its channels behind what it has been sent. Returns whether that must wait.
+    /// Queues an event that gives an `EventSource` its stream positions. Returns true if the event has to be delayed.
     pub(in crate::gateway) fn send_cursor(&mut self, now: u64) -> bool {
         let open = self.session.is_connected() && !self.closing;
         let Some(sse_cursor) = self.session.sse_cursor.as_mut().filter(|_| open) else {
             return false;
         };
-        // Without room for it, the client gets some publications again.
+        // If the event doesn't fit, the client may receive some publications twice.
         let pushed = sse_cursor.take_event(now).map(|event| self.backlog.try_push_reply(event));
         pushed.is_none() && sse_cursor.is_dirty()
     }
 
-    /// Closes with a code of the protocol, behind the messages that wait. A slow client gets only the rest of a frame
-    /// that was begun. `end`: the tick until which it may answer.
+    /// Queues a close frame with a protocol code after the pending messages. A slow consumer gets only the rest of a
+    /// partially written frame before it. The last argument is the tick until which the client may respond.
     pub(in crate::gateway) fn close(&mut self, code: u16, reason: &str, deadline: u64) {
         let slow = code == DisconnectCode::Slow.code();
         if !slow {
-            // It comes back to another node, and must know what it has.
+            // The client needs its current positions to recover on another node.
             self.send_cursor(deadline);
         }
         self.closing = true;

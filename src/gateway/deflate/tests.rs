@@ -1,13 +1,13 @@
-//! Packed messages of every kind, and some that no client packs.
+//! Tests of compression, with valid and malicious messages.
 use proptest::prelude::*;
 
 use super::*;
 
-/// The payload of the frame that is made of a message; `None` if it isn't packed.
+/// The frame payload for a message; `None` if it isn't compressed.
 fn compressed_payload(message: &[u8]) -> Option<Vec<u8>> {
     set_compression_threshold(0);
     let frame = compress_frame(true, message)?;
-    assert_eq!(frame[0], 0xc1, "a whole text message that is packed");
+    assert_eq!(frame[0], 0xc1, "an unfragmented, compressed text message");
     let header = match frame[1] {
         126 => 4,
         127 => 10,
@@ -18,10 +18,11 @@ fn compressed_payload(message: &[u8]) -> Option<Vec<u8>> {
 
 #[test]
 fn the_examples_of_the_rfc_are_decompressed() {
-    let hello = |compressed: &[u8]| decompress_message(compressed, 100).expect("a packed message");
+    let hello =
+        |compressed: &[u8]| decompress_message(compressed, 100).expect("a compressed message");
     let cases: [&[u8]; 4] = [
         &[0xf2, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00],
-        // Not packed at all.
+        // A stored (uncompressed) block.
         &[0x00, 0x05, 0x00, 0xfa, 0xff, 0x48, 0x65, 0x6c, 0x6c, 0x6f, 0x00],
         // The stream ends within the message.
         &[0xf3, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00, 0x00],
@@ -38,13 +39,13 @@ fn the_examples_of_the_rfc_are_decompressed() {
 fn a_decompression_bomb_is_refused_at_the_size_limit() {
     let bomb = compressed_payload(&vec![b' '; 100_000]).expect("a short message");
     assert!(bomb.len() < 1_000, "{} bytes", bomb.len());
-    assert_eq!(decompress_message(&bomb, 100_000).expect("the most allowed").len(), 100_000);
+    assert_eq!(decompress_message(&bomb, 100_000).expect("the maximum size").len(), 100_000);
     assert_eq!(decompress_message(&bomb, 99_999), Err(WsError::TooBig));
 }
 
 #[test]
 fn a_message_of_many_empty_blocks_is_refused_early() {
-    // Four blocks of ten bits, and a stream that ends.
+    // Four empty blocks of ten bits each, and an empty final block.
     for blocks in [&[0x02, 0x08, 0x20, 0x80, 0x00][..], &[0x03, 0x00]] {
         let few = blocks.repeat(10);
         assert_eq!(decompress_message(&few, 100).as_deref(), Ok(&[][..]));
@@ -56,12 +57,12 @@ fn a_message_of_many_empty_blocks_is_refused_early() {
 #[test]
 fn each_message_is_compressed_independently() {
     let text = br#"{"push":{"channel":"chat:lobby","pub":{"data":{"text":"Hello, Hello, Hello, Hello"}}}}"#;
-    assert_eq!(compress_frame(true, text), None, "shorter than messages that are packed");
+    assert_eq!(compress_frame(true, text), None, "below the threshold");
     set_compression_threshold(0);
     let first = compress_frame(true, text).expect("a shorter message");
     assert!(first.len() < text.len());
     assert_eq!(Some(first), compress_frame(true, text));
-    assert_eq!(compress_frame(true, b"no room"), None, "shorter as it is");
+    assert_eq!(compress_frame(true, b"no room"), None, "compression doesn't shrink it");
 }
 
 #[test]
@@ -99,7 +100,7 @@ proptest! {
     fn compression_round_trips(pattern in prop::collection::vec(any::<u8>(), 1..300), times in 3..400usize) {
         let payload = pattern.repeat(times);
         if let Some(compressed) = compressed_payload(&payload) {
-            let decompressed = decompress_message(&compressed, payload.len()).expect("ours");
+            let decompressed = decompress_message(&compressed, payload.len()).expect("valid compressed data");
             prop_assert!(decompressed == payload);
         }
     }

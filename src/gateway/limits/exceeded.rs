@@ -1,10 +1,10 @@
-//! A limit is reached: the client gets a text, the operator a cause.
+//! The error for an exceeded limit: a message for the client, and a cause for the operator.
 use thiserror::Error;
 
 use crate::gateway::refusals::Cause;
 use crate::protocol::codes::DisconnectCode;
 
-/// A limit is reached.
+/// A limit is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{}", self.message())]
 pub struct LimitExceeded {
@@ -13,7 +13,7 @@ pub struct LimitExceeded {
     pub(super) max: u32,
 }
 
-/// The subject that has the limit.
+/// Whom the limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LimitScope {
     User,
@@ -23,7 +23,7 @@ pub(super) enum LimitScope {
     Node,
 }
 
-/// The number that is too large.
+/// The quantity that is limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LimitKind {
     Connections,
@@ -33,7 +33,7 @@ pub(super) enum LimitKind {
 }
 
 impl LimitExceeded {
-    /// Why a client was refused.
+    /// The cause under which the refusal is counted and logged.
     pub(in crate::gateway) fn cause(self) -> Cause {
         match (self.scope, self.kind) {
             (LimitScope::User, LimitKind::Connections) => Cause::UserConnections,
@@ -46,8 +46,8 @@ impl LimitExceeded {
         }
     }
 
-    /// How a connection is closed for it. More connections than a user may have don't become fewer by trying
-    /// again, so SDKs stay disconnected, as with Centrifugo. A rate has room again soon.
+    /// The disconnect code for this error. Retrying doesn't help against a connection limit, so SDKs stay disconnected,
+    /// as with Centrifugo. A rate limit refills soon.
     pub(in crate::gateway) fn disconnect(self) -> DisconnectCode {
         match self.kind {
             LimitKind::Connections => DisconnectCode::ConnectionLimit,
@@ -57,7 +57,7 @@ impl LimitExceeded {
         }
     }
 
-    /// The text for the client. It fits into a close frame, which has room for 123 bytes.
+    /// The message for the client. It fits into the 123 bytes of a close frame's reason.
     fn message(self) -> String {
         let (scope, table) = match self.scope {
             LimitScope::User => ("this user", "per_user."),
@@ -68,9 +68,9 @@ impl LimitExceeded {
         };
         let (kind, setting) = match self.kind {
             LimitKind::Connections => ("connections", "connections_max"),
-            LimitKind::Connects => ("new connections a second", "connects_per_second"),
-            LimitKind::Commands => ("commands a second", "commands_per_second"),
-            LimitKind::Publications => ("publications a second", "publications_per_second"),
+            LimitKind::Connects => ("new connections per second", "connects_per_second"),
+            LimitKind::Commands => ("commands per second", "commands_per_second"),
+            LimitKind::Publications => ("publications per second", "publications_per_second"),
         };
         format!("{scope} may have {} {kind} ({table}{setting})", self.max)
     }

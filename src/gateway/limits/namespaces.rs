@@ -1,4 +1,4 @@
-//! Counts what clients send to each namespace, and compares it with the namespace's limits.
+//! Rate limits for the commands and publications that clients send to each namespace.
 use std::collections::HashMap;
 
 use super::exceeded::LimitKind;
@@ -42,8 +42,8 @@ impl NamespaceLimits {
         self.plain.is_some() || self.inbox.is_some() || !self.named.is_empty()
     }
 
-    /// Counts a command, and a publication if it is one. The error names the table with the limit, the number
-    /// that is too large, and its limit.
+    /// Counts a command, and also a publication if it is one. The error has the configuration table, the kind of limit
+    /// that is exceeded, and its value.
     pub(super) fn count<'a>(
         &self,
         channel: &'a Channel,

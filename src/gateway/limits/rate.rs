@@ -1,17 +1,17 @@
-//! Rates that threads share without a lock.
+//! Lock-free rate limiters that threads share.
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A burst may have as much as the rate allows in so many seconds.
+/// The burst size, in seconds' worth of the rate.
 const BURST_SECONDS: u64 = 2;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// How often something happened lately. The number is a time in nanoseconds: by then, all of it would have
-/// happened if it had come evenly.
+/// A rate limiter that uses the generic cell rate algorithm (GCRA). The value is the theoretical arrival time in
+/// nanoseconds: the time by which all counted events would have happened if they had been evenly spaced.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter(AtomicU64);
 
 impl RateLimiter {
-    /// Counts one; false = there were too many. 0 a second = no limit.
+    /// Counts one event. Returns false if the rate is exceeded. A rate of 0 means no limit.
     pub(super) fn try_acquire(&self, now: u64, per_second: u32) -> bool {
         if per_second == 0 {
             return true;
@@ -22,13 +22,13 @@ impl RateLimiter {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
-    /// Whether a new rate would allow no more than this one.
+    /// Whether the full burst is available, as in a new limiter.
     pub(super) fn is_refilled(&self, now: u64) -> bool {
         self.0.load(Ordering::Relaxed) <= now
     }
 }
 
-/// Commands and publications that come in.
+/// The rate limiters for incoming commands and publications.
 #[derive(Debug, Default)]
 pub(super) struct TrafficLimiters {
     pub(super) commands: RateLimiter,
@@ -47,7 +47,7 @@ mod tests {
         assert!(!limiter.is_refilled(NANOS_PER_SECOND));
         assert_eq!(taken(2 * NANOS_PER_SECOND), 10);
         assert!(limiter.is_refilled(4 * NANOS_PER_SECOND));
-        assert_eq!(taken(100 * NANOS_PER_SECOND), 20, "an idle time isn't saved up");
+        assert_eq!(taken(100 * NANOS_PER_SECOND), 20, "idle time doesn't increase the burst");
     }
 
     #[test]

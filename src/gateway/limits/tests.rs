@@ -48,9 +48,10 @@ async fn the_user_connection_limit_applies_across_addresses() {
     let exceeded = connect("10.0.0.3", "alice").expect_err("a third");
     assert_eq!(exceeded.to_string(), "this user may have 2 connections (per_user.connections_max)");
     let _other = connect("10.0.0.1", "bob").expect("another user");
-    let anonymous = [0; 5].map(|_| connect("10.0.0.1", "").expect("no user in common"));
+    let anonymous =
+        [0; 5].map(|_| connect("10.0.0.1", "").expect("anonymous clients share no user limit"));
     drop((first, anonymous));
-    let _third = connect("10.0.0.3", "alice").expect("there is room again");
+    let _third = connect("10.0.0.3", "alice").expect("below the limit again");
     assert_eq!(refusal_counts(&tracker), [("refused_user_connections", 1)]);
 }
 
@@ -59,7 +60,7 @@ async fn an_address_has_a_connect_rate_limit() {
     let one = Quota { connects_per_second: 1, ..UNLIMITED };
     let tracker = new_tracker(UNLIMITED, one, &Channels::default());
     let connect = |address: &str| tracker.admit(ip(address)).is_ok();
-    // Connections that have ended count, too.
+    // Closed connections count, too.
     assert_eq!([(); 3].map(|()| connect("10.0.0.1")), [true, true, false]);
     assert!(connect("10.0.0.2"));
     assert_eq!(["2001:db8::1", "2001:db8::2", "2001:db8::3"].map(connect), [true, true, false]);
@@ -82,12 +83,12 @@ async fn connections_of_a_user_share_its_rates() {
     let exceeded = publish(one).expect_err("a fifth");
     assert_eq!(
         exceeded.to_string(),
-        "this user may have 2 publications a second (per_user.publications_per_second)"
+        "this user may have 2 publications per second (per_user.publications_per_second)"
     );
     drop(both);
     let mut again = tracker.admit(ip("10.0.0.1")).expect("no limit");
     again.sign_in(&"alice".into()).expect("no limit");
-    assert!(again.count_command().is_err(), "connecting again resets nothing");
+    assert!(again.count_command().is_err(), "reconnecting doesn't reset the limit");
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,11 +124,12 @@ async fn idle_entries_are_removed() {
     let tracker = new_tracker(UNLIMITED, quota, &Channels::default());
     let address = |n: u32| IpAddr::from(std::net::Ipv4Addr::from(n));
     let count = || lock(&tracker.subjects).entries.len();
-    let open: Vec<_> = (0..100).map(|n| tracker.admit(address(n)).expect("room")).collect();
+    let open: Vec<_> =
+        (0..100).map(|n| tracker.admit(address(n)).expect("within the limit")).collect();
     for n in 100..20_000 {
-        drop(tracker.admit(address(n)).expect("room"));
+        drop(tracker.admit(address(n)).expect("within the limit"));
         advance(Duration::from_millis(1)).await;
-        assert!(count() <= SWEEP_LEN_MIN, "{} meters", count());
+        assert!(count() <= SWEEP_LEN_MIN, "{} entries", count());
     }
     advance(Duration::from_secs(1)).await;
     drop(open);
@@ -159,7 +161,7 @@ async fn new_limits_count_existing_connections() {
     let _two = [connect().expect("the first"), connect().expect("the second")];
     let address = at_most(2);
     tracker.set_limits(Quotas { address, ..Quotas::default() }, &Channels::default());
-    connect().expect_err("two are there already");
+    connect().expect_err("two connections already exist");
     tracker.set_limits(Quotas::default(), &Channels::default());
     connect().expect("there is no limit");
 }

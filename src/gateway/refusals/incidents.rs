@@ -1,5 +1,5 @@
-//! The latest incidents of users: refusals, and connections that this node closed. People ask for it who look for a
-//! user. It is kept in memory, and the oldest is forgotten first.
+//! Recent incidents by user: refusals, and connections that this node closed. Operators see them when they look up a
+//! user. They are kept in memory, and the oldest is evicted first.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,27 +8,27 @@ use tokio::time::Instant;
 
 use crate::tasks::lock;
 
-/// Incidents that a node keeps, of all users together: at most some 500 KB.
+/// Maximum incidents on a node, for all users together: at most about 500 KB.
 const INCIDENTS_MAX: usize = 1_000;
-/// Incidents of one user in an answer.
+/// Maximum incidents of one user in a response.
 const PER_USER_MAX: usize = 5;
-/// A client that repeats a mistake makes one incident, if it is among so many of the latest.
+/// A repeated incident is merged with an identical one among this many of the most recent.
 const DEDUP_WINDOW: usize = 32;
-/// Longest text in bytes: clients write parts of it.
+/// Maximum length of the text, parts of which are client input.
 const TEXT_BYTES_MAX: usize = 300;
 
 /// Something that went wrong for a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incident {
-    /// How long ago it happened last.
+    /// How long ago it last happened.
     pub ago: Duration,
     /// How often it happened in a row.
     pub times: u64,
-    /// The rest of a sentence that begins with the node's name and says what it did.
+    /// What the node did; completes a sentence that starts with the node's name.
     pub text: String,
 }
 
-/// See the module.
+/// A bounded log of recent incidents.
 #[derive(Debug, Default)]
 pub(super) struct Incidents(Mutex<VecDeque<IncidentRecord>>);
 
@@ -41,7 +41,7 @@ struct IncidentRecord {
 }
 
 impl Incidents {
-    /// Notes what this node did to a client of the user. Clients without a user aren't noted.
+    /// Records what this node did to a client of the user. Anonymous clients are ignored.
     pub(super) fn record(&self, user: &str, mut text: String) {
         if user.is_empty() {
             return;
@@ -60,7 +60,7 @@ impl Incidents {
         all.push_back(IncidentRecord { user: user.into(), last_at, times: 1, text });
     }
 
-    /// The latest incidents of a user, the last one first.
+    /// The recent incidents of a user, newest first.
     pub(super) fn for_user(&self, user: &str) -> Vec<Incident> {
         let all = lock(&self.0);
         let mut matching: Vec<&IncidentRecord> =

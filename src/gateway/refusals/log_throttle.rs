@@ -1,18 +1,18 @@
-//! A mistake that is made again and again gets one line a minute in the log.
+//! Throttles the logging of a recurring error to one line per minute.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Pause between two lines.
+/// The minimum interval between two lines.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What happened since the last line. `T` says what exactly.
+/// The occurrences since the last logged line. `T` is the detail of an occurrence.
 #[derive(Debug)]
 pub struct LogThrottle<T> {
     /// When the last line was logged.
     logged_at: Option<Instant>,
     pub(super) count: u64,
-    /// The detail of the next line, and that of the last.
+    /// The detail for the next line. The field below has that of the previous line.
     detail: Option<T>,
     pub(super) previous_detail: Option<T>,
 }
@@ -20,7 +20,7 @@ pub struct LogThrottle<T> {
 /// A line that is due.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ThrottledLine<T> {
-    /// How often it happened since the line before.
+    /// The number of occurrences since the previous line.
     pub count: u64,
     /// One example.
     pub detail: T,
@@ -33,10 +33,11 @@ impl<T> Default for LogThrottle<T> {
 }
 
 impl<T: Clone + PartialEq> LogThrottle<T> {
-    /// Counts it. Returns the line, unless the last one is too recent.
+    /// Counts an occurrence. Returns the line to log, unless the previous one is too recent.
     pub fn record(&mut self, detail: impl FnOnce() -> T) -> Option<ThrottledLine<T>> {
         self.count += 1;
-        // Of many, a few are looked at. If they differ, the next line tells of another one than the last.
+        // Only a sample of the details is evaluated. If they differ, the next line shows a different one than the
+        // previous line.
         let is_due = self.is_due();
         if is_due || self.count.is_power_of_two() {
             let detail = detail();
@@ -47,7 +48,7 @@ impl<T: Clone + PartialEq> LogThrottle<T> {
         self.flush()
     }
 
-    /// The line for what came behind the last one, when its minute is over.
+    /// Returns the line for the suppressed occurrences, once the interval has elapsed.
     pub fn flush(&mut self) -> Option<ThrottledLine<T>> {
         if !self.is_due() {
             return None;
@@ -57,7 +58,7 @@ impl<T: Clone + PartialEq> LogThrottle<T> {
         Some(ThrottledLine { count: std::mem::take(&mut self.count), detail })
     }
 
-    /// Notes that so many had a line of their own.
+    /// Subtracts occurrences that were logged separately.
     pub(super) fn discount(&mut self, count: u64) {
         self.count = self.count.saturating_sub(count);
         if self.count == 0 {
@@ -65,7 +66,7 @@ impl<T: Clone + PartialEq> LogThrottle<T> {
         }
     }
 
-    /// The latest detail that was looked at.
+    /// The most recent sampled detail.
     pub(super) fn last_detail(&self) -> Option<&T> {
         self.detail.as_ref().or(self.previous_detail.as_ref())
     }

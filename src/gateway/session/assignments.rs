@@ -1,5 +1,5 @@
-//! The channels to which the server subscribes a client, and why: the client's token names them, or the record of its
-//! user does. The server API can take a channel away from one connection.
+//! Tracks the channels to which the server subscribes a client, and the source of each: the client's token or its
+//! user's record. The server API can suppress a channel for one connection.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::delivery::event::Recover;
@@ -7,48 +7,48 @@ use crate::protocol::channel::Channel;
 
 use crate::gateway::token::Grant;
 
-/// See the module. The client may have a subscription of its own to such a channel. If that ends, the server's begins
-/// again.
+/// The server-side channels of one connection. The client may have its own subscription to such a channel. When that
+/// subscription ends, the server-side subscription restarts.
 #[derive(Debug, Default)]
 pub(super) struct Assignments(Option<Box<AssignedChannels>>);
 
-/// Most connections never have any, and take no room for them.
+/// Allocated lazily, because most connections have no assigned channels.
 #[derive(Debug, Default)]
 struct AssignedChannels {
-    /// Channels that the token names, with what it gives there; `None` = nothing more than the subscription. The inbox
-    /// isn't among them. For a client that only receives, these are also the channels that its request names.
+    /// Channels listed in the token, with their grants; `None` = only the subscription. Excludes the inbox. For a
+    /// one-way client, it also has the channels listed in the connect request.
     by_token: BTreeMap<Channel, Option<Box<Grant>>>,
-    /// Channels that the token names, too, and that the server API has taken away.
+    /// Channels that the token lists but the server API has suppressed.
     suppressed_in_token: BTreeSet<Channel>,
-    /// Channels that the record names, whether or not the token does.
+    /// Channels listed in the record, whether or not the token lists them.
     by_record: BTreeSet<Channel>,
-    /// Channels that the record names, too, and that the server API has taken away.
+    /// Channels that the record lists but the server API has suppressed.
     suppressed_in_record: BTreeSet<Channel>,
-    /// The client's positions in channels that the record may name. It isn't known yet.
+    /// The client's positions in channels that the record may list. Kept until the record arrives.
     client_positions: BTreeMap<Channel, Recover>,
 }
 
 impl Assignments {
-    /// Notes that the token names a channel.
+    /// Adds a channel that the token lists.
     pub(super) fn add_from_token(&mut self, channel: Channel, grant: Option<Box<Grant>>) {
         let assigned = self.0.get_or_insert_default();
         assigned.client_positions.remove(&channel);
         assigned.by_token.insert(channel, grant);
     }
 
-    /// Notes the client's positions in channels that its user's record may name.
+    /// Stores the client's positions in channels that its user's record may list.
     pub(super) fn set_client_positions(&mut self, client_positions: BTreeMap<Channel, Recover>) {
         if let Some(assigned) = self.inner_mut(client_positions.is_empty()) {
             assigned.client_positions = client_positions;
         }
     }
 
-    /// Those positions, until the record is known.
+    /// The stored client positions, until the record arrives.
     pub(super) fn client_positions(&self) -> Option<&BTreeMap<Channel, Recover>> {
         self.0.as_ref().map(|assigned| &assigned.client_positions)
     }
 
-    /// Takes them out.
+    /// Removes and returns the stored client positions.
     pub(super) fn take_client_positions(&mut self) -> BTreeMap<Channel, Recover> {
         self.0
             .as_mut()
@@ -56,8 +56,8 @@ impl Assignments {
             .unwrap_or_default()
     }
 
-    /// Follows a new token that names these channels. Removes those that the server API has taken away, and returns
-    /// those that nothing names any more.
+    /// Applies a new token that lists `channels`. Removes the suppressed channels from `channels`, and returns those
+    /// that neither the token nor the record lists any longer.
     pub(super) fn sync_with_token(&mut self, channels: &mut Vec<(Channel, Grant)>) -> Vec<Channel> {
         let Some(assigned) = self.inner_mut(channels.is_empty()) else { return Vec::new() };
         let is_listed = |channel: &Channel| channels.iter().any(|(listed, _)| listed == channel);
@@ -73,8 +73,8 @@ impl Assignments {
         removed
     }
 
-    /// Follows a record that names these channels. Returns those that nothing names any more. [`Self::add_from_record`]
-    /// adds the new ones.
+    /// Applies a record that lists `channels`. Returns the channels that neither the token nor the record lists any
+    /// longer. [`Self::add_from_record`] adds the new ones.
     pub(super) fn sync_with_record(&mut self, channels: &[Channel]) -> Vec<Channel> {
         let Some(assigned) = &mut self.0 else { return Vec::new() };
         assigned.suppressed_in_record.retain(|channel| channels.contains(channel));
@@ -82,7 +82,7 @@ impl Assignments {
         removed.filter(|channel| !assigned.by_token.contains_key(channel)).collect()
     }
 
-    /// Notes that the record names a channel. Returns false if the server API has taken it away.
+    /// Adds a channel that the record lists. Returns false if the server API has suppressed it.
     pub(super) fn add_from_record(&mut self, channel: &Channel) -> bool {
         let assigned = self.0.get_or_insert_default();
         let is_assigned = !assigned.suppressed_in_record.contains(channel);
@@ -93,7 +93,7 @@ impl Assignments {
         is_assigned
     }
 
-    /// Takes a channel away. That holds until it is given back, or until neither token nor record names it.
+    /// Suppresses a channel until it is restored, or until neither the token nor the record lists it.
     pub(super) fn suppress(&mut self, channel: &Channel) {
         let Some(assigned) = &mut self.0 else { return };
         if assigned.by_record.remove(channel) {
@@ -104,7 +104,7 @@ impl Assignments {
         }
     }
 
-    /// Lets record and token count again in a channel that was taken away. The token must be a new one.
+    /// Restores a suppressed channel. The record applies again immediately; a token applies only if it is a new one.
     pub(super) fn restore(&mut self, channel: &Channel) {
         let Some(assigned) = &mut self.0 else { return };
         if assigned.suppressed_in_record.remove(channel) {
@@ -113,26 +113,26 @@ impl Assignments {
         assigned.suppressed_in_token.remove(channel);
     }
 
-    /// The grant of the client in a channel to which the server subscribes it. `None`: the server doesn't.
+    /// The client's grant in an assigned channel. `None` if the channel isn't assigned.
     pub(super) fn grant(&self, channel: &Channel) -> Option<Option<Box<Grant>>> {
         let by_token = self.0.as_ref()?.by_token.get(channel).cloned();
         by_token.or_else(|| self.is_in_record(channel).then_some(None))
     }
 
-    /// Whether the record names a channel. It has no end, unlike a token.
+    /// Whether the record lists a channel. Unlike a token, a record doesn't expire.
     pub(super) fn is_in_record(&self, channel: &Channel) -> bool {
         self.0.as_ref().is_some_and(|assigned| assigned.by_record.contains(channel))
     }
 
-    /// Whether a subscription of the client's own may take the place of the server's. The record may have brought that
-    /// first, because the user has connected again, and the client may have missed something.
+    /// Whether a client-side subscription may replace the server-side one. After a reconnect, the record may subscribe
+    /// the client first, while the client still needs to recover missed publications.
     pub(super) fn is_replaceable(&self, channel: &Channel) -> bool {
         let by_token =
             self.0.as_ref().is_some_and(|assigned| assigned.by_token.contains_key(channel));
         self.is_in_record(channel) && !by_token
     }
 
-    /// The channels, to change them. `None` if there are none, and none come.
+    /// The channels, allocated on demand. `None` if there are none and there is nothing to add.
     fn inner_mut(&mut self, nothing_to_add: bool) -> Option<&mut AssignedChannels> {
         match nothing_to_add {
             true => self.0.as_deref_mut(),
@@ -149,7 +149,7 @@ mod tests {
         Channel::parse(name).expect("a name")
     }
 
-    /// Follows a token that names these channels. Returns those that count, and those that end.
+    /// Applies a token that lists these channels. Returns the assigned channels and the removed ones.
     fn sync_token(it: &mut Assignments, names: &[&str]) -> [String; 2] {
         let mut listed = names.iter().map(|name| (channel(name), Grant::default())).collect();
         let removed = it.sync_with_token(&mut listed);
@@ -177,10 +177,10 @@ mod tests {
         assert_eq!(sync_token(&mut it, &["a", "b"]), ["a b", ""]);
         assert!(it.add_from_record(&channel("b")) && it.add_from_record(&channel("c")));
         assert!(it.is_replaceable(&channel("c")) && !it.is_replaceable(&channel("b")));
-        assert_eq!(sync_token(&mut it, &["d"]), ["d", "a"], "the record still names b");
+        assert_eq!(sync_token(&mut it, &["d"]), ["d", "a"], "the record still lists b");
         assert_eq!(it.grant(&channel("b")), Some(None));
         assert_eq!(sync_token(&mut it, &["b", "d"]), ["b d", ""]);
-        assert_eq!(it.sync_with_record(&[]), [channel("c")], "the token names b again");
+        assert_eq!(it.sync_with_record(&[]), [channel("c")], "the token lists b again");
         assert_eq!(it.grant(&channel("c")), None);
     }
 
@@ -192,13 +192,13 @@ mod tests {
         assert_eq!(it.grant(&a), None);
         assert_eq!(sync_token(&mut it, &["a", "b"]), ["b", ""]);
         assert_eq!(sync_token(&mut it, &["b"]), ["b", ""]);
-        assert_eq!(sync_token(&mut it, &["a", "b"]), ["a b", ""], "one token didn't name it");
+        assert_eq!(sync_token(&mut it, &["a", "b"]), ["a b", ""], "one token didn't list it");
         it.suppress(&a);
-        assert!(it.add_from_record(&a), "the record is another reason");
+        assert!(it.add_from_record(&a), "the record is a separate source");
         it.suppress(&a);
         assert!(!it.add_from_record(&a));
         assert!(it.sync_with_record(&[]).is_empty());
-        assert!(it.add_from_record(&a), "one record didn't name it");
+        assert!(it.add_from_record(&a), "one record didn't list it");
     }
 
     #[test]

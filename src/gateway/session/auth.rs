@@ -1,4 +1,4 @@
-//! The proof by which a client is connected: its token, or the word of a backend. Checks all tokens that the client
+//! The authentication state of a connection, from a token or a connect hook. Verifies every token that the client
 //! sends.
 use std::time::Duration;
 
@@ -18,26 +18,26 @@ use crate::gateway::token::{
     TokenRateLimiter, unverified_user,
 };
 
-/// The reason for which a connection with a revoked token is closed.
+/// The reason given for a revoked token.
 pub(super) const REVOKED: &str = "it was revoked";
 
-/// See the module.
+/// The credentials and the lifetime of one connection.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct AuthState {
-    /// Bounds the tokens that the client sends.
+    /// Limits the rate of token verifications.
     rate_limiter: TokenRateLimiter,
-    /// The token with which the client connected or refreshed last.
+    /// The credentials of the latest connect or refresh.
     pub(super) credentials: Credentials,
     pub(super) lifetime: Lifetime,
     cold: Option<Box<ColdState>>,
 }
 
-/// The facts that few connections have.
+/// Fields that few connections need, boxed to keep the session small.
 #[derive(Debug, Default)]
 struct ColdState {
-    /// The user id in the query of the handshake; used in development only.
+    /// The user id in the query string of the handshake; used only in development mode.
     query_user: Option<Box<str>>,
-    /// Tokens of the user that don't count any more, as far as the connection has heard.
+    /// The user's token revocations that this connection has received.
     revoked: Box<[TokenRevocation]>,
 }
 
@@ -55,7 +55,7 @@ impl AuthState {
         Self { cold, ..Self::default() }
     }
 
-    /// The claims of a client that connects without the word of a backend.
+    /// Authenticates a client without a connect hook, and returns its claims.
     pub(super) fn authenticate(
         &mut self,
         request: &ConnectRequest<'_>,
@@ -64,7 +64,7 @@ impl AuthState {
         Ok(if !request.token.is_empty() {
             self.check_token_rate(ctx)?;
             ctx.verify(&request.token).map_err(|error| {
-                // SDKs get a new token and connect again.
+                // SDKs fetch a new token and reconnect.
                 let refusal =
                     token_refusal(&error, ErrorCode::TokenExpired, DisconnectCode::InvalidToken);
                 CommandRefusal { token_user: unverified_user(&request.token), ..refusal }
@@ -74,7 +74,7 @@ impl AuthState {
             let data_user = data.map(|data: DevData| data.user);
             let query_user = self.cold.as_ref().and_then(|cold| cold.query_user.as_deref());
             let user = query_user.map(str::to_owned).or(data_user);
-            // Without a token, the connection itself is what an operator can revoke.
+            // There is no token, so revocation by issue time uses the time of the connection.
             let credentials =
                 Credentials { issued_at: Some(ctx.unix_seconds()), ..Credentials::default() };
             ConnectClaims {
@@ -85,7 +85,7 @@ impl AuthState {
         } else if ctx.rules.permissions.anonymous {
             ConnectClaims::default()
         } else {
-            // SDKs take this code as final: without credentials, trying again changes nothing.
+            // SDKs treat this code as final: without credentials, a retry can't succeed.
             let reason = "none was sent, and client.allow_anonymous isn't set";
             return Err(CommandRefusal::with_cause(
                 DisconnectCode::InvalidToken,
@@ -95,7 +95,7 @@ impl AuthState {
         })
     }
 
-    /// Takes the next token of a connected client. Returns its claims except the credentials.
+    /// Applies a new token of a connected client. Returns its claims, without the credentials.
     pub(super) fn refresh(
         &mut self,
         token: &str,
@@ -107,12 +107,12 @@ impl AuthState {
         if matches!(claims, Err(TokenError::Unreachable)) {
             self.lifetime.extend_for_outage(ctx.rules.timeouts.expiry_grace, ctx.unix_seconds());
         }
-        // Another error reply would end SDKs for good. After `Expired`, they connect again with the new token.
+        // Any other error reply would disconnect SDKs permanently. After `Expired`, they reconnect with the new token.
         let claims = claims.map_err(|error| {
             token_refusal(&error, DisconnectCode::Expired, DisconnectCode::InvalidToken)
         })?;
         if claims.user != user {
-            let reason = "the new token is another user's: connect again with it";
+            let reason = "the new token is for another user: reconnect with it";
             return Err(CommandRefusal::with_cause(
                 DisconnectCode::Expired,
                 reason,
@@ -129,14 +129,14 @@ impl AuthState {
         let mut claims = claims.tracked(&ctx.rules.memory);
         self.lifetime = claims.lifetime;
         let credentials = std::mem::take(&mut claims.credentials);
-        // A token without `meta` leaves it as it is.
+        // A token without `meta` keeps the current value.
         let meta = credentials.meta.or(self.credentials.meta.take());
         self.credentials = Credentials { meta, ..credentials };
         Ok(claims)
     }
 
-    /// Checks a subscription token and returns its grant; `None` without a token. `current_lifetime`: how long the client's present
-    /// subscription to the channel goes on.
+    /// Verifies a subscription token and returns its grant; `None` without a token. `current_lifetime` is that of the
+    /// client's existing subscription to the channel.
     pub(super) fn verify_subscription_token(
         &mut self,
         channel: &Channel,
@@ -157,18 +157,18 @@ impl AuthState {
                 ctx.unix_seconds(),
             );
         }
-        // SDKs get a new token and try again.
+        // SDKs fetch a new token and retry.
         let claims = claims.map_err(|error| {
             token_refusal(&error, ErrorCode::TokenExpired, ErrorCode::PermissionDenied)
         })?;
         let problem = if claims.channel != channel.as_str() {
             format!("the token is for the channel {:?}", claims.channel)
         } else if claims.user != *client.user {
-            "the token is another user's: its sub must be the user who is connected".to_owned()
+            "the token is for another user: its sub must be the connected user".to_owned()
         } else if claims.client.is_some_and(|id| id.parse() != Ok(client.client)) {
             "the token is for another connection".to_owned()
         } else if claims.grant.credentials.as_deref().is_some_and(|token| self.is_revoked(token)) {
-            // The user may still be allowed to have another one.
+            // The user may still be able to get another token.
             return Err(CommandRefusal::with_cause(
                 ErrorCode::TokenExpired,
                 REVOKED,
@@ -178,20 +178,20 @@ impl AuthState {
             ctx.check_memory(claims.grant.bytes())?;
             return Ok(Some(claims.grant.tracked(&ctx.rules.memory)));
         };
-        // SDKs keep a token, and send it again when the client has another id, or another user.
+        // SDKs cache a token, and resend it even after the client id or the user has changed.
         Err(CommandRefusal::with_cause(ErrorCode::TokenExpired, problem, Cause::TokenClaim))
     }
 
-    /// Counts a token before it is verified.
+    /// Applies the rate limit before a token is verified.
     fn check_token_rate(&mut self, ctx: Context<'_>) -> Result<(), CommandRefusal> {
         if self.rate_limiter.try_acquire(ctx.unix_ms, ctx.rules.bounds.tokens_burst()) {
             return Ok(());
         }
-        let reason = format!("the client sends more than {TOKENS_PER_SECOND} tokens a second");
+        let reason = format!("the client sends more than {TOKENS_PER_SECOND} tokens per second");
         Err(CommandRefusal::new(ErrorCode::TooManyRequests, reason))
     }
 
-    /// Notes which tokens of the user are revoked. Returns whether the client is connected by one of them.
+    /// Stores the user's token revocations. Returns whether the client's connect token is revoked.
     pub(super) fn apply_revocations(&mut self, revoked: &[TokenRevocation]) -> bool {
         if self.revoked() != revoked {
             self.cold.get_or_insert_default().revoked = revoked.into();
@@ -199,7 +199,7 @@ impl AuthState {
         self.is_revoked(&self.credentials)
     }
 
-    /// Whether a token of the user doesn't count any more.
+    /// Whether a token of this user is revoked.
     pub(super) fn is_revoked(&self, token: &Credentials) -> bool {
         self.revoked().iter().any(|it| it.matches(token.id.as_deref(), token.issued_at))
     }
@@ -208,19 +208,19 @@ impl AuthState {
         self.cold.as_ref().map_or(&[], |cold| &cold.revoked)
     }
 
-    /// Seconds until the client must send a new token; `None` if it needn't.
+    /// Seconds until the client must send a new token; `None` if it doesn't have to.
     pub(super) fn ttl(&self, ctx: Context<'_>) -> Option<u64> {
         self.lifetime.ttl(ctx.rules.hooks.refresh().is_some(), ctx.unix_seconds())
     }
 
-    /// When the connection ends, in seconds of the Unix epoch.
+    /// When the connection is closed as expired, in seconds since the Unix epoch.
     pub(in crate::gateway) fn closes_at(&self, rules: &Rules) -> Option<u64> {
         self.lifetime.closes_at(rules.hooks.refresh().is_some(), rules.timeouts.expiry_grace)
     }
 }
 
 impl Context<'_> {
-    /// The claims of a connect token that still opens something.
+    /// Verifies a connect token that hasn't expired, and returns its claims.
     fn verify(self, token: &str) -> Result<ConnectClaims, TokenError> {
         let claims = self.rules.tokens.verify(token, self.unix_seconds())?;
         self.check_expiry(claims.lifetime.expires_at, self.rules.timeouts.expiry_grace)?;
@@ -228,7 +228,7 @@ impl Context<'_> {
         Ok(claims)
     }
 
-    /// The claims of a subscription token that still opens something.
+    /// Verifies a subscription token that hasn't expired, and returns its claims.
     fn verify_subscription(self, token: &str) -> Result<SubscriptionClaims, TokenError> {
         let claims = self.rules.tokens.verify_subscription(token, self.unix_seconds())?;
         self.check_expiry(
@@ -238,7 +238,7 @@ impl Context<'_> {
         Ok(claims)
     }
 
-    /// Refuses a token if what it opens would end at once.
+    /// Rejects a token whose connection or subscription would expire immediately.
     fn check_expiry(
         self,
         expires_at: Option<u64>,
@@ -251,14 +251,15 @@ impl Context<'_> {
     }
 }
 
-/// The refusal of a token. `retryable`: the code if another token may be accepted; `fatal`: if none will be.
+/// Builds the refusal for a token error. The code is `retryable` if another token may be accepted, and `fatal` if none
+/// will be.
 fn token_refusal(
     error: &TokenError,
     retryable: impl Into<RefusalCode>,
     fatal: impl Into<RefusalCode>,
 ) -> CommandRefusal {
     let code = match error {
-        // SDKs send the same token again. This error doesn't end a connection that is open.
+        // SDKs resend the same token. This error doesn't close an open connection.
         _ if error.is_temporary() => ErrorCode::Internal.into(),
         _ if error.is_retryable_with_new_token() => retryable.into(),
         _ => fatal.into(),

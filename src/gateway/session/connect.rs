@@ -1,4 +1,5 @@
-//! Connecting: the server-side subscriptions and the connect reply. `identity` says who the client is.
+//! Handles the connect command: starts the server-side subscriptions and builds the connect reply. `identity.rs`
+//! authenticates the client.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -22,22 +23,22 @@ use crate::gateway::rules::VERSION;
 use crate::gateway::token::hook_results::ConnectHookResult;
 use crate::gateway::token::{ConnectClaims, Grant};
 
-/// A connect command that waits for its server-side subscriptions.
+/// A connect command that is waiting for its server-side subscriptions.
 #[derive(Debug)]
 pub(super) struct Connecting {
     id: u32,
-    /// Data for the client by which a backend answered; empty = none.
+    /// Data from the connect hook for the client; empty = none.
     data: Bytes,
     pub(super) pending: usize,
     pub(super) ready: Vec<ServerSideResult>,
-    /// Channels that a client asks for which only receives, and that it may not have.
+    /// Channels that a one-way client requested but may not subscribe to.
     pub(super) refused: Vec<(Channel, CommandRefusal)>,
-    /// Whether the client wants the last publication of a channel.
+    /// Whether the client requested the last publication of any channel.
     pub(super) wants_last: bool,
 }
 
 impl Connecting {
-    /// Takes a subscription out of the reply.
+    /// Removes a subscription from the reply.
     pub(super) fn omit(&mut self, channel: &Channel) {
         self.ready.retain(|ready| ready.channel != *channel);
     }
@@ -59,11 +60,11 @@ impl Session {
         let Some(ConnectHookResult { claims, data }) = identified? else { return Ok(()) };
         let by_backend = claims.lifetime.by_backend;
         let channels = server_side_channels(&claims, ctx).map_err(|reason| {
-            // Another token may be right, or another answer of the backend.
+            // A retry may succeed with another token or another backend response.
             let code = if by_backend { ErrorCode::Internal } else { ErrorCode::TokenExpired };
             CommandRefusal::with_cause(code, reason, Cause::TokenClaim)
         })?;
-        // Without an inbox, there is no record that could name further channels.
+        // A client without an inbox has no record that could list more channels.
         if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
             self.assignments.set_client_positions(client_positions(request, &channels, ctx));
         }
@@ -93,7 +94,7 @@ impl Session {
             );
             self.start_server_side(&channel, grant, from, last_publication, ctx, effects);
         }
-        // A backend has heard which channels the client names, and has chosen.
+        // A connect hook has already seen the requested channels and selected among them.
         if effects.wire.is_unidirectional() && !by_backend {
             self.subscribe_requested(request, ctx, effects)?;
         }
@@ -107,16 +108,15 @@ impl Session {
         }
     }
 
-    /// Answers the connect command with the subscriptions that are ready. For the others, the reply says that
-    /// the client has missed nothing, because SDKs forget subscriptions that are left out, with their
-    /// positions. The session pushes what the client missed later. For one without a position, the reply says
-    /// that it has begun.
+    /// Sends the connect reply with the subscriptions that are ready. SDKs forget omitted subscriptions and their
+    /// positions, so the reply reports pending ones as recovered with nothing missed. The session pushes the missed
+    /// publications later. A pending subscription without a position is reported as started.
     pub(in crate::gateway) fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let Phase::Connecting(connecting) = std::mem::replace(&mut self.phase, Phase::Connected)
         else {
             return;
         };
-        // A client that only receives may get what it missed as events like others.
+        // A one-way client may receive its missed publications as ordinary pushes.
         let is_reconnect =
             self.sse_cursor.as_ref().is_some_and(|sse_cursor| sse_cursor.is_reconnect());
         let mut capacity = if connecting.wants_last || is_reconnect { 0 } else { FRAME_BYTES };
@@ -141,11 +141,11 @@ impl Session {
                 | SubscriptionState::Pending { params, .. } => params.from,
                 _ => continue,
             };
-            // Python SDKs before 0.7 can't learn of a subscription later.
+            // Python SDKs before 0.7 ignore a subscription that is announced later.
             let started = || (channel.as_str(), SubscribeResult::default());
             subs.push(provisional_result(channel, from).unwrap_or_else(started));
         }
-        // The user's record isn't known yet, and may name these channels.
+        // The user's record hasn't arrived yet, and may list these channels.
         let client_positions = self.assignments.client_positions();
         subs.extend(
             client_positions
@@ -175,7 +175,7 @@ impl Session {
             effects.push_all(channel, publications, Content::Full);
         }
         for (channel, refusal) in &connecting.refused {
-            // The user's record may have brought it, or may still do so.
+            // The user's record may have subscribed the client to this channel, or may still do so.
             let may_be_assigned = self.subscriptions.all.get(channel).is_some()
                 || client_positions
                     .is_some_and(|client_positions| client_positions.contains_key(channel));
@@ -189,8 +189,8 @@ impl Session {
     }
 }
 
-/// The result for a subscription that isn't ready: it says that the client has missed nothing. `None` if the
-/// client has no position in it.
+/// The result for a pending subscription: it reports that the client missed nothing. `None` if the client has no
+/// position in the channel.
 fn provisional_result(
     channel: &Channel,
     from: Recover,
@@ -205,7 +205,7 @@ fn provisional_result(
     Some((channel.as_str(), result))
 }
 
-/// The client's positions in all channels except `known`, which are its server-side ones.
+/// The client's positions in all channels except its server-side ones.
 fn client_positions(
     request: &ConnectRequest<'_>,
     server_side: &[(Channel, Grant)],
@@ -219,13 +219,13 @@ fn client_positions(
     channels.take(ctx.rules.bounds.channels()).collect()
 }
 
-/// The user's inbox and the channels that a token or a backend names, each once, with what that gives there. Fails with
-/// the mistake in them.
+/// Returns the user's inbox and the channels that a token or a backend lists, deduplicated, with their grants. The
+/// error describes what is invalid in the list.
 pub(super) fn server_side_channels(
     claims: &ConnectClaims,
     ctx: Context<'_>,
 ) -> Result<Vec<(Channel, Grant)>, String> {
-    // A user whose id is longer than the name of a channel has no inbox.
+    // A user whose id is too long for a channel name has no inbox.
     let inbox = Channel::inbox(&claims.user).ok().filter(|_| !claims.user.is_empty());
     let mut channels: Vec<_> = inbox.map(|inbox| (inbox, Grant::default())).into_iter().collect();
     for (name, grant) in &claims.channels {
@@ -233,7 +233,7 @@ pub(super) fn server_side_channels(
             Channel::parse(name).map_err(|error| format!("server-side subscriptions: {error}"))?;
         if ctx.rules.namespace(&channel).is_none() {
             return Err(format!(
-                "the server-side subscription {name:?} is of a namespace that isn't configured"
+                "the server-side subscription {name:?} is in a namespace that isn't configured"
             ));
         }
         if !channels.iter().any(|(existing, _)| *existing == channel) {

@@ -1,5 +1,5 @@
-//! Carries out orders of the server API at a connection: closes it over a revoked token, begins and ends its
-//! subscriptions, changes the end of its credentials, describes it.
+//! Executes control commands of the server API on a connection: token revocation, subscribe, unsubscribe, changing the
+//! expiry, and describing the connection.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -18,13 +18,13 @@ use crate::gateway::refusals::Cause;
 use crate::gateway::token::{Grant, Lifetime};
 use crate::gateway::wire::WireFormat;
 
-/// Letters of a name or a version that a client gives of itself.
+/// Maximum length of the name or version that a client reports, in characters.
 const NAME_CHARS_MAX: usize = 32;
 
-/// The facts by which the server API knows a connection, beside its user.
+/// What the server API knows about a connection, besides its user.
 #[derive(Debug)]
 pub(super) struct ConnectionMetadata {
-    /// The secret that the connect reply tells the client.
+    /// The secret session id that the client receives in the connect reply.
     pub(super) session: ClientId,
     app_name: Box<str>,
     app_version: Box<str>,
@@ -32,7 +32,7 @@ pub(super) struct ConnectionMetadata {
 }
 
 impl ConnectionMetadata {
-    /// A connection that hasn't sent its connect command.
+    /// The metadata of a connection that hasn't sent its connect command.
     pub(super) fn empty() -> Self {
         Self {
             session: ClientId(0),
@@ -52,13 +52,13 @@ impl ConnectionMetadata {
         }
     }
 
-    /// Whether the client has the SDK that gives itself this name.
+    /// Whether the client reported this SDK name.
     pub(super) fn uses_sdk(&self, name: &str) -> bool {
         *self.app_name == *name
     }
 }
 
-/// A connection in the format of Centrifugo, with the node and the time that it has been there.
+/// A connection in Centrifugo's format, plus its node and its age.
 #[derive(Serialize)]
 struct ClientDescription<'a> {
     client: String,
@@ -92,8 +92,8 @@ struct TokenDescription<'a> {
 }
 
 impl Session {
-    /// Notes which tokens of the user are revoked. Closes the connection if its own is one of them, and ends the
-    /// subscriptions of others.
+    /// Applies the user's token revocations. Closes the connection if its connect token is revoked, and ends the
+    /// subscriptions whose tokens are revoked.
     pub(in crate::gateway) fn apply_revocations(
         &mut self,
         revoked: &[TokenRevocation],
@@ -115,9 +115,9 @@ impl Session {
         }
     }
 
-    /// Carries out an order, if this connection is one of those that it concerns. Returns the description that it
-    /// asks for, which is empty for most orders. `unread` bytes wait for the client. The shard closes connections
-    /// itself.
+    /// Executes a control command. Returns `None` if the command doesn't select this connection. Otherwise returns the
+    /// requested description, which is empty for most commands. `unread_bytes` is the size of the client's backlog. The
+    /// shard closes connections itself.
     pub(in crate::gateway) fn execute_control_command(
         &mut self,
         (selection, action): (&ConnectionSelector, &ConnectionAction),
@@ -151,7 +151,7 @@ impl Session {
         Some(Bytes::new())
     }
 
-    /// Begins a server-side subscription, unless the client is subscribed already.
+    /// Starts a server-side subscription, unless the client is already subscribed.
     fn force_subscribe(
         &mut self,
         subscription: &Subscription,

@@ -1,4 +1,4 @@
-//! A client's wishes for a channel: only some of the publications, or only what changed in each.
+//! Per-subscription delivery options: a tags filter, or delta compression.
 use std::sync::Arc;
 
 use crate::config::channels::{Namespace, SlowConsumerPolicy};
@@ -11,10 +11,10 @@ use crate::protocol::message::Publication;
 
 use super::{CommandRefusal, Context, setting_disabled};
 
-/// The only delta format that SDKs know.
+/// The only delta format that SDKs support.
 const FOSSIL: &str = "fossil";
 
-/// A filter and the memory that it takes.
+/// A tags filter whose size counts against the memory budget.
 #[derive(Debug)]
 pub(in crate::gateway) struct TrackedFilter {
     pub(in crate::gateway) filter: Filter,
@@ -29,17 +29,17 @@ impl PartialEq for TrackedFilter {
 
 impl Eq for TrackedFilter {}
 
-/// See the module.
+/// How a subscriber wants the publications of a channel delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gateway) struct DeliveryOptions {
-    /// The publications that the client wants; `None` = all.
+    /// Selects the publications to deliver; `None` = all.
     pub(in crate::gateway) filter: Option<Arc<TrackedFilter>>,
-    /// Whether it keeps each payload, and wants only what changed in the next one.
+    /// Whether the client keeps each payload and receives the next one as a delta.
     pub(in crate::gateway) delta: bool,
 }
 
 impl DeliveryOptions {
-    /// Those of a subscribe command that the namespace allows; `None` = the client takes everything as it is.
+    /// The options of a subscribe command that the namespace allows; `None` = deliver every publication unchanged.
     pub(super) fn from_request(
         request: &SubscribeRequest<'_>,
         channel: &Channel,
@@ -47,7 +47,7 @@ impl DeliveryOptions {
         ctx: Context<'_>,
     ) -> Result<Option<Box<Self>>, CommandRefusal> {
         let Some(filter) = request.tf.clone() else {
-            // A publication that is dropped for a slow client would be missing in what it keeps.
+            // Dropping a publication for a slow consumer would break the chain of deltas.
             let never_drops = namespace.slow_reader == SlowConsumerPolicy::Disconnect;
             let delta = namespace.delta && never_drops && request.delta == FOSSIL;
             return Ok(delta.then(|| Box::new(Self { filter: None, delta })));
@@ -63,7 +63,7 @@ impl DeliveryOptions {
         Ok(Some(Box::new(Self { filter, delta: false })))
     }
 
-    /// The publications that the client wants, of those that it missed.
+    /// Filters recovered publications. `None` if there is no filter.
     pub(super) fn apply_filter(&self, publications: &[Publication]) -> Option<Vec<Publication>> {
         let filter = self.filter.as_ref()?;
         let matching = publications.iter().filter(|it| filter.filter.matches(&it.message.tags));

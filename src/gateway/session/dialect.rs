@@ -1,4 +1,5 @@
-//! Clients that speak another protocol than the gateway's own. Does what their dialect has understood.
+//! Handles clients that use a protocol other than Centrifuge. Executes the actions that their dialect parses from their
+//! messages.
 use std::sync::Arc;
 
 use crate::delivery::event::Recover;
@@ -15,7 +16,7 @@ use super::{
 };
 
 impl Session {
-    /// Tells a client that it is connected, or why it may not stay. Nobody knows its user yet.
+    /// Accepts or rejects a new client, and sends it the result. The client has no user yet.
     pub(in crate::gateway) fn connect_dialect(
         &mut self,
         handshake: DialectHandshake,
@@ -42,7 +43,7 @@ impl Session {
         let (name, version) = ((&*app_name).into(), (&*app_version).into());
         self.metadata =
             ConnectionMetadata::new(&ConnectRequest { name, version, ..Default::default() }, ctx);
-        // Without a token, the connection itself is what an operator can revoke.
+        // There is no token, so revocation by issue time uses the time of the connection.
         self.auth.credentials.issued_at = Some(ctx.unix_seconds());
         self.frame_pings = true;
         self.phase = Phase::Connected;
@@ -52,7 +53,7 @@ impl Session {
         effects.connected = true;
     }
 
-    /// Does what a message of such a client asks for.
+    /// Parses a client message with the dialect and executes the resulting action.
     pub(in crate::gateway) fn handle_dialect_message(
         &mut self,
         message: &str,
@@ -102,7 +103,7 @@ impl Session {
         }
     }
 
-    /// Subscribes the client to a channel that it may have. If it has the channel already, it is told so again.
+    /// Subscribes the client to an authorized channel. If it is already subscribed, confirms the subscription again.
     fn subscribe_granted(
         &mut self,
         GrantedChannel { channel, grant, wants_last_publication: last_publication, is_signed }: GrantedChannel,
@@ -128,7 +129,7 @@ impl Session {
         }
         if let Some(user) = &grant.user {
             ctx.check_user_id_len(user)?;
-            // Most of these clients never sign in. They have the limits of the first user that they show to others.
+            // Most of these clients never sign in. The limits of the first user id that they show to others apply.
             self.quota
                 .sign_in(user)
                 .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
@@ -142,7 +143,7 @@ impl Session {
         Ok(())
     }
 
-    /// Makes the client one of this user's. From then on it gets what is sent to the user.
+    /// Associates the client with a user. The client then receives the messages sent to that user.
     fn sign_in(
         &mut self,
         user: Arc<str>,
@@ -153,7 +154,7 @@ impl Session {
             return Ok(());
         }
         if !self.info.user.is_empty() {
-            let reason = "the client has signed in as another user already";
+            let reason = "the client is already signed in as another user";
             return Err(CommandRefusal::new(DisconnectCode::PermissionDenied, reason));
         }
         ctx.check_user_id_len(&user)?;

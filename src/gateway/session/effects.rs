@@ -1,5 +1,5 @@
-//! All that a session hands to its shard: messages for the client, requests for the cores, and changes of
-//! what the connection gets.
+//! The output of a session, which its shard applies: messages for the client, requests for the state machines, and
+//! subscription changes.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::protocol::codes::DisconnectCode;
 use crate::protocol::message::Publication;
 use crate::traces::OpenSpan;
 
-/// The purpose of a reply that the cores will send.
+/// Says how to handle the reply to a request to the state machines.
 #[derive(Debug)]
 pub(in crate::gateway) enum ExpectedReply {
     Subscribe(PendingSubscribe),
@@ -29,30 +29,30 @@ pub(in crate::gateway) enum ExpectedReply {
     },
     Publish {
         id: u32,
-        /// When the gateway took it, in microseconds of the Unix epoch.
+        /// When the gateway received the publication, in microseconds since the Unix epoch.
         since_us: u64,
-        /// Set if the publication is followed.
+        /// Set if the publication is traced.
         span: Option<Box<OpenSpan>>,
     },
-    /// The present epoch, for a history request that names only an offset.
+    /// The current epoch, for a history request that has only an offset.
     HistoryEpoch(HistorySince),
-    /// An answer that may be long, for the command with this id: history or presence.
+    /// A potentially large reply (history or presence) to the command with this id.
     Large(u32),
-    /// Another answer.
+    /// Any other reply to the command with this id.
     Small(u32),
 }
 
-/// A request for the cores.
+/// A request for the state machines.
 #[derive(Debug)]
 pub(in crate::gateway) struct OutboundRequest {
     pub(in crate::gateway) channel: Channel,
     pub(in crate::gateway) options: ChannelOptions,
     pub(in crate::gateway) kind: RequestKind,
-    /// `None` if there will be no answer.
+    /// `None` if the request gets no reply.
     pub(in crate::gateway) expected_reply: Option<ExpectedReply>,
 }
 
-/// A subscription that has begun.
+/// A subscription that has become active.
 #[derive(Debug)]
 pub(in crate::gateway) struct NewSubscription {
     pub(in crate::gateway) channel: Channel,
@@ -60,53 +60,53 @@ pub(in crate::gateway) struct NewSubscription {
     pub(in crate::gateway) delivery_options: Option<Box<DeliveryOptions>>,
 }
 
-/// Work that a call to the session leaves for the shard, which does it before the next call.
+/// The side effects of one call into a session. The shard applies them before the next call.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct Effects {
-    /// The way on which messages travel to the client.
+    /// The client's transport and encoding.
     pub(in crate::gateway) wire: WireFormat,
-    /// The client's words, if it speaks another protocol.
+    /// Encodes the messages if the client uses another protocol.
     dialect: Option<Arc<dyn Dialect>>,
-    /// Messages of one frame for the client.
+    /// Encoded messages for the client, to send in one frame.
     pub(in crate::gateway) replies: Vec<u8>,
-    /// Ends of long answers, each with the number of bytes of `replies` before it.
+    /// Tails of large replies, each with the offset in `replies` at which it belongs.
     pub(in crate::gateway) reply_tails: Vec<(usize, Bytes)>,
     pub(in crate::gateway) requests: Vec<OutboundRequest>,
     /// Calls to backends.
     pub(in crate::gateway) backend_calls: Vec<BackendCall>,
-    /// Channels to deliver from now on. Their deliveries come behind the replies.
+    /// Subscriptions to start delivering. Their deliveries follow the replies.
     pub(in crate::gateway) subscribed: Vec<NewSubscription>,
-    /// Channels to deliver no longer.
+    /// Channels to stop delivering.
     pub(in crate::gateway) unsubscribed: Vec<Channel>,
-    /// A server-side subscription wasn't ready: ask for it again later.
+    /// A server-side subscription wasn't ready and must be retried later.
     pub(in crate::gateway) needs_retry: bool,
-    /// A token has set another end for the connection or for a subscription.
+    /// A token changed the expiry of the connection or of a subscription.
     pub(in crate::gateway) expiry_changed: bool,
-    /// A pong came.
+    /// The client sent a pong.
     pub(in crate::gateway) pong: bool,
     /// The connect reply is among the replies.
     pub(in crate::gateway) connected: bool,
-    /// Close the connection behind the replies.
+    /// Close the connection after the replies.
     pub(in crate::gateway) close: Option<DisconnectCode>,
-    /// Close the connection with this code and reason, which a backend has chosen.
+    /// Close the connection with a code and reason that a backend chose.
     pub(in crate::gateway) close_with: Option<(u16, String)>,
-    /// The reason for closing; empty if the code is enough.
+    /// The close reason; empty if the code is enough.
     pub(in crate::gateway) close_reason: Cow<'static, str>,
 }
 
-/// Room for a reply. Most replies fit, so that the buffer needn't grow twice.
+/// Capacity to reserve for a reply. Most replies fit, so the buffer doesn't grow twice.
 const REPLY_BYTES: usize = 64;
-/// Shorter ends of answers are copied behind their beginnings, which costs less than writing one more buffer.
+/// A smaller tail is copied into the reply buffer, which is cheaper than writing one more buffer.
 const TAIL_BYTES_MIN: usize = 4096;
 
 impl Effects {
-    /// Nothing yet for this connection.
+    /// Creates empty effects for this connection.
     pub(in crate::gateway) fn for_connection<S>(connection: &Connection<S>) -> Self {
         let (wire, dialect) = (connection.wire, connection.session.dialect.clone());
         Self { wire, dialect, ..Self::default() }
     }
 
-    /// Adds a message in the words of a dialect, unless it is empty.
+    /// Appends a message that a dialect encoded, unless it is empty.
     pub(super) fn push_raw(&mut self, message: &[u8]) {
         if !self.replies.is_empty() && !message.is_empty() {
             self.replies.push(b'\n');
@@ -127,7 +127,7 @@ impl Effects {
         self.wire.format().reply(&mut self.replies, id, reply);
     }
 
-    /// Ends the answer that was begun last.
+    /// Appends the tail of the reply that was started last.
     pub(super) fn finish_reply(&mut self, tail: Bytes) {
         if tail.len() < TAIL_BYTES_MIN {
             self.replies.extend_from_slice(&tail);
@@ -149,14 +149,14 @@ impl Effects {
         self.wire.format().push(&mut self.replies, push);
     }
 
-    /// Tells a client that speaks a dialect of a subscription that it has already.
+    /// Confirms an existing subscription again to a client that uses a dialect.
     pub(super) fn confirm_subscription(&mut self, channel: &Channel) {
         if let Some(dialect) = &self.dialect {
             self.push_raw(&dialect.encode_subscribed(channel.as_str(), None));
         }
     }
 
-    /// Pushes publications that the client has missed, as if they came now.
+    /// Pushes missed publications as if they were live.
     pub(super) fn push_all(
         &mut self,
         channel: &Channel,
@@ -170,7 +170,7 @@ impl Effects {
         }
     }
 
-    /// Ends the connection of a client that speaks a dialect, and tells the operator why.
+    /// Closes the connection of a client that uses a dialect, and logs the reason.
     pub(super) fn reject(
         &mut self,
         Rejection { cause, close }: Rejection,
@@ -181,7 +181,7 @@ impl Effects {
         self.close_with = Some((close.code, close.reason));
     }
 
-    /// Answers a command with its refusal. A client that gets no answers is closed.
+    /// Replies to a command with a refusal. A one-way client gets no replies, so its connection is closed.
     pub(super) fn refuse(&mut self, id: u32, refusal: CommandRefusal) {
         let code = match refusal.code {
             RefusalCode::Error(code) if !self.wire.is_unidirectional() => {

@@ -1,13 +1,13 @@
-//! Packs messages for a client into frames that its SDK accepts.
+//! Groups a client's messages into frames of a size that its SDK accepts.
 use bytes::Bytes;
 
 use crate::protocol::client::{Format, message_len};
 
-/// Bytes of messages that share a frame. Before its version 0.7, the Python SDK closes the connection over a
-/// frame of more than 1 MiB. It would connect again and get the same for ever.
+/// Maximum size of the messages that share a frame. Python SDKs before 0.7 close the connection on a frame larger than
+/// 1 MiB. They would reconnect and receive the same frame forever.
 pub(super) const FRAME_BYTES: usize = 512 * 1024;
 
-/// One frame, or several if the messages are long. A single message is never cut.
+/// Builds one frame, or several if the messages are large. A single message is never split.
 pub(in crate::gateway) fn split_into_frames(
     format: Format,
     messages: &[u8],
@@ -26,11 +26,12 @@ pub(in crate::gateway) fn split_into_frames(
         frames.push(frame(&rest[..end]));
         rest = rest.get(next..).unwrap_or_default();
     }
-    // No more room than they need: packed, they may be a thousand times shorter, and only their length is counted.
+    // Allocate the exact size: compressed frames may be a thousand times smaller, and memory accounting uses only their
+    // length.
     frames.concat().into()
 }
 
-/// The place of the line feed behind the messages that share the first frame, or the end.
+/// The index of the line feed after the last message of the first frame, or the length of the input.
 fn json_frame_end(messages: &[u8]) -> usize {
     if messages.len() <= FRAME_BYTES {
         return messages.len();
@@ -43,7 +44,7 @@ fn json_frame_end(messages: &[u8]) -> usize {
         .unwrap_or(messages.len())
 }
 
-/// The end of the messages that share the first frame, each behind its length.
+/// The end offset of the length-prefixed messages that share the first frame.
 fn protobuf_frame_end(messages: &[u8]) -> usize {
     let mut end = message_len(messages);
     while end < messages.len() {
@@ -79,13 +80,13 @@ mod tests {
         let messages = vec!["x".repeat(1_000); 2_000].join("\n");
         let frames =
             split_into_frames(Format::Json, messages.as_bytes(), |_| Bytes::from_static(b"packed"));
-        let frames = frames.try_into_mut().expect("nobody else has them");
+        let frames = frames.try_into_mut().expect("the buffer is not shared");
         assert_eq!(frames.capacity(), frames.len());
     }
 
     #[test]
     fn length_prefixed_messages_are_split_at_message_boundaries() {
-        // A length of two bytes, which stands for 300 bytes, or one of three for 300,000.
+        // A two-byte varint for 300 bytes, and a three-byte varint for 300,000.
         let short = [&[0xac, 0x02][..], &[b'\n'; 300]].concat();
         let long = [&[0xe0, 0xa7, 0x12][..], &[b'\n'; 300_000]].concat();
         let messages = [&short[..], &long, &long, &short].concat();

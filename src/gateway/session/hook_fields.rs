@@ -1,4 +1,4 @@
-//! The parts of commands that only backends know: headers and data that a client sends for them.
+//! Extracts the command fields that only hooks use: the headers and data that a client sends for a backend.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use serde_json::value::RawValue;
 use crate::protocol::client::fields::payload;
 use crate::protocol::client::{Format, byte_fields, first_message};
 
-/// The fields of a command that a backend gets.
+/// The fields of a command that are forwarded to a backend.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct HookFields<'a> {
     /// The payload, as the client sent it; empty = none.
     pub(super) data: &'a [u8],
-    /// Headers by the names that the client gave them.
+    /// The headers, under the names that the client used.
     pub(super) headers: BTreeMap<String, String>,
-    /// The method that it calls, if it does.
+    /// The method of an RPC.
     pub(super) method: Option<Cow<'a, str>>,
-    /// The channel to which it subscribes, if it does.
+    /// The channel of a subscribe command.
     pub(super) channel: Option<Cow<'a, str>>,
 }
 
@@ -50,7 +50,7 @@ struct JsonRequest<'a> {
 }
 
 impl<'a> HookFields<'a> {
-    /// Reads a command. The node has read it before, so a field that makes no sense counts as left out.
+    /// Parses a command. The node has already parsed it once, so an invalid field is treated as absent.
     pub(super) fn parse(format: Format, command: &'a [u8]) -> Self {
         match format {
             Format::Json => Self::from_json(command),
@@ -96,7 +96,7 @@ impl<'a> HookFields<'a> {
     }
 }
 
-/// An entry of a map of texts.
+/// Parses one entry of a Protobuf `map<string, string>`.
 fn parse_map_entry(pair: &[u8]) -> Option<(String, String)> {
     let string_field = |number| {
         let (_, bytes) = byte_fields(pair).find(|(field, _)| *field == number)?;
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::protocol::client::{Commands, json_commands, protobuf_commands};
 
-    /// A command with one request, as Protobuf clients send it. All of it is short.
+    /// Encodes a Protobuf command with one request. Every length must fit in one byte.
     fn binary(kind: u8, fields: &[(u8, &[u8])]) -> Vec<u8> {
         let field =
             |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
@@ -153,7 +153,7 @@ mod tests {
         ] {
             assert_eq!(HookFields::parse(Format::Json, text.as_bytes()), expected, "{text}");
             assert_eq!(HookFields::parse(Format::Protobuf, &binary), expected, "{text}");
-            // The node reads them, too.
+            // The main command parser accepts them, too.
             for mut parser in [json_commands(text), protobuf_commands(&binary)] {
                 let parser: &mut Commands<'_> = &mut parser;
                 assert!(parser.next().is_some_and(|command| command.is_ok()), "{text}");

@@ -1,9 +1,9 @@
-//! The questions of a session to backends, and the commands of its client that wait for the answers. When an answer has
-//! come, the shard carries out the same command again, and this time the session knows the answer.
+//! Tracks a session's hook calls and the client commands that wait for them. When a response arrives, the shard replays
+//! the command, and the session then uses the response.
 //!
-//! Everything that the client sends behind such a command waits, too, because SDKs rely on the order. There are two
-//! exceptions: answers to pings, and subscribe commands for other channels while only such commands wait. A page that
-//! opens subscribes to many channels at once, and would otherwise wait for one answer after the other.
+//! Later commands wait, too, because SDKs rely on ordering. There are two exceptions: pongs, and subscribe commands for
+//! other channels while only subscribe commands are pending. A page subscribes to many channels when it loads, and
+//! would otherwise wait for each hook call in sequence.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -22,29 +22,29 @@ use super::hooks::{BackendCall, BackendDecision, CallSubject};
 use super::{CommandRefusal, Context, Effects};
 use crate::gateway::deferred::{HOOK_QUEUE_BYTES, append, batch_end};
 
-/// See the module. Empty unless a backend has a word about the client.
+/// The hook state of one session. Allocated only while the client needs hooks.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct HookState(Option<Box<Inner>>);
 
-/// Everything that a session has for backends.
+/// The lazily allocated part of [`HookState`].
 #[derive(Debug, Default)]
 struct Inner {
     /// The client's headers.
     headers: Option<Box<ClientHeaders>>,
-    /// The memory that they take.
+    /// Accounts for the memory of the headers.
     header_memory: Option<MemoryTracker>,
-    /// The command that is being carried out, as it came, and the answer about it if that is there.
+    /// The raw bytes of the command being executed, and its hook response if that has arrived.
     current: Vec<u8>,
     response: Option<HookResult>,
-    /// The span of the command, if it is a publication that is followed.
+    /// The span of the command, if it is a traced publication.
     span: Option<Box<OpenSpan>>,
-    /// The trace that the answer about the present command has named.
+    /// The trace context in the hook response for the current command.
     trace: Option<TraceContext>,
-    /// The commands about which a backend is asked.
+    /// The commands with a hook call in flight.
     pending: Vec<PendingCommand>,
-    /// The commands behind them.
+    /// The commands queued behind the pending ones.
     queued: Vec<u8>,
-    /// Counts the commands about which a backend was asked.
+    /// The number of the most recently suspended command.
     last_number: u32,
 }
 
@@ -58,7 +58,7 @@ struct PendingCommand {
     task: Option<AbortOnDrop>,
 }
 
-/// The task that waits for an answer. With it ends the wish for the answer, and a call that isn't on its way is never
+/// The task that waits for a hook response. Dropping this cancels the task, and a call that is still queued is never
 /// sent.
 #[derive(Debug)]
 struct AbortOnDrop(AbortHandle);
@@ -70,13 +70,13 @@ impl Drop for AbortOnDrop {
 }
 
 impl Inner {
-    /// Counts the headers as memory that the client takes.
+    /// Charges the headers to the memory budget for clients.
     fn track_header_memory(&mut self, memory: &MemoryBudget) {
         self.header_memory =
             self.headers.as_ref().map(|headers| memory.charge_clients(headers.bytes()));
     }
 
-    /// Lets the present command wait. Returns the number by which its answer finds it.
+    /// Suspends the current command. Returns the number that matches it with its response.
     fn suspend(&mut self, channel: Option<String>) -> u32 {
         self.last_number = self.last_number.wrapping_add(1);
         let (number, command) = (self.last_number, std::mem::take(&mut self.current));
@@ -85,12 +85,12 @@ impl Inner {
         number
     }
 
-    /// Whether there is nothing to keep.
+    /// Whether there are no headers and no pending commands.
     fn is_idle(&self) -> bool {
         self.headers.is_none() && self.pending.is_empty()
     }
 
-    /// Whether a command may be carried out before those that wait.
+    /// Whether a command may execute before the pending ones.
     fn can_overtake(&self, format: Format, command: &[u8]) -> bool {
         if command.trim_ascii() == format.ping() {
             return true;
@@ -106,7 +106,7 @@ impl Inner {
 }
 
 impl HookState {
-    /// Keeps the headers of the handshake for backends.
+    /// Stores the handshake headers to forward to backends.
     pub(in crate::gateway) fn set_headers(
         &mut self,
         headers: Option<Box<ClientHeaders>>,
@@ -119,15 +119,15 @@ impl HookState {
         }
     }
 
-    /// The method that the present command calls with bytes, if it is in Protobuf and does so.
+    /// The method name, if the current command is a Protobuf RPC with a payload.
     pub(super) fn binary_rpc_method(&self, format: Format) -> Option<String> {
         let command = &self.0.as_ref().filter(|_| format == Format::Protobuf)?.current;
         let HookFields { data, method, .. } = HookFields::parse(format, command);
         method.filter(|_| !data.is_empty()).map(Cow::into_owned)
     }
 
-    /// The word of a backend about the present command. `None` = the command isn't to be carried out now: it waits
-    /// for the answer, or the answer was an error, which the client has been told.
+    /// Gets a backend's decision on the current command. `None` = don't execute the command now: it is suspended until
+    /// the response arrives, or the response was an error that the client has received.
     pub(super) fn call_hook(
         &mut self,
         id: u32,
@@ -163,18 +163,18 @@ impl HookState {
         Ok(None)
     }
 
-    /// The client's headers, for backends.
+    /// The client headers to forward to backends.
     pub(super) fn headers(&self) -> Option<&ClientHeaders> {
         self.0.as_ref()?.headers.as_deref()
     }
 
-    /// The span of the present command, if it waited for a backend.
+    /// Takes the span of the current command, if the command was suspended for a hook call.
     pub(super) fn take_span(&mut self) -> Option<Box<OpenSpan>> {
         self.0.as_mut()?.span.take()
     }
 
-    /// The span of a publication about which a backend has answered. If the backend has named another trace, the
-    /// publication goes on as a part of that.
+    /// The span of a publication after the hook has responded. If the backend returned another trace context, the
+    /// publication continues in that trace.
     pub(super) fn span_after_response(
         &mut self,
         channel: &Channel,
@@ -194,37 +194,37 @@ impl HookState {
         }
     }
 
-    /// Keeps the span of the present command while a backend is asked about it.
+    /// Stores the span of the current command during the hook call.
     pub(super) fn store_span(&mut self, span: Option<Box<OpenSpan>>) {
         if span.is_some() {
             self.0.get_or_insert_default().span = span;
         }
     }
 
-    /// Whether a command waits for a backend.
+    /// Whether any command has a hook call in flight.
     pub(in crate::gateway) fn has_pending(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| !inner.pending.is_empty())
     }
 
-    /// Bytes of the commands that wait for a backend, or behind one that does.
+    /// The memory of the pending and queued commands, in bytes.
     pub(in crate::gateway) fn bytes(&self) -> usize {
         let Some(inner) = &self.0 else { return 0 };
         let pending = inner.pending.iter().map(|pending| pending.command.capacity());
         pending.sum::<usize>() + inner.queued.capacity()
     }
 
-    /// Whether any command waits for a backend, or behind one that does.
+    /// Whether any command is pending or queued.
     pub(super) fn has_waiting_commands(&self) -> bool {
         let inner = self.0.as_ref();
         inner.is_some_and(|inner| !inner.pending.is_empty() || !inner.queued.is_empty())
     }
 
-    /// Whether the answer about the next command is there.
+    /// Whether the hook response for the next command has arrived.
     pub(in crate::gateway) fn has_response(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| inner.response.is_some())
     }
 
-    /// Whether a command must wait because others do.
+    /// Whether a command must queue behind the pending ones.
     pub(in crate::gateway) fn must_wait(
         &self,
         command: &[u8],
@@ -240,25 +240,25 @@ impl HookState {
         inner.response.is_none() && (full || !inner.can_overtake(format, command))
     }
 
-    /// Notes the command that is about to be carried out, because a backend may have to see it.
+    /// Stores the command that is about to execute, because a hook may need it.
     pub(in crate::gateway) fn set_current_command(&mut self, command: &[u8]) {
         if !self.has_response() {
             self.0.get_or_insert_default().current = command.to_vec();
         }
     }
 
-    /// Forgets the command that was carried out, with an answer that it didn't need. That happens if the
+    /// Clears the executed command, and its hook response if that is unused. A response stays unused if the
     /// configuration has changed.
     pub(super) fn clear_current_command(&mut self) {
         if let Some(inner) = &mut self.0 {
             (inner.current, inner.response, inner.span) = (Vec::new(), None, None);
         }
-        // Commands that are held wait for one that is pending, or are about to be released.
+        // Queued commands are behind a pending command, or are about to be dequeued.
         self.0.take_if(|inner| inner.is_idle() && inner.queued.is_empty());
     }
 
-    /// Keeps commands of a frame behind those that wait: from `start` on, as many as there is room for. Returns where
-    /// the others begin. `stream` has read the first.
+    /// Queues the commands of a frame from offset `start`, up to the queue's capacity. Returns the offset of the first
+    /// command that wasn't queued. `stream` has already parsed the first command.
     pub(in crate::gateway) fn enqueue(
         &mut self,
         frame: &[u8],
@@ -275,12 +275,12 @@ impl HookState {
         end
     }
 
-    /// Whether commands are kept behind those that wait. Later ones must stay behind them.
+    /// Whether any commands are queued. Later commands must stay behind them.
     pub(in crate::gateway) fn has_queued(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| !inner.queued.is_empty())
     }
 
-    /// Notes the task that waits for the answer about a command.
+    /// Stores the handle of the task that waits for a command's hook response.
     pub(in crate::gateway) fn set_task(&mut self, number: u32, task: AbortHandle) {
         let mut pending = self.0.iter_mut().flat_map(|inner| &mut inner.pending);
         if let Some(pending) = pending.find(|pending| pending.number == number) {
@@ -288,7 +288,7 @@ impl HookState {
         }
     }
 
-    /// Takes the answer about a command. Returns the command, which can now be carried out.
+    /// Stores the hook response for a command, and returns the command for replay.
     pub(in crate::gateway) fn resume(
         &mut self,
         number: u32,
@@ -301,7 +301,7 @@ impl HookState {
         Some(command)
     }
 
-    /// The commands that needn't wait any more.
+    /// Takes the queued commands, if no command is pending.
     pub(in crate::gateway) fn take_queued(&mut self) -> Vec<u8> {
         let inner = self.0.as_mut().filter(|inner| inner.pending.is_empty());
         inner.map(|inner| std::mem::take(&mut inner.queued)).unwrap_or_default()
@@ -320,13 +320,13 @@ mod tests {
         let (mut start, mut chunks) = (0, 0);
         while start < text.len() {
             let mut stream = json_commands(&text[start..]);
-            assert!(stream.next().is_some_and(|command| command.is_ok()), "a whole command");
+            assert!(stream.next().is_some_and(|command| command.is_ok()), "a complete command");
             let end = start + state.enqueue(&text.as_bytes()[start..], 0, stream, Format::Json);
             let dequeued = state.take_queued();
             assert!(dequeued.len() <= HOOK_QUEUE_BYTES, "{} bytes", dequeued.len());
             assert_eq!(dequeued.trim_ascii(), text.as_bytes()[start..end].trim_ascii());
             (start, chunks) = (end, chunks + 1);
         }
-        assert!(chunks < 40, "{chunks} parts");
+        assert!(chunks < 40, "{chunks} chunks");
     }
 }

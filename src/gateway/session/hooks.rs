@@ -1,4 +1,5 @@
-//! The words of backends about commands, and what clients are told then. `hooks` has the commands meanwhile.
+//! Turns hook responses into decisions about commands and into replies to clients. `hook_state.rs` queues the commands
+//! while a hook call is in flight.
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
@@ -11,13 +12,12 @@ use crate::protocol::codes::{DisconnectCode, ErrorCode};
 use super::{CommandRefusal, Context, Effects, Session};
 use crate::gateway::token::TokenError;
 
-/// Told to clients in place of what only the operator should know.
-pub(super) const NO_HOOK_RESPONSE: &str = "the backend that decides about it gave no answer";
-/// The same for an answer that makes no sense.
-pub(super) const INVALID_HOOK_RESPONSE: &str =
-    "the backend that decides about it gave a wrong answer";
+/// The reason that clients get when a hook call fails. Only the operator may see the details.
+pub(super) const NO_HOOK_RESPONSE: &str = "the backend did not respond";
+/// The reason that clients get when a hook response is invalid.
+pub(super) const INVALID_HOOK_RESPONSE: &str = "the backend sent an invalid response";
 
-/// A call to a backend, which the shard makes.
+/// A call to a backend for the shard to make.
 #[derive(Debug)]
 pub(in crate::gateway) struct BackendCall {
     pub(in crate::gateway) backend: Arc<Backend>,
@@ -28,38 +28,38 @@ pub(in crate::gateway) struct BackendCall {
 /// The subject of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gateway) enum CallSubject {
-    /// The command that waits under this number.
+    /// The pending command with this number.
     Command(u32),
-    /// Whether the connection goes on.
+    /// The renewal of the connection.
     Connection,
-    /// Whether the subscription to this channel goes on.
+    /// The renewal of the subscription to this channel.
     Subscription(Channel),
 }
 
-/// The word of a backend about a command that may go on.
+/// The outcome of a hook call that lets the command proceed.
 #[derive(Debug)]
 pub(super) enum BackendDecision {
-    /// The client may do it; the result says how.
+    /// The backend allows the command, with an optional result.
     Allowed(Option<Box<RawValue>>),
-    /// There is no answer, and the node is to decide as if there were no hook.
+    /// The call failed, and the node decides as if there were no hook.
     Skipped,
 }
 
 impl BackendDecision {
-    /// The answer in the result. `None`: the node decides by itself.
+    /// Parses the result. `None` if the hook was skipped.
     pub(super) fn parse<T>(
         self,
         backend: &Backend,
         parse: impl FnOnce(&str) -> Result<T, TokenError>,
     ) -> Result<Option<T>, CommandRefusal> {
         let Self::Allowed(result) = self else { return Ok(None) };
-        // One that is left out says nothing more than that the client may do it.
+        // A missing result only allows the command.
         check_hook_result(backend, parse(result.as_deref().map_or("{}", RawValue::get))).map(Some)
     }
 }
 
 impl Session {
-    /// The word of a backend about the present command; see [`HookState::call_hook`].
+    /// Gets a backend's decision on the current command; see [`HookState::call_hook`].
     pub(super) fn call_hook(
         &mut self,
         id: u32,
@@ -68,14 +68,14 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<Option<BackendDecision>, CommandRefusal> {
-        // With the answer there, nothing is asked.
+        // If the response has arrived, no call is made, so the client id isn't needed.
         let client = match self.hooks.has_response() {
             true => String::new(),
             false => self.info.client.to_string(),
         };
         let hook_request = HookRequest {
             client: &client,
-            // A backend says who the user of a new connection is.
+            // A new connection has no user until the backend returns one.
             user: self.is_connected().then_some(&*self.info.user),
             transport: effects.wire.transport(),
             protocol: effects.wire.protocol(),
@@ -87,7 +87,7 @@ impl Session {
 }
 
 impl Effects {
-    /// Follows the answer of a backend about a command. `None` = the client has been told all.
+    /// Applies a backend's response to a command. `None` = the backend refused the command or closed the connection.
     pub(super) fn apply_hook_response(
         &mut self,
         id: u32,
@@ -104,7 +104,7 @@ impl Effects {
         Ok(None)
     }
 
-    /// Answers with an error that a backend has chosen. A client that gets no answers is closed.
+    /// Replies with a backend's custom error. A one-way client gets no replies, so its connection is closed.
     fn refuse_with_backend_error(&mut self, id: u32, error: BackendError) {
         if self.wire.is_unidirectional() {
             self.close = Some(match error.temporary {
@@ -122,7 +122,7 @@ impl Effects {
     }
 }
 
-/// Reads a part of a result. If that fails, the operator learns why, and the client gets an error.
+/// Checks a parsed hook result. On failure, logs the details for the operator and gives the client a generic error.
 pub(super) fn check_hook_result<T>(
     backend: &Backend,
     parsed: Result<T, TokenError>,

@@ -1,4 +1,4 @@
-//! Identifies clients that connect, by their token or by the word of a backend.
+//! Authenticates a connecting client, by its token or by the connect hook.
 use bytes::Bytes;
 
 use crate::hooks::{Backend, HookRequest};
@@ -10,7 +10,7 @@ use super::{CommandRefusal, Context, Effects, Session};
 use crate::gateway::token::hook_results::{ConnectHookResult, parse_connect_result};
 
 impl Session {
-    /// Finds out who the client is. `None` = that isn't known yet, or a backend has refused the client.
+    /// Authenticates the client. `None` = the hook response is pending, or the backend refused the client.
     pub(super) fn identify(
         &mut self,
         id: u32,
@@ -47,7 +47,7 @@ impl Session {
 }
 
 impl Context<'_> {
-    /// The user that a backend has named. `None`: it names nobody, and the client's token decides.
+    /// The identity that the connect hook returned. `None` if it returned none, so the client's token decides.
     fn identity_from_hook(
         self,
         decision: BackendDecision,
@@ -55,7 +55,7 @@ impl Context<'_> {
     ) -> Result<Option<ConnectHookResult>, CommandRefusal> {
         let result = match decision {
             BackendDecision::Allowed(Some(result)) => result,
-            // Without an answer, a client that could come in later must not be turned away for good.
+            // The backend didn't respond. A retry may succeed, so the refusal must not be permanent.
             BackendDecision::Skipped
                 if !self.rules.permissions.anonymous && !self.rules.channels.dev =>
             {

@@ -1,4 +1,5 @@
-//! Clients that only receive: they can't send subscribe commands, so their connect request names the channels.
+//! Subscriptions of one-way (receive-only) clients. They can't send subscribe commands, so their connect request lists
+//! the channels.
 use crate::config::channels::Namespace;
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
@@ -16,17 +17,17 @@ use crate::gateway::sse_cursor::SseCursor;
 use crate::gateway::token::Grant;
 
 impl Session {
-    /// Subscribes the client to the channels that its request names, as far as it may subscribe.
+    /// Subscribes the client to each channel in its request that it is authorized for.
     pub(super) fn subscribe_requested(
         &mut self,
         request: &ConnectRequest<'_>,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        // All that a connection can have had, with the channels of its user's record.
+        // The most channels that a connection can have had, including those in its user's record.
         let max = ctx.rules.bounds.channels() + USER_SUBSCRIPTIONS_MAX;
         if request.subs.len() > max {
-            let reason = format!("the request names more than {max} channels");
+            let reason = format!("the request lists more than {max} channels");
             return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
         }
         for (name, subscribe_request) in &request.subs {
@@ -60,7 +61,7 @@ impl Session {
         Ok(())
     }
 
-    /// Continues a new subscription from the place before the last publication; false = there is none.
+    /// Restarts a new subscription from the position before the last publication. Returns false if there is none.
     pub(super) fn request_last_publication(
         &mut self,
         channel: &Channel,
@@ -73,7 +74,7 @@ impl Session {
         self.request_server_side(channel, from, LastPublication::Requested, ctx, effects).is_ok()
     }
 
-    /// Whether the client may have a channel that it names, and what a subscription token gives it there.
+    /// Authorizes a requested channel. Returns its namespace, and the grant of the subscription token.
     fn authorize_requested(
         &mut self,
         channel: &Channel,
@@ -82,8 +83,7 @@ impl Session {
     ) -> Result<(Namespace, Option<Box<Grant>>), CommandRefusal> {
         let grant = self.verify_subscription_token(channel, token, ctx)?;
         if grant.is_none() && ctx.subscribe_backend(channel).is_some() {
-            let reason =
-                "its hook isn't asked for clients that only receive: let the connect hook name it";
+            let reason = "the subscribe hook isn't called for one-way clients: return the channel from the connect hook";
             return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
         }
         let namespace = self.authorize_subscribe(channel, grant.is_some(), ctx)?;
@@ -91,8 +91,8 @@ impl Session {
     }
 }
 
-/// The position from which the client wants a server-side subscription. An `EventSource` repeats its first request,
-/// so the id of its last event counts more.
+/// The position from which a server-side subscription recovers. An `EventSource` repeats its original request on
+/// reconnect, so its last event id takes precedence.
 pub(super) fn start_position(
     sse_cursor: Option<&SseCursor>,
     channel: &Channel,
@@ -102,7 +102,7 @@ pub(super) fn start_position(
     position.map_or_else(|| subscribe_request.map_or(Recover::No, recovery_position), Recover::From)
 }
 
-/// Whether a listener that begins at this position wants the last publication before it came.
+/// Whether a subscriber that starts at this position wants the most recent earlier publication.
 pub(super) fn last_publication_mode(
     subscribe_request: Option<&SubscribeRequest<'_>>,
     from: Recover,

@@ -1,4 +1,4 @@
-//! Publications of the client. A backend may decide about them, and change them.
+//! Handles the publish command. A publish hook may authorize and modify the publication.
 use std::sync::Arc;
 
 use crate::config::Namespace;
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::gateway::token::hook_results::{PublishHookResult, parse_publish_result};
 
-/// Longest idempotency key in bytes, as for the server API.
+/// Maximum size of an idempotency key in bytes, as in the server API.
 const KEY_BYTES_MAX: usize = 255;
 
 impl Session {
@@ -89,7 +89,7 @@ impl Session {
     }
 }
 
-/// A publication with the changes that a backend wants.
+/// Validates the changes that a publish hook returned, and applies them to the publication.
 fn apply_hook_changes(
     mut message: Message,
     changes: PublishHookResult,
@@ -123,7 +123,7 @@ fn apply_hook_changes(
     }
     message.tags = tags;
     let message = Arc::new(message);
-    // A version counts where the history is kept.
+    // A version applies only to a publication that is stored in the history.
     let key = match if is_stored { version } else { 0 } {
         0 if idempotency_key.is_empty() => None,
         0 => Some(idempotency_key.into()),

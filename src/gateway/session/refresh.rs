@@ -1,4 +1,4 @@
-//! New tokens for what a client has already: its connection, and its subscriptions.
+//! Handles token refresh for a connection and for its subscriptions.
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
 use crate::protocol::client::ClientReply;
@@ -24,13 +24,13 @@ impl Session {
     ) -> Result<(), CommandRefusal> {
         let claims = self.auth.refresh(&request.token, &self.info.user, ctx)?;
         let presence_before = self.subscriptions.presence_infos(&self.info, ctx);
-        // A token without them leaves them as they are.
+        // A token without `info` keeps the current connection info.
         if !claims.info.is_empty() {
             self.info.conn_info = claims.info.clone();
         }
         match server_side_channels(&claims, ctx) {
             Ok(channels) => self.apply_token_channels(channels, ctx, effects),
-            // The client keeps what it has: an error reply would end it.
+            // Keep the current subscriptions, because an error reply would disconnect the client.
             Err(reason) => {
                 CommandRefusal::with_cause(ErrorCode::TokenExpired, reason, Cause::TokenClaim)
                     .record(&ctx.rules.refusals, &self.info.user)
@@ -44,7 +44,7 @@ impl Session {
         Ok(())
     }
 
-    /// Begins and ends server-side subscriptions, so that they match the channels of a new token.
+    /// Starts and ends server-side subscriptions to match the channels of a new token.
     fn apply_token_channels(
         &mut self,
         mut channels: Vec<(Channel, Grant)>,
@@ -87,13 +87,13 @@ impl Session {
             .get(&channel)
             .is_none_or(|it| it.kind == SubscriptionKind::ServerSide)
         {
-            let reason = "the client has no subscription of its own to this channel";
+            let reason = "the client has no client-side subscription to this channel";
             return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
         }
         let grant = self.verify_subscription_token(&channel, &request.token, ctx);
         if grant.as_ref().is_err_and(|it| it.code == RefusalCode::Error(ErrorCode::TokenExpired)) {
-            // The error alone would end the subscription for good. After the push, SDKs get another token and
-            // subscribe again.
+            // The error alone would end the subscription permanently. After the push, SDKs fetch a new token and
+            // resubscribe.
             self.expire_subscription(&channel, ctx, effects);
         }
         let grant = grant?;
@@ -110,7 +110,7 @@ impl Session {
         Ok(())
     }
 
-    /// Checks a subscription token and returns its grant; `None` without a token.
+    /// Verifies a subscription token and returns its grant; `None` without a token.
     pub(super) fn verify_subscription_token(
         &mut self,
         channel: &Channel,

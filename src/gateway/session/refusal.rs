@@ -1,4 +1,4 @@
-//! Why a command isn't carried out, and what the client is told.
+//! Refusals of client commands: the code and reason for the client, and the cause for logs and metrics.
 use std::borrow::Cow;
 
 use super::Context;
@@ -9,18 +9,18 @@ use crate::protocol::channel::Channel;
 use crate::protocol::codes::{DisconnectCode, ErrorCode};
 use crate::protocol::payload::PayloadError;
 
-/// Letters of an explanation, which may quote the client.
+/// Maximum length of a reason, in characters. A reason may quote client input.
 const REASON_CHARS_MAX: usize = 300;
 
-/// Why a command isn't carried out.
+/// Why a command was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CommandRefusal {
     pub(super) code: RefusalCode,
-    /// The mistake and how to correct it; empty if the code is enough.
+    /// What is wrong and how to fix it; empty if the code is enough.
     pub(super) reason: Cow<'static, str>,
-    /// The cause under which it is logged and counted, if it is.
+    /// The cause under which the refusal is logged and counted, if any.
     pub(super) cause: Option<Cause>,
-    /// The user whom a refused token names. Nobody has proved to be that user.
+    /// The user id in a refused token. It is unverified.
     pub(super) token_user: Option<Box<str>>,
 }
 
@@ -61,7 +61,7 @@ impl CommandRefusal {
         Self { cause: Some(cause), ..Self::new(code, reason) }
     }
 
-    /// Counts and logs it, and remembers it for the user of the connection.
+    /// Counts and logs the refusal, and records it as an incident of the connection's user.
     pub(super) fn record(&self, refusals: &Refusals, user: &str) {
         let token_user = self.token_user.as_deref();
         if let Some(cause) = self.cause {
@@ -74,7 +74,7 @@ impl CommandRefusal {
             (None, RefusalCode::Error(code)) => refusals.record_incident(user, || {
                 format!("refused a command of {user} with error {}: {}", code.code(), self.reason)
             }),
-            // The end of the connection is remembered.
+            // The shard records the incident when it closes the connection.
             (None, RefusalCode::Close(_)) => {}
         }
     }
@@ -92,11 +92,11 @@ impl From<DisconnectCode> for RefusalCode {
     }
 }
 
-/// How a connection is closed whose client would get an error if it got replies.
+/// Maps an error to a close code, for a one-way client, which can't receive error replies.
 pub(super) fn close_code_for(error: ErrorCode, cause: Option<Cause>) -> DisconnectCode {
     match error {
         ErrorCode::TokenExpired if cause == Some(Cause::TokenTime) => DisconnectCode::Expired,
-        // No SDK gets another token, with longer and longer pauses. The client's own program decides.
+        // No SDK fetches a new token with backoff here, so the application must decide.
         ErrorCode::TokenExpired => DisconnectCode::InvalidToken,
         ErrorCode::TooManyRequests => DisconnectCode::TooManyRequests,
         ErrorCode::BadRequest => DisconnectCode::BadRequest,
@@ -105,7 +105,7 @@ pub(super) fn close_code_for(error: ErrorCode, cause: Option<Cause>) -> Disconne
     }
 }
 
-/// Refuses a command that is over a limit. The refusal is counted and logged already.
+/// Refuses a command that exceeds a limit. The limiter has already counted and logged the refusal.
 pub(super) fn limit_refusal(
     code: impl Into<RefusalCode>,
     exceeded: LimitExceeded,
@@ -123,12 +123,12 @@ pub(super) fn parse_channel(name: &str) -> Result<Channel, CommandRefusal> {
         .map_err(|error| CommandRefusal::new(ErrorCode::BadRequest, error.to_string()))
 }
 
-/// Refuses a payload that the parsers of other clients couldn't read.
+/// Refuses a payload that other clients couldn't parse.
 pub(super) fn invalid_payload(error: PayloadError) -> CommandRefusal {
     CommandRefusal::new(ErrorCode::BadRequest, error.to_string())
 }
 
-/// The namespace of a channel.
+/// Looks up the namespace of a channel, or refuses the command if it isn't configured.
 pub(super) fn namespace_of(
     channel: &Channel,
     ctx: Context<'_>,
@@ -139,7 +139,7 @@ pub(super) fn namespace_of(
     })
 }
 
-/// A refusal because a setting of the channel's namespace is off.
+/// Refuses a command because a setting of the channel's namespace is off.
 pub(super) fn setting_disabled(
     code: ErrorCode,
     channel: &Channel,
@@ -149,18 +149,18 @@ pub(super) fn setting_disabled(
     let reason = match ctx.rules.channels.table(channel) {
         Table::Status if setting == "allow_subscribe" => {
             format!(
-                "{channel} tells whether a user is connected, and client.allow_status isn't set"
+                "{channel} reports whether a user is connected, and client.allow_status isn't set"
             )
         }
-        Table::Status => format!("{channel} only tells whether a user is connected"),
+        Table::Status => format!("{channel} only reports whether a user is connected"),
         table => format!("{table}.{setting} isn't set"),
     };
     CommandRefusal::new(code, reason)
 }
 
-/// The refusal of something about which a backend would have to decide for a client of another protocol.
+/// Refuses an action that needs a hook, because hooks aren't called for clients of other protocols.
 pub(super) fn hook_unsupported(hook: &str) -> CommandRefusal {
-    let reason = format!("its {hook} isn't asked for clients of other protocols");
+    let reason = format!("the channel's {hook} isn't called for clients of other protocols");
     CommandRefusal::new(ErrorCode::PermissionDenied, reason)
 }
 
@@ -175,12 +175,12 @@ impl Context<'_> {
         Err(CommandRefusal::with_cause(DisconnectCode::InvalidToken, reason, Cause::TokenClaim))
     }
 
-    /// Refuses what would make the node keep so many more bytes for a client than it has room for.
+    /// Refuses a command if the memory budget for clients can't cover `bytes` more.
     pub(super) fn check_memory(self, bytes: usize) -> Result<(), CommandRefusal> {
         if self.rules.memory.has_client_capacity(bytes) {
             return Ok(());
         }
-        let reason = "this node is near `memory_max` and keeps nothing more for clients";
+        let reason = "this node is near `memory_max` and can't store more client state";
         Err(CommandRefusal::with_cause(ErrorCode::NoMemory, reason, Cause::Memory))
     }
 }

@@ -1,6 +1,5 @@
-//! Asks backends whether connections and subscriptions go on whose time is over. Their clients needn't do anything.
-//! Without a backend for that, what a backend has allowed ends in time. SDKs then connect or subscribe again, and the
-//! backend decides anew.
+//! Calls refresh hooks to renew expired connections and subscriptions, without involving the client. Without a refresh
+//! hook, whatever a backend granted expires on time. SDKs then reconnect or resubscribe, and the backend decides again.
 use std::sync::Arc;
 
 use crate::hooks::{Backend, Decision, HookRequest, HookResult};
@@ -13,11 +12,11 @@ use crate::gateway::rules::Rules;
 use crate::gateway::token::TokenError;
 use crate::gateway::token::hook_results::{RefreshHookResult, parse_refresh_result};
 
-/// Seconds for which something goes on without an answer, if its hook is skipped then.
+/// The extension that applies when a refresh hook fails and is configured to be skipped on failure.
 const GRACE_SECONDS: u64 = 60;
 
 impl Session {
-    /// Everything that a backend renews, with the second of the Unix epoch at which to ask.
+    /// Everything that a backend can renew, with the time of the next call, in seconds since the Unix epoch.
     fn renewals(&self, rules: &Rules) -> impl Iterator<Item = (CallSubject, u64)> {
         let subscriptions = self.subscriptions.all.iter().filter_map(|(channel, subscription)| {
             let lifetime = &subscription.grant.as_ref()?.lifetime;
@@ -30,7 +29,7 @@ impl Session {
         scheduled.filter(|(subject, _)| rules.refresh_backend(subject).is_some())
     }
 
-    /// When a backend must next be asked whether something goes on, in seconds of the Unix epoch.
+    /// When the next refresh hook call is due, in seconds since the Unix epoch.
     pub(in crate::gateway) fn next_renewal(&self, rules: &Rules) -> Option<u64> {
         if rules.hooks.is_empty() || !self.is_connected() {
             return None;
@@ -38,7 +37,7 @@ impl Session {
         self.renewals(rules).map(|(_, at)| at).min()
     }
 
-    /// Asks about everything whose time is over.
+    /// Calls the refresh hooks for everything that is due.
     pub(in crate::gateway) fn request_renewals(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let (now, client) = (ctx.unix_seconds(), self.info.client.to_string());
         let due: Vec<_> = self.renewals(ctx.rules).filter(|(_, at)| *at <= now).collect();
@@ -65,7 +64,7 @@ impl Session {
         effects.expiry_changed = true;
     }
 
-    /// Takes the answer about a connection or a subscription.
+    /// Handles a refresh hook's response for the connection or a subscription.
     pub(in crate::gateway) fn handle_renewal(
         &mut self,
         subject: &CallSubject,
@@ -81,7 +80,7 @@ impl Session {
                 unused.for_each(|reason| backend.log_ignored(reason));
                 renewal
             }
-            // Without a result, nothing says that it goes on.
+            // A response without a result doesn't renew anything.
             Ok(_) => Some(RefreshHookResult { expired: true, ..RefreshHookResult::default() }),
             Err(_) => None,
         };
@@ -91,7 +90,7 @@ impl Session {
                 .is_skipped_on_failure()
                 .then(|| RefreshHookResult { expires_at, ..RefreshHookResult::default() })
         };
-        // A backend that gave no answer is asked again, until the time is over for good.
+        // A failed call is retried until the grace period is over.
         let Some(renewal) = renewal.or_else(skipped) else { return };
         effects.expiry_changed = true;
         match subject.channel() {
@@ -101,7 +100,7 @@ impl Session {
         }
     }
 
-    /// Lets a subscription go on, or the connection.
+    /// Renews a subscription, or the connection if there is no channel.
     fn apply_renewal(
         &mut self,
         channel: Option<&Channel>,
@@ -143,13 +142,13 @@ impl CallSubject {
 }
 
 impl Rules {
-    /// The backend that is asked whether a connection or a subscription goes on.
+    /// The backend that renews a connection or a subscription.
     fn refresh_backend(&self, subject: &CallSubject) -> Option<&Arc<Backend>> {
         let Some(channel) = subject.channel() else { return self.hooks.refresh() };
         self.hooks.get(&self.channels.of(channel)?.sub_refresh_hook)
     }
 
-    /// Whether a backend is asked about subscriptions to this channel whose time is over.
+    /// Whether a backend renews expired subscriptions to this channel.
     pub(super) fn has_sub_refresh_hook(&self, channel: &Channel) -> bool {
         let namespace = self.channels.of(channel);
         namespace.is_some_and(|it| self.hooks.get(&it.sub_refresh_hook).is_some())
@@ -157,8 +156,8 @@ impl Rules {
 }
 
 impl Context<'_> {
-    /// Refuses an end that a backend has set and that is over. If nobody renews what has ended, the client would come
-    /// again and again.
+    /// Rejects an expiry time from a backend that is in the past. Without a refresh hook, it would put the client in a
+    /// reconnect loop.
     pub(super) fn check_hook_expiry(
         self,
         expires_at: Option<u64>,

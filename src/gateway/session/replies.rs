@@ -1,4 +1,4 @@
-//! Passes answers of the cores on to the client.
+//! Encodes replies from the state machines for the client.
 use bytes::Bytes;
 
 use crate::delivery::event::Reply;
@@ -12,14 +12,14 @@ use super::subscribe::error_code;
 use super::user_record::attributes_json;
 use super::{Context, Effects};
 
-/// The longest answer that Python SDKs before 0.7 can read, with some room for its beginning. They end the connection
-/// over a longer one.
+/// The largest reply that Python SDKs before 0.7 can read, minus space for the reply's prefix. They close the
+/// connection on a larger one.
 const PYTHON_BYTES_MAX: usize = (1 << 20) - 1024;
-/// Bytes of a client without its infos, beside the user id.
+/// Encoded size of a presence entry, without its info fields and its user id.
 const CLIENT_BYTES: usize = 120;
 
 impl Effects {
-    /// `python`: the client has the Python SDK.
+    /// Encodes a reply for the client. `is_python_sdk` is true if the client uses the Python SDK.
     pub(super) fn forward_reply(
         &mut self,
         id: u32,
@@ -45,7 +45,7 @@ impl Effects {
         self.reply(id, &reply);
     }
 
-    /// Passes an owner's answer on. A long one is encoded once for all clients that get it.
+    /// Forwards an owner's response. A large response is encoded once for all clients that receive it.
     fn forward_response(
         &mut self,
         id: u32,
@@ -64,7 +64,7 @@ impl Effects {
         match &**response {
             Response::Presence(clients) => {
                 let mut tail = encoded(&|| format.presence_suffix(clients));
-                // Nothing tells the versions of Python's SDK apart.
+                // The gateway can't distinguish versions of the Python SDK.
                 if is_python_sdk && tail.len() > PYTHON_BYTES_MAX {
                     tail = format.presence_suffix(&without_info(clients)).into();
                 }
@@ -90,11 +90,11 @@ impl Effects {
     }
 }
 
-/// The clients without their infos, and no more of them than fit into [`PYTHON_BYTES_MAX`].
+/// Strips the info fields, and truncates the list to fit in [`PYTHON_BYTES_MAX`].
 fn without_info(clients: &[ClientInfo]) -> Vec<ClientInfo> {
     let mut capacity = PYTHON_BYTES_MAX;
     let stripped = clients.iter().map_while(|ClientInfo { user, client, .. }| {
-        // As JSON, a letter may take six.
+        // JSON escaping can expand one byte to six.
         let user_bytes = serde_json::to_string(&**user).map_or(6 * user.len(), |it| it.len());
         capacity = capacity.checked_sub(CLIENT_BYTES + user_bytes)?;
         let (conn_info, chan_info) = (Bytes::new(), Bytes::new());

@@ -1,5 +1,5 @@
-//! Checks the rights of a client in a channel, and makes its requests for presence and history, and the publications of a
-//! client that speaks a dialect.
+//! Checks a client's permissions in a channel, and builds its presence and history requests. Also builds the
+//! publications of clients that use a dialect.
 use std::sync::Arc;
 
 use crate::config::channels::Namespace;
@@ -22,14 +22,14 @@ use super::{
 use crate::gateway::dialect::{ClientPublication, Dialect};
 use crate::gateway::rules::HISTORY_BYTES_MAX;
 
-/// See the module.
+/// Builds authorized requests on behalf of one client.
 pub(super) struct RequestBuilder<'a> {
     client: &'a ClientInfo,
     subscriptions: &'a ClientSubscriptions,
     ctx: Context<'a>,
 }
 
-/// A history request that names only an offset. It waits for the present epoch.
+/// A history request that has only an offset. It waits for the current epoch.
 #[derive(Debug)]
 pub(in crate::gateway) struct HistorySince {
     pub(super) id: u32,
@@ -46,7 +46,7 @@ impl Session {
 }
 
 impl RequestBuilder<'_> {
-    /// Refuses what the channel's options don't allow to this client.
+    /// Refuses an action that the channel's options don't allow for this client.
     pub(super) fn check_permission(
         &self,
         right: Permission,
@@ -62,7 +62,7 @@ impl RequestBuilder<'_> {
         })
     }
 
-    /// Publishes to the other subscribers of a channel, which keeps nothing of it.
+    /// Builds a publication to the other subscribers of a channel. It isn't stored in the history.
     pub(super) fn publish_from_dialect(
         &self,
         ClientPublication { channel, data, tags }: ClientPublication,
@@ -97,7 +97,7 @@ impl RequestBuilder<'_> {
         })
     }
 
-    /// Asks who else is subscribed to a channel, or how many are.
+    /// Builds a request for a channel's presence or presence statistics.
     pub(super) fn presence(
         &self,
         id: u32,
@@ -146,7 +146,7 @@ impl RequestBuilder<'_> {
         let mut query = history_page(limit, None, reverse);
         let mut expected_reply = ExpectedReply::Large(id);
         if !epoch.is_empty() {
-            let reason = "history.since.epoch isn't one of this cluster";
+            let reason = "history.since.epoch isn't an epoch of this cluster";
             let unknown = |_| CommandRefusal::new(ErrorCode::UnrecoverablePosition, reason);
             let epoch = epoch.parse().map_err(unknown)?;
             query.since = Some(Position { epoch, offset });
@@ -167,7 +167,7 @@ impl RequestBuilder<'_> {
 }
 
 impl HistorySince {
-    /// Asks for the history behind the offset, now that the epoch is known.
+    /// Builds the history request from the offset, using the epoch in `reply`.
     pub(super) fn into_request(
         self,
         reply: &Reply,
@@ -190,7 +190,7 @@ impl HistorySince {
     }
 }
 
-/// A request for as much of a history as one reply carries.
+/// A history query that is limited to the size of one reply.
 fn history_page(limit: u32, since: Option<Position>, reverse: bool) -> HistoryQuery {
     HistoryQuery { limit, since, reverse, bytes: HISTORY_BYTES_MAX as u32 }
 }

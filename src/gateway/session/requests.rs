@@ -1,11 +1,10 @@
-//! The requests of a client that wait for answers of the cores. The shard lets further commands wait when there are too
-//! many.
+//! Limits a client's in-flight requests to the state machines. At the limit, the shard defers further commands.
 use super::effects::OutboundRequest;
 use super::{CommandRefusal, Effects};
 use crate::config::ClientLimits;
 use crate::protocol::codes::ErrorCode;
 
-/// Counts them.
+/// The number of requests that are waiting for a reply.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct PendingRequests(usize);
 
@@ -14,24 +13,24 @@ impl PendingRequests {
         self.0 == 0
     }
 
-    /// Whether there is room for one more.
+    /// Whether one more request is within the limit.
     pub(in crate::gateway) fn has_capacity(&self, bounds: &ClientLimits) -> bool {
         self.0 < bounds.requests()
     }
 
-    /// Whether there is room for many more.
+    /// Whether at most half of the limit is in use.
     pub(in crate::gateway) fn is_at_most_half_full(&self, bounds: &ClientLimits) -> bool {
         2 * self.0 <= bounds.requests()
     }
 
-    /// Asks the cores for something that they will answer.
+    /// Queues a request that expects a reply from the state machines.
     pub(super) fn send(
         &mut self,
         outbound: OutboundRequest,
         bounds: &ClientLimits,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        // The shard lets commands wait before. This is for those that ask for more than one thing.
+        // The shard defers commands at the regular limit. This hard limit is for commands that make several requests.
         if self.0 >= 2 * bounds.requests() {
             return Err(too_many_requests());
         }
@@ -40,14 +39,14 @@ impl PendingRequests {
         Ok(())
     }
 
-    /// Notes that an answer has come.
+    /// Records that a reply has arrived.
     pub(super) fn finish_one(&mut self) {
         self.0 -= 1;
     }
 }
 
-/// The refusal of a command that would have to wait with too many others.
+/// The refusal for a client with too many pending requests.
 pub(super) fn too_many_requests() -> CommandRefusal {
-    let reason = "too many requests of this client wait for answers";
+    let reason = "this client has too many pending requests";
     CommandRefusal::new(ErrorCode::TooManyRequests, reason)
 }

@@ -1,4 +1,4 @@
-//! Methods that the client calls, and messages that it sends without waiting for an answer. Most are for a backend.
+//! Handles the `rpc` command, and the `send` command, which gets no reply. Most of them are forwarded to a backend.
 use std::sync::Arc;
 
 use crate::hooks::{Backend, HookRequest};
@@ -12,7 +12,7 @@ use super::{CommandRefusal, Context, Effects, Session};
 use crate::gateway::refusals::Cause;
 use crate::gateway::token::hook_results::parse_rpc_result;
 
-/// The method that names the node. Every node has it.
+/// The built-in method that returns the node's name.
 const METHOD_NODE: &str = "orbweb.node";
 
 impl Session {
@@ -43,7 +43,7 @@ impl Session {
         Ok(())
     }
 
-    /// Lets a backend answer a method.
+    /// Forwards an RPC to a backend.
     pub(super) fn call_backend(
         &mut self,
         id: u32,
@@ -61,8 +61,8 @@ impl Session {
         Ok(())
     }
 
-    /// Lets a backend answer a method whose argument isn't JSON, which the node can't read. False = the command is
-    /// another one, or no backend takes bytes.
+    /// Forwards an RPC with a binary argument, which the command parser rejects because it isn't JSON. Returns false if
+    /// the command is not such an RPC, or if no backend accepts binary payloads.
     pub(super) fn try_binary_rpc(
         &mut self,
         id: u32,
@@ -72,7 +72,7 @@ impl Session {
         let Some(backend) = ctx.rules.hooks.rpc().filter(|backend| backend.accepts_binary()) else {
             return false;
         };
-        // With its answer there, it is the same command as before.
+        // If the hook response has arrived, this is a replay of the same command.
         let method = if self.hooks.has_response() {
             Some(String::new())
         } else {
@@ -86,15 +86,15 @@ impl Session {
         true
     }
 
-    /// Hands a message without an answer to a backend. If that fails, the client can't be told, and the log tells it.
+    /// Forwards a fire-and-forget message to a backend. A failure is only logged, because the client gets no reply.
     pub(super) fn send(
         &mut self,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         let Some(backend) = ctx.rules.hooks.send() else {
-            // The client would never learn that nobody takes its messages.
-            let reason = "nobody takes messages without an answer here: publish, or call a method";
+            // Close the connection: otherwise the client would never learn that its messages are dropped.
+            let reason = "this server has no hook for send commands: use publish or rpc";
             return Err(CommandRefusal::with_cause(
                 DisconnectCode::NotAvailable,
                 reason,

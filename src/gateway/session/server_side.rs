@@ -1,4 +1,5 @@
-//! Subscriptions that the server begins: for the client's token, for its user's record, or by order of the server API.
+//! Server-side subscriptions, which come from the client's token, its user's record, or a control command of the server
+//! API.
 use bytes::Bytes;
 
 use crate::delivery::event::{Recover, Reply, RequestKind};
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::gateway::token::Grant;
 
-/// The answer to a server-side subscription, for the connect reply or a push.
+/// The result of a server-side subscription, for the connect reply or a push.
 #[derive(Debug)]
 pub(super) struct ServerSideResult {
     pub(super) channel: Channel,
@@ -31,12 +32,12 @@ pub(super) struct ServerSideResult {
 }
 
 impl ServerSideResult {
-    /// Tells the client of a subscription that was ready after the connect reply.
+    /// Announces a subscription that became ready after the connect reply.
     fn send_late(&self, effects: &mut Effects) {
         let channel = self.channel.as_str();
         let is_announced = match self.from {
             Recover::From(_) if !self.recovered => {
-                // The connect reply said that the client had missed nothing.
+                // The connect reply wrongly reported that the client had missed nothing.
                 effects.close = Some(DisconnectCode::InsufficientState);
                 return;
             }
@@ -55,8 +56,8 @@ impl ServerSideResult {
 }
 
 impl Session {
-    /// Begins a server-side subscription, unless the client has one to this channel already. If the cores can't be
-    /// asked now, the session asks them later.
+    /// Starts a server-side subscription, unless the client is already subscribed to the channel. If the request can't
+    /// be sent now, the session retries later.
     pub(super) fn start_server_side(
         &mut self,
         channel: &Channel,
@@ -84,7 +85,7 @@ impl Session {
         }
     }
 
-    /// Asks for a server-side subscription that continues `from`.
+    /// Requests a server-side subscription that recovers from `from`.
     pub(super) fn request_server_side(
         &mut self,
         channel: &Channel,
@@ -128,7 +129,7 @@ impl Session {
         }
         let Reply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
         else {
-            // It isn't ready, or nobody knows whether it is. Meanwhile the client keeps its position.
+            // The subscription isn't ready, or its outcome is unknown. The client keeps its position until the retry.
             subscription.state = SubscriptionState::NotReady { params: params.clone() };
             effects.needs_retry = true;
             return self.complete_server_side(None, ctx, effects);
@@ -143,7 +144,7 @@ impl Session {
             return;
         }
         if last_publication == LastPublication::Requested {
-            // For the client, this is where it begins.
+            // The client sees this as a new subscription, not as a recovery.
             from = Recover::No;
         }
         let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
@@ -166,8 +167,8 @@ impl Session {
         }
         let was_recovering = from != Recover::No;
         let recovered = recovered && was_recovering;
-        // After the connect reply, a gap closes the connection. The client must come back with its old place, and then
-        // hear that it has missed something.
+        // After the connect reply, a gap closes the connection. The client must reconnect with its old position, so
+        // that it learns about the gap.
         let is_late_gap = matches!(from, Recover::From(_)) && !recovered && !self.is_connecting();
         if let Some((sse_cursor, position)) = self.sse_cursor.as_mut().zip(position)
             && !is_late_gap
@@ -186,7 +187,7 @@ impl Session {
         self.complete_server_side(Some(subscribed), ctx, effects);
     }
 
-    /// Takes the answer to a server-side subscription, in time for the connect reply or late.
+    /// Adds the result of a server-side subscription to the connect reply, or pushes it if that reply was already sent.
     fn complete_server_side(
         &mut self,
         ready: Option<ServerSideResult>,
@@ -202,7 +203,7 @@ impl Session {
         }
     }
 
-    /// Asks again for the server-side subscriptions that weren't ready.
+    /// Retries the server-side subscriptions that weren't ready.
     pub(in crate::gateway) fn retry_not_ready(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let not_ready =
             self.subscriptions.not_ready().map(|(it, params)| (it.clone(), params.clone()));

@@ -1,5 +1,5 @@
-//! The client's own subscriptions: who may have one, how it begins, and what the client is told. `ending` has
-//! how it ends.
+//! Handles the subscribe command: authorizes it, starts the client-side subscription and builds the reply. `unsubscribe.rs`
+//! ends subscriptions.
 use std::sync::Arc;
 
 use crate::config::channels::Namespace;
@@ -27,7 +27,7 @@ use super::{
 use crate::gateway::token::hook_results::parse_subscribe_result;
 use crate::gateway::token::{Grant, TokenError};
 
-/// A subscribe command that waits for the cores.
+/// A subscribe command that is waiting for the state machines.
 #[derive(Debug)]
 pub(in crate::gateway) struct PendingSubscribe {
     pub(super) channel: Channel,
@@ -47,7 +47,7 @@ impl Session {
     ) -> Result<(), CommandRefusal> {
         let channel = parse_channel(&request.channel)?;
         if request.kind != 0 {
-            let reason = "subscriptions other than to a stream aren't served";
+            let reason = "only stream subscriptions are supported";
             return Err(CommandRefusal::new(ErrorCode::NotAvailable, reason));
         }
         ctx.check_memory(0)?;
@@ -55,7 +55,7 @@ impl Session {
         if grant.is_none()
             && let Some(backend) = ctx.subscribe_backend(&channel)
         {
-            // Without a place for the subscription, there is nothing to decide.
+            // Don't call the hook if the subscription can't be added anyway.
             self.authorize_subscribe(&channel, true, ctx)?;
             let hook_request = HookRequest {
                 channel: channel.as_str(),
@@ -73,7 +73,7 @@ impl Session {
         let recoverable = can_recover(grant.as_deref(), &namespace);
         let kind = match (recoverable, self.metadata.uses_sdk("js")) {
             (false, _) => SubscriptionKind::Plain,
-            // With a filter, the client may not want the publication that tells the epoch.
+            // A filter could drop the publication that carries the new epoch.
             (true, true) if request.flag & FLAG_CHANNEL_COMPACTION != 0 && request.tf.is_none() => {
                 SubscriptionKind::EpochAware
             }
@@ -123,15 +123,15 @@ impl Session {
         if recoverable
             && previous.is_some_and(|previous| previous.kind == SubscriptionKind::ServerSide)
         {
-            // Clears the client's position in the server-side subscription, which would never move again.
+            // Clear the client's position in the server-side subscription, which would never advance again.
             let result = SubscribeResult::default();
             effects.push(&Push::Subscribe { channel: channel.as_str(), result });
         }
         Ok(())
     }
 
-    /// Whether the client may subscribe. `granted`: a token for this channel says so, which counts more than
-    /// the channel's options and name.
+    /// Checks that the client may subscribe. `granted` means that a token authorizes this channel, which overrides the
+    /// channel's options and name.
     pub(super) fn authorize_subscribe(
         &mut self,
         channel: &Channel,
@@ -147,7 +147,7 @@ impl Session {
         }
         if ctx.rules.tokens.is_private(channel.as_str()) {
             let reason =
-                "channels whose names begin so need a subscription token: see token.private_prefix";
+                "channels with this prefix need a subscription token: see token.private_prefix";
             return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
         }
         self.request_builder(ctx).check_permission(Permission::Subscribe, channel, &namespace)?;
@@ -198,7 +198,7 @@ impl Session {
 }
 
 impl ClientSubscription {
-    /// Begins the deliveries that an answer allows, and tells the client so.
+    /// Starts deliveries after a successful subscribe request, and replies to the client.
     fn activate(
         &mut self,
         ids: &[u32],
@@ -244,7 +244,7 @@ impl ClientSubscription {
             }),
         };
         for (index, id) in ids.iter().enumerate() {
-            // SDKs use either the first answer or the last.
+            // SDKs use either the first reply or the last.
             let may_be_used = index == 0 || index == ids.len() - 1;
             let publications = if may_be_used { in_reply } else { &[] };
             effects.reply(*id, &ClientReply::Subscribe(SubscribeResult { publications, ..result }));
@@ -255,8 +255,8 @@ impl ClientSubscription {
 }
 
 impl<'a> Context<'a> {
-    /// The backend that decides who may subscribe to a channel without a token. A name that lists users has decided
-    /// already, and private channels need a token.
+    /// The backend that authorizes subscriptions without a token. It isn't called for a channel whose name lists its
+    /// users, or for a private channel, which needs a token.
     pub(super) fn subscribe_backend(self, channel: &Channel) -> Option<&'a Arc<Backend>> {
         let namespace = self.rules.channels.of(channel)?;
         let backend = self.rules.hooks.get(&namespace.subscribe_hook)?;
@@ -265,7 +265,7 @@ impl<'a> Context<'a> {
         (!skips_hook).then_some(backend)
     }
 
-    /// The client's grant in a channel by the word of that backend.
+    /// Parses the grant in the result of a subscribe hook.
     fn grant_from_hook(self, channel: &Channel, result: &str) -> Result<Grant, TokenError> {
         let grant = parse_subscribe_result(result)?;
         self.check_hook_expiry(
@@ -276,7 +276,7 @@ impl<'a> Context<'a> {
     }
 }
 
-/// The error code of a reply that isn't the expected one.
+/// The error code for a failed or unexpected reply.
 pub(super) fn error_code(reply: &Reply) -> ErrorCode {
     match reply {
         Reply::Failed(code) => *code,
@@ -284,8 +284,8 @@ pub(super) fn error_code(reply: &Reply) -> ErrorCode {
     }
 }
 
-/// The position from which a client wants to recover. No node gave the epochs of other servers, nor the `_`
-/// that SDKs send when their state is no longer valid.
+/// The position from which a client wants to recover. An epoch is unknown if another server issued it, or if it is `_`,
+/// which SDKs send when their state is invalid.
 pub(super) fn recovery_position(request: &SubscribeRequest<'_>) -> Recover {
     match request.epoch.parse() {
         _ if !request.recover => Recover::No,
@@ -295,8 +295,8 @@ pub(super) fn recovery_position(request: &SubscribeRequest<'_>) -> Recover {
     }
 }
 
-/// Splits off the publications that fit into a frame with others. The rest must follow that frame. If the
-/// connection ends in between, the client continues behind the last publication that it has.
+/// Splits off the publications that fit in a shared frame. The rest must follow that frame. If the connection closes in
+/// between, the client recovers from the last publication that it received.
 pub(super) fn split_for_frame<'a>(
     publications: &'a [Publication],
     capacity: &mut usize,
@@ -309,9 +309,9 @@ pub(super) fn split_for_frame<'a>(
     publications.split_at(fitting.count())
 }
 
-/// The position before the publications of a reply. Each publication moves the client on, so a client whose
-/// connection ends in between continues at the right place. It has seen everything before the first of them
-/// in the present epoch's line; otherwise that would be among them.
+/// The position just before the publications of a reply. Each publication advances the client's position, so a client
+/// that disconnects partway recovers correctly. The client has seen every earlier publication on the current epoch's
+/// branch; otherwise the reply would include it.
 pub(super) fn position_before(
     position: Option<Position>,
     publications: &[Publication],

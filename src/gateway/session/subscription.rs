@@ -1,4 +1,4 @@
-//! One subscription of a connection, as the session keeps it.
+//! The session's state for one subscription.
 use bytes::Bytes;
 
 use super::{DeliveryOptions, Effects};
@@ -8,30 +8,29 @@ use crate::gateway::token::Grant;
 use crate::protocol::message::ClientInfo;
 use crate::protocol::user::UserState;
 
-/// How a subscription learns of a new epoch. The hub keeps this beside the subscriber.
+/// How a subscription learns about a new epoch. The hub stores this with the subscriber.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::gateway) enum SubscriptionKind {
-    /// The client can't continue from a position, so it needs no epochs.
+    /// The client can't recover from a position, so it needs no epochs.
     Plain,
-    /// The client's SDK takes a new epoch from a publication.
+    /// The client's SDK reads the new epoch from a publication.
     EpochAware,
-    /// The client must subscribe again to learn a new epoch.
+    /// The client must resubscribe to learn the new epoch.
     Resubscribing,
-    /// The subscription is the server's. A `subscribe` push tells the client a new epoch, and the client
-    /// never has to subscribe again.
+    /// A server-side subscription. A `subscribe` push announces the new epoch, so the client never has to resubscribe.
     ServerSide,
 }
 
-/// See the module.
+/// One subscription of a connection.
 #[derive(Debug)]
 pub(super) struct ClientSubscription {
     pub(super) state: SubscriptionState,
     pub(super) kind: SubscriptionKind,
-    /// All that a token or a backend gives the client there; `None` = nothing more than the subscription.
+    /// What a token or a backend grants in the channel; `None` = only the subscription.
     pub(super) grant: Option<Box<Grant>>,
 }
 
-/// The publications that a subscription is to bring.
+/// Selects the publications that a subscription delivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SubscribeParams {
     pub(super) from: Recover,
@@ -39,46 +38,46 @@ pub(super) struct SubscribeParams {
     pub(super) last_publication: LastPublication,
 }
 
-/// Whether a new listener wants the last publication before it came.
+/// Whether a new subscriber wants the most recent earlier publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum LastPublication {
     #[default]
     No,
-    /// It does. First the session must learn where the channel is.
+    /// It does. The session must first learn the stream's position.
     Wanted,
-    /// The session continues from the place before.
+    /// The session has requested recovery from the position before that publication.
     Requested,
 }
 
-/// How far a subscription has come. Positions are boxed, because an active subscription has none, and most
-/// are active.
+/// The lifecycle state of a subscription. The parameters are boxed, because most subscriptions are active and have
+/// none.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SubscriptionState {
-    /// The session has asked the cores. Replies to earlier attempts don't count.
+    /// The session has sent a request to the state machines. Replies to earlier attempts are ignored.
     Pending { attempt: u64, params: Box<SubscribeParams> },
-    /// The client unsubscribed before the cores answered. Their answer ends the subscription, unless the
-    /// client subscribes again first, as pages do that are built twice.
+    /// The client unsubscribed while the request was pending. The reply ends the subscription, unless the client
+    /// resubscribes first, as pages that render twice do.
     Cancelled { attempt: u64, params: Box<SubscribeParams> },
-    /// A server-side subscription wasn't ready. The session will ask for it again.
+    /// A server-side subscription wasn't ready. The session will retry it.
     NotReady { params: Box<SubscribeParams> },
-    /// Deliveries go to the client.
+    /// The client receives deliveries.
     Active,
-    /// The client must subscribe again. An unsubscribe push will tell it.
+    /// The client must resubscribe. The unsubscribe push isn't sent yet.
     Invalidated,
-    /// The client knows that it must subscribe again, and its SDK will. Until then it may do what a
-    /// subscriber may, because the application hasn't ended its subscription.
+    /// The unsubscribe push was sent, and the SDK will resubscribe. Until then the client keeps a subscriber's
+    /// permissions, because the application hasn't unsubscribed.
     AwaitingResubscribe,
 }
 
 impl SubscriptionState {
-    /// Whether the owner counts it as subscribed.
+    /// Whether the owner counts the client as subscribed.
     pub(super) fn is_attached(&self) -> bool {
         !matches!(self, Self::Invalidated | Self::AwaitingResubscribe)
     }
 }
 
 impl ClientSubscription {
-    /// The client as others see it in the channel.
+    /// The client's info in this channel.
     pub(super) fn info(&self, client: &ClientInfo) -> ClientInfo {
         let grant = self.grant.as_ref();
         let user =
@@ -87,7 +86,7 @@ impl ClientSubscription {
         ClientInfo { user, chan_info, ..client.clone() }
     }
 
-    /// The same for the owner, which shows it to others; `None` if they aren't to see the client.
+    /// The info that the owner uses for presence and for join and leave events; `None` if the client isn't visible.
     pub(super) fn presence_info(
         &self,
         client: &ClientInfo,
@@ -98,7 +97,7 @@ impl ClientSubscription {
         is_visible.then(|| self.info(client))
     }
 
-    /// The JSON that comes with the answer to the subscription: a user's status, or what the grant has for it.
+    /// The JSON data for the subscribe reply: a user's status, or the data of the grant.
     pub(super) fn data(&self, user: &UserState) -> Bytes {
         match (user, &self.grant) {
             (UserState::Status(status), _) => status.to_json().into(),
@@ -107,19 +106,19 @@ impl ClientSubscription {
         }
     }
 
-    /// Gives the client something else in the channel than before.
+    /// Replaces the grant.
     pub(super) fn set_grant(&mut self, grant: Option<Box<Grant>>, effects: &mut Effects) {
         effects.expiry_changed |= has_expiry(grant.as_deref());
         self.grant = grant;
     }
 }
 
-/// Whether a subscription with this grant has an end.
+/// Whether a subscription with this grant expires.
 pub(super) fn has_expiry(grant: Option<&Grant>) -> bool {
     grant.is_some_and(|grant| grant.lifetime.expires_at.is_some())
 }
 
-/// Whether a client with this grant can continue from a position.
+/// Whether a client with this grant can recover from a position.
 pub(super) fn can_recover(grant: Option<&Grant>, namespace: &Namespace) -> bool {
     let granted = grant.and_then(|grant| grant.recovery);
     granted.unwrap_or(namespace.recovery) && namespace.options().is_stream()

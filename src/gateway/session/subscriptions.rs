@@ -1,4 +1,4 @@
-//! The subscriptions of a connection, whoever began them, and the attempts to begin them.
+//! All subscriptions of a connection, client-side and server-side, and their pending subscribe attempts.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::delivery::event::{Recover, RequestKind};
@@ -22,29 +22,29 @@ use crate::gateway::token::Lifetime;
 /// See [`ClientSubscriptions::presence_infos`].
 type PresenceInfos = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
 
-/// See the module.
+/// The subscriptions of one connection, by channel.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct ClientSubscriptions {
     pub(super) all: SmallMap<Channel, ClientSubscription>,
-    /// Counts the attempts.
+    /// The number of the latest attempt.
     attempts: u64,
     racing: Option<Box<RacingAttempts>>,
 }
 
-/// Attempts that other commands or orders have crossed. Few connections ever have any.
+/// Attempts that raced with other client commands or with control commands. Few connections have any.
 #[derive(Debug, Default)]
 struct RacingAttempts {
-    /// Further subscribe commands that get the answer to an attempt. SDKs of some versions take the first
-    /// answer for a channel as the answer to their last command, so all commands get the same.
+    /// Duplicate subscribe commands that share the reply to an attempt. Some SDK versions treat the first reply for a
+    /// channel as the reply to their last command, so all commands get the same reply.
     duplicates: Vec<(u64, u32)>,
-    /// Attempts of the client that the server ended before they had an answer.
+    /// Client attempts that the server aborted before their reply arrived.
     aborted: BTreeSet<u64>,
 }
 
-/// The commands that get the answer to an attempt.
+/// The commands that get the reply to an attempt.
 pub(super) struct WaitingCommands {
     pub(super) ids: Vec<u32>,
-    /// Whether the client has unsubscribed since.
+    /// Whether the client has unsubscribed in the meantime.
     pub(super) cancelled: bool,
 }
 
@@ -64,7 +64,7 @@ impl ClientSubscriptions {
         Some(subscription)
     }
 
-    /// Removes all and stops their deliveries.
+    /// Removes all subscriptions and stops their deliveries.
     pub(super) fn remove_all(&mut self, client: ClientId, ctx: Context<'_>, effects: &mut Effects) {
         for (channel, subscription) in std::mem::take(&mut self.all) {
             if subscription.state.is_attached() {
@@ -73,22 +73,22 @@ impl ClientSubscriptions {
         }
     }
 
-    /// The number of a new attempt.
+    /// Allocates the number of a new attempt.
     pub(super) fn next_attempt(&mut self) -> u64 {
         self.attempts += 1;
         self.attempts
     }
 
-    /// Whether the client may do what subscribers may. Commands are carried out in order, so a subscription
-    /// counts as soon as the client has asked for it.
+    /// Whether the client has a subscriber's permissions. Commands execute in order, so a subscription counts as soon
+    /// as the client has requested it.
     pub(super) fn is_subscriber(&self, channel: &Channel) -> bool {
         self.all
             .get(channel)
             .is_some_and(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
     }
 
-    /// Refuses a subscription of the client's own if it has one already, or `max` others. `is_replaceable`: one that the
-    /// server began doesn't count.
+    /// Refuses a client-side subscription if the client is already subscribed, or has `max` other subscriptions. If
+    /// `is_replaceable`, an existing server-side subscription is no obstacle.
     pub(super) fn check_can_add(
         &mut self,
         channel: &Channel,
@@ -100,7 +100,7 @@ impl ClientSubscriptions {
             Some(subscription) if !subscription.state.is_attached() => {}
             Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. })
                 if is_replaceable => {}
-            // The client has given up its earlier command: an SDK doesn't ask twice.
+            // The client has abandoned its earlier command: otherwise an SDK doesn't subscribe twice.
             Some(ClientSubscription {
                 kind,
                 state: SubscriptionState::Pending { .. } | SubscriptionState::Cancelled { .. },
@@ -108,12 +108,12 @@ impl ClientSubscriptions {
             }) if *kind != SubscriptionKind::ServerSide => {}
             Some(_) => return Err(CommandRefusal::new(ErrorCode::AlreadySubscribed, "")),
             None if self.count() >= max => {
-                // Subscriptions that never came again make room.
+                // Evict the entries for which the client never resubscribed.
                 self.all.retain(|_, subscription| {
                     subscription.state != SubscriptionState::AwaitingResubscribe
                 });
                 if self.count() >= max {
-                    let reason = format!("the client has {max} channels already");
+                    let reason = format!("the client already has {max} channels");
                     return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
                 }
             }
@@ -122,7 +122,7 @@ impl ClientSubscriptions {
         Ok(())
     }
 
-    /// The server-side subscriptions for which the cores must be asked again.
+    /// The server-side subscriptions that must be retried.
     pub(super) fn not_ready(&self) -> impl Iterator<Item = (&Channel, &SubscribeParams)> {
         self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
             SubscriptionState::NotReady { params } => Some((channel, &**params)),
@@ -130,7 +130,7 @@ impl ClientSubscriptions {
         })
     }
 
-    /// Whether there are any such.
+    /// Whether any server-side subscription must be retried.
     pub(in crate::gateway) fn needs_retry(&self) -> bool {
         self.not_ready().next().is_some()
     }
@@ -143,8 +143,8 @@ impl ClientSubscriptions {
             .count()
     }
 
-    /// Whether the session has already asked the cores for the same subscription. Their answer then counts
-    /// for this command, too. `max`: how many commands may wait so.
+    /// Attaches a command to a pending request for the same subscription, so that both share one reply. Returns false
+    /// if there is no such request. At most `max` commands may wait this way.
     pub(super) fn coalesce(
         &mut self,
         id: u32,
@@ -160,7 +160,7 @@ impl ClientSubscriptions {
         else {
             return Ok(false);
         };
-        // The answer suits other wishes, too: they only say what of it the client gets.
+        // The delivery options may differ, because they only select what the client gets from the reply.
         if previous.from != params.from {
             return Ok(false);
         }
@@ -175,7 +175,8 @@ impl ClientSubscriptions {
         Ok(true)
     }
 
-    /// Finds out whom the answer to an attempt concerns. `None` = nobody any more, and the client has been told why.
+    /// Finds the commands that wait for the reply to an attempt. `None` = the attempt is obsolete, and its commands
+    /// were refused or moved to a newer attempt.
     pub(super) fn resolve_attempt(
         &mut self,
         subscribe: &PendingSubscribe,
@@ -190,14 +191,18 @@ impl ClientSubscriptions {
             Some(SubscriptionState::Pending { attempt, .. }) => (*attempt, false),
             Some(SubscriptionState::Cancelled { attempt, .. }) => (*attempt, true),
             _ => {
-                // SDKs try again after an internal error, but not after `PermissionDenied`. They ignored the push that
-                // told them of the end, because they weren't subscribed yet.
+                // SDKs retry after an internal error, but not after `PermissionDenied`. They ignored the unsubscribe
+                // push, because they weren't subscribed yet.
                 let racing = self.racing.as_mut();
                 let refusal = match racing.is_some_and(|it| it.aborted.remove(&subscribe.attempt)) {
-                    false => CommandRefusal::new(ErrorCode::Internal, "it ended before it began"),
-                    true => {
-                        CommandRefusal::new(ErrorCode::PermissionDenied, "the server has ended it")
-                    }
+                    false => CommandRefusal::new(
+                        ErrorCode::Internal,
+                        "the subscription ended while pending",
+                    ),
+                    true => CommandRefusal::new(
+                        ErrorCode::PermissionDenied,
+                        "the server ended the subscription",
+                    ),
                 };
                 ids.iter().for_each(|id| effects.refuse(*id, refusal.clone()));
                 return None;
@@ -206,7 +211,7 @@ impl ClientSubscriptions {
         if attempt == subscribe.attempt {
             return Some(WaitingCommands { ids, cancelled });
         }
-        // The client has asked for something else since. The answer to that is for all its commands.
+        // The client has made a different request since. All its commands get the reply to that one.
         self.racing
             .get_or_insert_default()
             .duplicates
@@ -214,13 +219,13 @@ impl ClientSubscriptions {
         None
     }
 
-    /// Notes that the server has ended an attempt of the client.
+    /// Records that the server aborted a client's attempt.
     pub(super) fn abort_attempt(&mut self, attempt: u64) {
         self.racing.get_or_insert_default().aborted.insert(attempt);
     }
 
-    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`]
-    /// will make the client subscribe again.
+    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`] later makes
+    /// the client resubscribe.
     pub(in crate::gateway) fn invalidate(
         &mut self,
         channel: &Channel,
@@ -233,7 +238,7 @@ impl ClientSubscriptions {
         effects.detach(channel.clone(), client, ctx);
     }
 
-    /// Makes the client subscribe again, unless it has ended or renewed the subscription itself.
+    /// Makes the client resubscribe, unless it has already unsubscribed or resubscribed.
     pub(in crate::gateway) fn send_resubscribe(
         &mut self,
         channel: &Channel,
@@ -248,12 +253,12 @@ impl ClientSubscriptions {
         }
     }
 
-    /// How long the client's subscription to a channel goes on, if a token or a backend has said so.
+    /// The lifetime of the subscription to a channel, if a token or a backend set one.
     pub(super) fn lifetime_mut(&mut self, channel: &Channel) -> Option<&mut Lifetime> {
         Some(&mut self.all.get_mut(channel)?.grant.as_mut()?.lifetime)
     }
 
-    /// When subscriptions end that have an end, in seconds of the Unix epoch.
+    /// The expiry time of each subscription that has one, in seconds since the Unix epoch.
     pub(in crate::gateway) fn expiries(
         &self,
         rules: &Rules,
@@ -269,12 +274,12 @@ impl ClientSubscriptions {
         })
     }
 
-    /// The client as others see it in a channel, whether or not it is subscribed.
+    /// The client's info in a channel, whether or not it is subscribed.
     pub(in crate::gateway) fn info_in(&self, channel: &Channel, client: &ClientInfo) -> ClientInfo {
         self.all.get(channel).map_or_else(|| client.clone(), |it| it.info(client))
     }
 
-    /// How others see the client in each channel to which it is subscribed, with the channel's options.
+    /// The client's presence info in each channel with an active subscription, with the channel's options.
     pub(super) fn presence_infos(&self, client: &ClientInfo, ctx: Context<'_>) -> PresenceInfos {
         let active = self.all.iter().filter(|(_, it)| it.state == SubscriptionState::Active);
         let infos = active.filter_map(|(channel, subscription)| {
@@ -285,8 +290,8 @@ impl ClientSubscriptions {
         infos.collect()
     }
 
-    /// Tells the owners how others see the client now, where that was different `previous`. An owner that knows the
-    /// client replaces what it has, and tells nobody that the client joins.
+    /// Sends the owners the presence info that differs from `previous`. An owner that knows the client replaces the entry
+    /// and emits no join event.
     pub(super) fn update_presence(
         &self,
         before: &PresenceInfos,
@@ -311,13 +316,13 @@ impl ClientSubscriptions {
 }
 
 impl Effects {
-    /// Stops deliveries, here and from the owner.
+    /// Stops deliveries, both in this shard and from the owner.
     pub(super) fn detach(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
         self.unsubscribed.push(channel.clone());
         if without(Rule::ReportUnsubscribe) {
             return;
         }
-        // The namespace may be gone since the client subscribed. The cores don't need its options for this.
+        // The namespace may have been removed since the client subscribed. Unsubscribing doesn't need its options.
         let options = ctx.rules.namespace(&channel).map(|n| n.options()).unwrap_or_default();
         self.requests.push(OutboundRequest {
             channel,

@@ -1,4 +1,4 @@
-//! The ends of subscriptions: by the client, by the server, or with a token.
+//! Ends subscriptions: at the client's request, at the server's request, or when a token expires.
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::ChannelRequest;
@@ -20,12 +20,12 @@ impl Session {
     ) -> Result<(), CommandRefusal> {
         let channel = parse_channel(&request.channel)?;
         match self.subscriptions.all.get_mut(&channel) {
-            // The subscription to the inbox shows that the user is connected.
+            // The inbox subscription marks the user as connected.
             Some(_) if channel.inbox_user().is_some() => {
-                let reason = "no client can leave its user's inbox";
+                let reason = "a client can't unsubscribe from its user's inbox";
                 return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
             }
-            // The server-side subscription stays. The client means one of its own, which was refused.
+            // Keep a server-side subscription. The client means its own subscription, which was refused.
             Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. }) | None => {}
             Some(ClientSubscription { state, .. }) => match state {
                 SubscriptionState::Cancelled { .. } => {}
@@ -40,7 +40,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the subscriptions whose tokens have ended. SDKs get new ones and subscribe again.
+    /// Ends the subscriptions whose tokens have expired. SDKs fetch new tokens and resubscribe.
     pub(in crate::gateway) fn unsubscribe_expired(
         &mut self,
         ctx: Context<'_>,
@@ -51,7 +51,7 @@ impl Session {
             self.subscriptions.expiries(ctx.rules).filter(|(_, expires_at)| *expires_at <= now);
         for channel in expired.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
             match self.subscriptions.all.get_mut(&channel) {
-                // The user's record names the channel, too, and has no end.
+                // The user's record also lists the channel, and a record doesn't expire.
                 Some(ClientSubscription {
                     kind: SubscriptionKind::ServerSide,
                     grant: Some(grant),
@@ -64,7 +64,7 @@ impl Session {
         }
     }
 
-    /// Ends a subscription because its token has ended.
+    /// Ends a subscription because its token has expired.
     pub(super) fn expire_subscription(
         &mut self,
         channel: &Channel,
@@ -73,7 +73,7 @@ impl Session {
     ) {
         let Some(subscription) = self.subscriptions.all.get(channel) else { return };
         if subscription.kind == SubscriptionKind::ServerSide {
-            // The server API has begun it for a while.
+            // The server API created this subscription with an expiry.
             return self.force_unsubscribe(channel, ctx, effects);
         }
         if subscription.state != SubscriptionState::AwaitingResubscribe {
@@ -83,7 +83,7 @@ impl Session {
         self.remove_client_side(channel, ctx, effects);
     }
 
-    /// Ends the client's own subscription. That of the server, for which it counted, too, begins again.
+    /// Ends a client-side subscription. If it replaced a server-side subscription, that one restarts.
     fn remove_client_side(&mut self, channel: &Channel, ctx: Context<'_>, effects: &mut Effects) {
         self.subscriptions.remove(channel, self.info.client, ctx, effects);
         if let Some(grant) = self.assignments.grant(channel) {
@@ -91,7 +91,7 @@ impl Session {
         }
     }
 
-    /// Ends a subscription, whoever began it. The client's SDK doesn't subscribe again by itself.
+    /// Ends a client-side or server-side subscription. The client's SDK doesn't resubscribe automatically.
     pub(super) fn force_unsubscribe(
         &mut self,
         channel: &Channel,
@@ -102,7 +102,7 @@ impl Session {
         self.finish_connect_if_ready(ctx, effects);
     }
 
-    /// Ends server-side subscriptions. The client's own stay.
+    /// Ends the server-side subscriptions to these channels. Client-side subscriptions are unaffected.
     pub(super) fn remove_server_side(
         &mut self,
         channels: Vec<Channel>,
@@ -121,8 +121,8 @@ impl Session {
         }
     }
 
-    /// Ends a subscription because the server wants it, whoever began it. Tells the client so, or leaves the
-    /// channel out of a connect reply that isn't sent yet.
+    /// Ends any subscription at the server's request. Notifies the client, or omits the channel from a connect reply
+    /// that isn't sent yet.
     fn remove_and_notify(&mut self, channel: &Channel, ctx: Context<'_>, effects: &mut Effects) {
         let removed = self.subscriptions.remove(channel, self.info.client, ctx, effects);
         let Some(ClientSubscription { state, kind, .. }) = removed else { return };
@@ -140,7 +140,7 @@ impl Session {
         effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
     }
 
-    /// Ends a subscription that failed. `will_retry`: the client's SDK will try once more by itself.
+    /// Ends a subscription that failed. `will_retry` is true if the client's SDK retries automatically.
     pub(super) fn fail_subscription(
         &mut self,
         channel: &Channel,
@@ -158,7 +158,7 @@ impl Session {
         }
     }
 
-    /// Ends the session and tells the owners.
+    /// Closes the session and notifies the owners of its channels.
     pub(in crate::gateway) fn close(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         self.hooks = HookState::default();
         self.subscriptions.remove_all(self.info.client, ctx, effects);

@@ -1,5 +1,5 @@
-//! Applies a user's record to a connection: subscriptions begin and end with it, and clients read and change
-//! its attributes by methods.
+//! Applies a user's record to a connection: starts and ends server-side subscriptions to match it, and implements the
+//! RPC methods for its attributes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::protocol::peer::{Attribute, OperationBody, Query};
 
-/// The methods by which a client reads and changes its user's attributes.
+/// The RPC methods with which a client reads and changes its user's attributes.
 pub(super) const METHODS: [&str; 3] = ["session_get", "session_set", "session_delete"];
 
 /// Arguments of the methods.
@@ -44,8 +44,8 @@ struct Attributes<'a> {
 }
 
 impl Session {
-    /// Begins and ends server-side subscriptions, so that they match the record's `channels`. Those of the
-    /// token and the client's own stay.
+    /// Starts and ends server-side subscriptions to match the record's `channels`. Subscriptions from the token and
+    /// client-side subscriptions are unaffected.
     pub(in crate::gateway) fn apply_record(
         &mut self,
         channels: &[Channel],
@@ -59,14 +59,14 @@ impl Session {
             let from = client_positions
                 .remove(channel)
                 .unwrap_or_else(|| start_position(self.sse_cursor.as_deref(), channel, None));
-            // A connection that is full of the client's own channels gets these, too: the server API promises that
-            // it is subscribed. A record has a limit of its own.
+            // Subscribe even if the connection is at its channel limit, because the server API guarantees the
+            // subscription. A record has its own limit.
             if self.assignments.add_from_record(channel) {
                 self.start_server_side(channel, None, from, LastPublication::No, ctx, effects);
             }
         }
-        // The connect reply told the client that it has these, or a client that only receives has asked for
-        // them. Before that reply, leaving them out is enough.
+        // The connect reply announced these channels, or a one-way client requested them. If the reply isn't sent yet,
+        // omitting them is enough.
         if self.is_connected() {
             let one_way = effects.wire.is_unidirectional();
             let was_announced = |from: &Recover| one_way || matches!(from, Recover::From(_));
@@ -82,7 +82,7 @@ impl Session {
     }
 }
 
-/// The request that carries out a method on the attributes of the client's own user.
+/// Builds the request for an RPC on the attributes of the client's own user.
 pub(super) fn attributes_request(
     id: u32,
     request: &RpcRequest<'_>,
@@ -129,7 +129,7 @@ fn parse_attribute_method(
         }
         ("session_delete", Arguments { key: Some(key), value: None }) => UserChange::Delete { key },
         _ => {
-            let reason = "session_get takes a key or nothing, session_set key and value, session_delete a key";
+            let reason = "session_get takes an optional key, session_set a key and a value, session_delete a key";
             return Err(CommandRefusal::new(ErrorCode::BadRequest, reason));
         }
     };
@@ -139,12 +139,12 @@ fn parse_attribute_method(
     Ok(RequestKind::Operation(OperationBody::User(change)))
 }
 
-/// Replaces line breaks, at which messages of a JSON frame end. In JSON text they are only white space.
+/// Replaces line breaks, which delimit messages in a JSON frame. In JSON they are only whitespace.
 fn to_single_line(json: &RawValue) -> Bytes {
     Bytes::from(json.get().replace(['\n', '\r'], " "))
 }
 
-/// Attributes as the methods return them.
+/// Encodes attributes as the RPC methods return them.
 pub(super) fn attributes_json(attributes: &[Attribute]) -> String {
     let pairs = attributes.iter();
     let pairs = pairs.filter_map(|it| Some((&*it.key, serde_json::from_slice(&it.value).ok()?)));

@@ -1,6 +1,6 @@
-//! Holds clients back that send many commands at once, such as all that an application kept while it was offline. Their
-//! commands wait, first in the node and then in their sockets, until earlier ones have their answers and the limit of
-//! commands a second allows more. Nothing is refused.
+//! Applies backpressure to clients that send a burst of commands, such as those that an application buffered while
+//! offline. The commands wait, first in the node and then in the socket, until earlier ones have their replies and the
+//! rate limit allows more. Nothing is refused.
 use super::Shard;
 use super::read::spawn_reader;
 use crate::gateway::connection::ConnectionKey;
@@ -10,7 +10,7 @@ use crate::protocol::client::Commands;
 use crate::protocol::codes::DisconnectCode;
 
 impl<S: Socket> Shard<S> {
-    /// Carries out the commands of a frame, or lets them wait behind earlier ones.
+    /// Executes the commands of a frame, or defers them behind earlier ones.
     pub(super) fn handle_message(
         &mut self,
         key: ConnectionKey,
@@ -22,19 +22,19 @@ impl<S: Socket> Shard<S> {
         self.defer_commands(key, &frame[consumed..], false);
     }
 
-    /// The same for commands that didn't come in a frame of their own. Returns whether they can be read.
+    /// Like [`Self::handle_message`], for commands that didn't arrive in a frame. Returns whether they can be parsed.
     pub(super) fn handle_commands(&mut self, key: ConnectionKey, commands: &[u8]) -> bool {
         let Some(connection) = self.connections.get_open(key) else { return false };
         let Some(stream) = connection.commands(commands) else { return false };
         match connection.has_too_many_unread_replies() {
-            // The client must read its answers first. Over a socket, the commands would wait in it.
+            // The client must read its replies first. With a socket, the commands would wait in its buffer.
             true => self.defer_commands(key, commands, false),
             false => self.handle_message(key, commands, stream),
         }
         true
     }
 
-    /// The same for commands that came before those that wait.
+    /// Like [`Self::handle_message`], for commands that arrived before the deferred ones.
     pub(super) fn handle_resumed_commands(&mut self, key: ConnectionKey, commands: &[u8]) {
         let connection = self.connections.get_open(key);
         if let Some(stream) = connection.and_then(|connection| connection.commands(commands)) {
@@ -43,7 +43,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Lets commands wait. `at_front`: they came before those that wait already.
+    /// Defers commands. `at_front` means that they arrived before those that are already deferred.
     fn defer_commands(&mut self, key: ConnectionKey, commands: &[u8], at_front: bool) {
         if commands.is_empty() {
             return;
@@ -56,13 +56,13 @@ impl<S: Socket> Shard<S> {
             false => deferred.push(commands, format),
         };
         if !is_queued {
-            let reason = "the client sends many commands and doesn't wait for the answers";
+            let reason = "the client sends too many commands without waiting for replies";
             return self.refuse(key, DisconnectCode::TooManyRequests, Cause::Rate, reason);
         }
         connection.schedule_resume(&mut self.wheel, &self.rules);
     }
 
-    /// Carries out commands that waited, as many as may be now, and reads on if none are left.
+    /// Executes as many deferred commands as the limits allow, and resumes reading if none are left.
     pub(super) fn resume(&mut self, key: ConnectionKey) {
         let now = self.wheel.now();
         let Some(connection) = self.connections.get_mut(key) else { return };

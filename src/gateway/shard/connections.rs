@@ -1,4 +1,4 @@
-//! All connections of a shard, each in a place that a later one may have again.
+//! A shard's connections, in a slab whose entries are reused.
 use slab::Slab;
 
 use super::subscriptions::HubSubscriber;
@@ -9,10 +9,11 @@ use crate::gateway::slow_consumers::{self, ScanPage};
 use crate::gateway::subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo};
 use crate::protocol::channel::Channel;
 
-/// See the module.
+/// The connections of one shard, addressed by generational keys.
 #[derive(Debug)]
 pub(super) struct Connections<S> {
-    /// Each in a box. One block for all would be copied as it grows, and the allocator keeps the old copies.
+    /// Connections are boxed. One contiguous block would be copied as it grows, and the allocator would retain the old
+    /// blocks.
     pub(super) slab: Slab<Box<Connection<S>>>,
     generation: u32,
 }
@@ -22,7 +23,7 @@ impl<S> Connections<S> {
         Self { slab: Slab::new(), generation: 0 }
     }
 
-    /// Adds a connection, which is made for its key.
+    /// Adds the connection that `make` builds for the new key.
     pub(super) fn insert(
         &mut self,
         make: impl FnOnce(ConnectionKey) -> Connection<S>,
@@ -37,7 +38,7 @@ impl<S> Connections<S> {
         self.slab.get_mut(key.index).map(Box::as_mut).filter(|connection| connection.key == key)
     }
 
-    /// A connection that isn't closing.
+    /// Returns a connection unless it is closing.
     pub(super) fn get_open(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
         self.get_mut(key).filter(|connection| !connection.closing)
     }
@@ -47,12 +48,12 @@ impl<S> Connections<S> {
         self.slab.try_remove(key.index)
     }
 
-    /// The keys of the connections for which `wanted` is true.
+    /// The keys of the connections that match a predicate.
     pub(super) fn keys(&self, predicate: impl Fn(&Connection<S>) -> bool) -> Vec<ConnectionKey> {
         self.slab.iter().filter(|(_, it)| predicate(it)).map(|(_, it)| it.key).collect()
     }
 
-    /// The keys of those subscribers whose subscriptions are of a wanted kind.
+    /// The keys of the subscribers whose subscription kind matches a predicate.
     pub(super) fn subscriber_keys(
         &self,
         subscribers: &[(usize, HubSubscriber)],
@@ -62,12 +63,12 @@ impl<S> Connections<S> {
         matching.filter_map(|(index, _)| Some(self.slab.get(*index)?.key)).collect()
     }
 
-    /// Bytes of answers that wait for a client.
+    /// The size of the replies in a client's backlog, in bytes.
     pub(super) fn reply_bytes(&mut self, key: ConnectionKey) -> usize {
         self.get_mut(key).map_or(0, |connection| connection.backlog.reply_bytes())
     }
 
-    /// Lets clients that speak other protocols go by other rules.
+    /// Switches clients of other protocols to the reloaded configuration of their dialect.
     pub(super) fn reload_dialects(&mut self, dialects: Option<&dyn DialectAcceptor>) {
         let Some(dialects) = dialects else { return };
         for session in self.slab.iter_mut().map(|(_, connection)| &mut connection.session) {
@@ -78,7 +79,7 @@ impl<S> Connections<S> {
         }
     }
 
-    /// Looks for clients that read slowly, among a part of the connections.
+    /// Scans a range of the connections for slow consumers.
     pub(super) fn find_slow_consumers(&self, from: usize) -> ScanPage {
         slow_consumers::scan(from, self.slab.capacity(), |index| {
             let Connection { session, backlog, stalled: stuck, .. } = &**self.slab.get(index)?;
@@ -86,7 +87,7 @@ impl<S> Connections<S> {
         })
     }
 
-    /// Describes some of the subscribers of a channel.
+    /// Lists a limited number of a channel's subscribers.
     pub(super) fn list_subscribers(
         &self,
         channel: &Channel,

@@ -1,4 +1,4 @@
-//! Everything that a shard gets from the gateway: its parts, clients, and orders.
+//! The gateway's interface to a shard: its dependencies, accepted connections, and control commands.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,37 +23,37 @@ use crate::mailbox::{EngineSender, ShardReceiver};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Incarnation;
 
-/// A connection on its way from its handshake to a shard.
+/// A connection that has completed its handshake and is being passed to a shard.
 #[derive(Debug)]
 pub(in crate::gateway) struct Accepted<T> {
     pub(in crate::gateway) transport: T,
-    /// Bytes that the client sent right behind its request.
+    /// Bytes that the client sent immediately after its request.
     pub(in crate::gateway) early_data: Vec<u8>,
     pub(in crate::gateway) setup: ClientSetup,
 }
 
-/// A client that was let in.
+/// The parameters of an admitted client, from its handshake.
 #[derive(Debug)]
 pub(in crate::gateway) struct ClientSetup {
     pub(in crate::gateway) wire: WireFormat,
-    /// The commands that its request brought; empty if they come over the socket.
+    /// The commands in the HTTP request; empty if they arrive over the socket.
     pub(in crate::gateway) commands: Bytes,
     pub(in crate::gateway) query_user: Option<Box<str>>,
-    /// Whether pings are frames of WebSocket instead of messages of the protocol.
+    /// Whether pings are WebSocket frames instead of protocol messages.
     pub(in crate::gateway) frame_pings: bool,
     pub(in crate::gateway) permit: ConnectionPermit,
     /// The client's limits, for its session.
     pub(in crate::gateway) quota: ConnectionQuota,
-    /// The headers of its request that backends get.
+    /// The request headers to forward to backends.
     pub(in crate::gateway) headers: Option<Box<ClientHeaders>>,
     /// Set for an `EventSource`.
     pub(in crate::gateway) sse_cursor: Option<Box<SseCursor>>,
-    /// Set if the client speaks another protocol.
+    /// Set if the client uses another protocol.
     pub(in crate::gateway) dialect_handshake: Option<Box<DialectHandshake>>,
 }
 
 impl ClientSetup {
-    /// A client whose request has brought nothing further.
+    /// Creates the setup for a request without optional parameters.
     pub(in crate::gateway) fn new(
         wire: WireFormat,
         permit: ConnectionPermit,
@@ -73,27 +73,27 @@ impl ClientSetup {
     }
 }
 
-/// An order of the gateway to a shard.
+/// A command from the gateway to a shard.
 pub(in crate::gateway) enum ShardCommand<T> {
     Accept(Accepted<T>),
-    /// Hand these commands to their connection.
+    /// Pass these forwarded commands to their connection.
     Forward(ForwardedCommands, AckCallback),
-    /// Tell which clients read slowly, among the connections from this place on.
+    /// Scan for slow consumers, starting at this slab index.
     FindSlowConsumers(usize, oneshot::Sender<ScanPage>),
     /// List some subscribers of this channel.
     ListSubscribers(Channel, oneshot::Sender<Vec<SubscriberInfo>>),
-    /// Go by these rules from now on.
+    /// Apply this reloaded configuration.
     Reload(Arc<Rules>),
     /// Close all connections, spread evenly over this time.
     Drain(Duration),
-    /// End now.
+    /// Stop immediately.
     Stop,
 }
 
-/// The parts of a shard, before it runs on its thread.
+/// The dependencies of a shard, before it runs on its thread.
 pub(in crate::gateway) struct ShardParts<T> {
     pub(in crate::gateway) id: ShardId,
-    /// This node.
+    /// This node's incarnation.
     pub(in crate::gateway) incarnation: Incarnation,
     pub(in crate::gateway) rules: Arc<Rules>,
     pub(in crate::gateway) stats: Arc<GatewayStats>,

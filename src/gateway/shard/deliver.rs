@@ -1,4 +1,4 @@
-//! Fan-out: hands a delivery to all local subscribers of its channel.
+//! Fan-out: queues a delivery for all local subscribers of its channel.
 use crate::delivery::event::{DeliveryBody, RequestKind};
 use crate::gateway::backlog::DropPolicy;
 use crate::mailbox::SharedDelivery;
@@ -78,7 +78,7 @@ impl<S: Socket> Shard<S> {
                         .then_some((&push, DropPolicy::KEEP))
                 });
             }
-            // Subscriptions of the user's connections begin and end, so that they match the user's record.
+            // Update the subscriptions of the user's connections to match the user's record.
             DeliveryBody::Subscriptions(channels) => {
                 for key in self
                     .connections
@@ -89,7 +89,7 @@ impl<S: Socket> Shard<S> {
                     });
                 }
             }
-            // Closes the user's connections whose tokens are revoked.
+            // Close the user's connections whose tokens are revoked.
             DeliveryBody::Revoked(revoked) => {
                 for key in self
                     .connections
@@ -100,7 +100,7 @@ impl<S: Socket> Shard<S> {
                     });
                 }
             }
-            // The cores wait for the answer to an order, even if the connections have just gone.
+            // The state machines expect a response to a control command, even if the connections have just closed.
             DeliveryBody::Control { remote_id: request_id, selection, action } => {
                 self.execute_control_command(channel, *request_id, selection, action)
             }
@@ -118,9 +118,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Delivers the first publication of a new epoch. Each client learns the epoch in the way that its SDK
-    /// understands. Clients that must subscribe again to learn it get nothing until then. Returns how many subscribers
-    /// there are, of all kinds.
+    /// Delivers the first publication of a new epoch. Each client learns the epoch in the way that its SDK supports.
+    /// Clients that must resubscribe to learn it get nothing until then. Returns the total number of subscribers.
     fn deliver_new_epoch(
         &mut self,
         channel: &Channel,
@@ -129,8 +128,8 @@ impl<S: Socket> Shard<S> {
     ) -> usize {
         let without_epoch = publication_push(channel, message, position, false);
         let with_epoch = publication_push(channel, message, position, true);
-        // Not the offset that the clients have: if their line has parted, it may stand for publications that
-        // they lack.
+        // Don't reuse the clients' current offset: if their branch has diverged, it may cover publications that they
+        // missed.
         let before = position
             .map(|position| Position { offset: position.offset.saturating_sub(1), ..position });
         let subscribe = position_push(channel, before);
@@ -140,7 +139,7 @@ impl<S: Socket> Shard<S> {
         let mark = self.subscriptions.drop_policy(channel, &self.rules);
         let subscribers = self.fan_out(channel, position, |it| match it.kind {
             SubscriptionKind::Plain | SubscriptionKind::ServerSide => Some((&without_epoch, mark)),
-            // Without the epoch, the client would count the next publications to the old one.
+            // Without the epoch, the client would attribute later publications to the old one.
             SubscriptionKind::EpochAware => Some((&with_epoch, DropPolicy::KEEP)),
             SubscriptionKind::Resubscribing => None,
         });
@@ -148,7 +147,8 @@ impl<S: Socket> Shard<S> {
         subscribers
     }
 
-    /// Carries out an order of the server API at the user's connections, and tells the cores which of them it concerned.
+    /// Executes a control command on the user's connections, and reports the affected connections to the state
+    /// machines.
     fn execute_control_command(
         &mut self,
         inbox: &Channel,
@@ -186,7 +186,7 @@ impl<S: Socket> Shard<S> {
         self.requests.notify(inbox.clone(), ChannelOptions::default(), request_kind);
     }
 
-    /// Ends the subscriptions of these kinds, so that their clients subscribe again.
+    /// Invalidates the subscriptions of the matching kinds, so that their clients resubscribe.
     fn invalidate_subscriptions(
         &mut self,
         channel: &Channel,
@@ -202,9 +202,9 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Hands each subscriber the push that is for it, in the frame for its wire. The shard writes them at the end
-    /// of the batch, or in turns if there are very many. `position`: where the subscribers are then, if that is another
-    /// place than before. Returns how many subscribers there are, of all kinds.
+    /// Queues the selected push for each subscriber, framed for its transport. The shard writes the frames at the end
+    /// of the batch, or in time slices for a large channel. `position` is the subscribers' new position, if it changes.
+    /// Returns the total number of subscribers.
     pub(super) fn fan_out<'p>(
         &mut self,
         channel: &Channel,
@@ -254,7 +254,7 @@ impl<S: Socket> Shard<S> {
             self.stats.dropped_replaced.add(replaced as u64);
         }
         for (key, frame, mark) in full {
-            // One batch can bring more than may wait for a client, even for one that reads fast.
+            // One batch can exceed the backlog limit, even for a fast client.
             while self.write(key) == WriteOutcome::Partial {}
             self.push(key, frame, mark);
             if let Some(connection) = self.connections.get_open(key) {
@@ -265,8 +265,8 @@ impl<S: Socket> Shard<S> {
     }
 }
 
-/// Notes how far an `EventSource` comes with what waits for it. Only for a push that is in its backlog: the client may be
-/// told its place at any time, and would never get what comes behind that.
+/// Advances the position of an `EventSource` client. Call this only after the push is in its backlog: the position may
+/// be sent at any time, and the client would never recover a push that was queued after it.
 fn advance_position<S>(
     connection: &mut Connection<S>,
     channel: &Channel,
@@ -296,7 +296,7 @@ pub(super) fn publication_push<'a>(
     )
 }
 
-/// Tells a client its position in a server-side subscription.
+/// Builds the push that sends a client its position in a server-side subscription.
 fn position_push(channel: &Channel, position: Option<Position>) -> OutgoingPush<'_> {
     let result = SubscribeResult { position, ..SubscribeResult::default() };
     OutgoingPush::new(Push::Subscribe { channel: channel.as_str(), result }, 0)

@@ -1,5 +1,5 @@
-//! Chooses the connections that must leave this node: all of them while it drains, or some that are to move to another
-//! node.
+//! Selects the connections to close so that they move to other nodes: all of them during a drain, or some for
+//! rebalancing.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,27 +10,27 @@ use crate::gateway::connection::{ConnectionKey, DrainDeadlines};
 use crate::gateway::rebalance::Rebalancer;
 use crate::gateway::timer_wheel::{TICK, TICKS_PER_SECOND, ticks};
 
-/// How long a connection that must leave may still begin requests while others are open. Most have none open
-/// within milliseconds; this is for clients that always have some.
+/// How long a draining connection may still start requests while others are pending. Most connections become idle
+/// within milliseconds; this limit is for clients that never do.
 const DRAIN_BUSY_TICKS: u64 = TICKS_PER_SECOND;
-/// How long a connection that must leave may stay at most. By then the cores have answered everything that it
-/// began, even if only that they don't know. This is well below the 30 s of `drain_timeout`.
+/// The maximum time that a draining connection stays open. By then the state machines have replied to all its requests,
+/// if only with an unknown outcome. This is well below the 30 s of `drain_timeout`.
 const DRAIN_TIMEOUT_TICKS: u64 = 6 * TICKS_PER_SECOND;
 const _: () = assert!(
     (DRAIN_TIMEOUT_TICKS - DRAIN_BUSY_TICKS - 1) * (TICK.as_millis() as u64) > OPERATION_TIMEOUT_MS
         && QUERY_TIMEOUT_MS <= OPERATION_TIMEOUT_MS,
-    "requests have their answers before connections are closed over them"
+    "requests must get their replies before a draining connection is closed"
 );
-/// Clients that sent a command in so many ticks aren't moved: the next one may be on its way.
+/// A client that sent a command within this many ticks isn't migrated, because its next command may be in flight.
 const IDLE_TICKS: u64 = TICKS_PER_SECOND;
 
-/// See the module.
+/// The progress of draining and of connection migration in one shard.
 #[derive(Debug)]
 pub(super) struct Drainer {
-    /// While draining: how many connections begin to leave each tick.
+    /// During a drain: how many connections start draining per tick.
     drain_per_tick: Option<usize>,
     migrations: Arc<Rebalancer>,
-    /// The place of the connection that was moved last.
+    /// The slab index of the connection that was migrated last.
     last_migrated: usize,
 }
 
@@ -39,13 +39,13 @@ impl Drainer {
         Self { drain_per_tick: None, migrations, last_migrated: 0 }
     }
 
-    /// Begins to drain so many connections, evenly over the time given.
+    /// Starts draining this many connections, spread evenly over `duration`.
     pub(super) fn start_drain(&mut self, connections: usize, duration: Duration) {
         let ticks = usize::try_from(ticks(duration)).unwrap_or(usize::MAX).max(1);
         self.drain_per_tick = Some(connections.div_ceil(ticks).max(1));
     }
 
-    /// The connections that leave in this tick because the node drains.
+    /// The connections to close in this tick because the node is draining.
     pub(super) fn next_to_drain<S>(
         &self,
         connections: &mut Connections<S>,
@@ -71,7 +71,7 @@ impl Drainer {
         to_close.collect()
     }
 
-    /// The connections that move to other nodes in this tick: some once a second, if the node wants that.
+    /// The connections to migrate in this tick. If the node requests migrations, some are selected once per second.
     pub(super) fn next_to_migrate<S>(
         &mut self,
         connections: &Connections<S>,
@@ -84,7 +84,7 @@ impl Drainer {
         if count == 0 {
             return Vec::new();
         }
-        // Goes round, so that no client is moved again before the others had their turn.
+        // Round-robin, so that no client is migrated twice before the others have been.
         let idle = connections.keys(|it| it.is_inactive_since(now.saturating_sub(IDLE_TICKS)));
         let (wrapped, mut selected): (Vec<_>, Vec<_>) =
             idle.into_iter().partition(|key| key.index <= self.last_migrated);

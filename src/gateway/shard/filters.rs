@@ -1,5 +1,5 @@
-//! Subscribers that don't take each publication as it is: some want only those with certain tags, others keep
-//! the last payload and want only what changed.
+//! Filtered subscribers, which don't receive every publication unchanged: they use either a tags filter or delta
+//! compression.
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use crate::protocol::channel::Channel;
 use crate::protocol::message::Message;
 
-/// Names a choosy subscriber of a shard.
+/// Identifies a filtered subscriber within a shard.
 pub(super) type FilterId = NonZeroU32;
 
-/// See the module.
+/// The filter and delta state of a shard's subscribers.
 #[derive(Debug)]
 pub(super) struct FilteredSubscribers {
     subscribers: Slab<FilteredSubscriber>,
-    /// The last publication of each channel that has subscribers who keep it.
+    /// The last publication of each channel that has delta subscribers.
     delta_bases: HashMap<Channel, DeltaBase>,
-    /// Counts the publications that were kept, over all channels.
+    /// The sequence number of the latest delta base, across all channels.
     last_number: u64,
     memory: MemoryBudget,
-    /// The bytes of the publications that are kept.
+    /// Accounts for the memory of the delta bases.
     memory_tracker: MemoryTracker,
 }
 
 #[derive(Debug)]
 struct FilteredSubscriber {
     filter: Option<Arc<TrackedFilter>>,
-    /// The number of the publication that the client keeps; 0 = none.
+    /// The sequence number of the client's delta base; 0 = none.
     base_number: u64,
 }
 
@@ -74,7 +74,7 @@ impl FilteredSubscribers {
         number.expect("a shard has fewer subscriptions than 2^32")
     }
 
-    /// Forgets a subscriber of the channel, if it was a choosy one.
+    /// Removes a subscriber of the channel, if it is a filtered one.
     pub(super) fn remove(
         &mut self,
         channel: &Channel,
@@ -93,8 +93,8 @@ impl FilteredSubscribers {
         }
     }
 
-    /// The frame of a push for a choosy subscriber, and whether it may be dropped; `None` if the subscriber
-    /// doesn't want the publication.
+    /// The frame of a push for a filtered subscriber, and whether it may be dropped; `None` if the filter rejects the
+    /// publication.
     pub(super) fn frame<'p>(
         &mut self,
         filter_id: FilterId,
@@ -110,15 +110,15 @@ impl FilteredSubscribers {
         let base = self.delta_bases.get(channel);
         let client_base = base.filter(|base| base.number == subscriber.base_number);
         subscriber.base_number = self.last_number + 1;
-        // The next one may tell only what has changed since this one, so this one can't be left out, even if
-        // the channel has come to allow that since the client subscribed.
+        // The next publication may be a delta against this one. So this one must not be dropped, even if the channel
+        // was reconfigured to allow drops after the client subscribed.
         Some((
             push.delta_frame(client_base.and_then(|base| base.message.as_ref()), wire),
             DropPolicy::KEEP,
         ))
     }
 
-    /// Notes that a publication has been handed to all subscribers.
+    /// Makes a publication the channel's delta base, after it was queued for all subscribers.
     pub(super) fn update_delta_base(&mut self, channel: &Channel, message: &Arc<Message>) {
         if self.delta_bases.is_empty() {
             return;
@@ -127,7 +127,7 @@ impl FilteredSubscribers {
             self.last_number += 1;
             base.number = self.last_number;
             self.memory_tracker.sub(base.bytes());
-            // Without it, the subscribers get the next publication as it is.
+            // Without a base, the subscribers get the next publication in full.
             base.message =
                 self.memory.has_client_capacity(message.size_bytes()).then(|| message.clone());
             self.memory_tracker.add(base.bytes());

@@ -1,4 +1,4 @@
-//! Commands that reach a connection by post, because its client receives by a feed.
+//! Routes forwarded commands to their connection. HTTP streaming clients send their commands in separate requests.
 use std::collections::HashMap;
 
 use rand::random;
@@ -13,12 +13,12 @@ use crate::gateway::streaming::BODY_BYTES_MAX;
 use crate::protocol::codes::DisconnectCode;
 use crate::protocol::ids::{ClientId, Incarnation, NodeName};
 
-/// The connections that get post.
+/// The connections that accept forwarded commands.
 #[derive(Debug)]
 pub(super) struct ForwardingTable {
     shard: ShardId,
     incarnation: Incarnation,
-    /// Each with its secret.
+    /// The connection key and the session secret of each client.
     pub(super) keys: HashMap<ClientId, (ConnectionKey, ClientId)>,
 }
 
@@ -27,20 +27,20 @@ impl ForwardingTable {
         Self { shard, incarnation, keys: HashMap::new() }
     }
 
-    /// Gives a connection an address for post. `name` is that of this node.
+    /// Registers a connection and returns its forwarding address. `name` is this node's name.
     pub(super) fn add(
         &mut self,
         key: ConnectionKey,
         client: ClientId,
         name: &NodeName,
     ) -> EmulationAddress {
-        // The last bits name the shard, so that the gateway needn't ask all of them.
+        // The low bits identify the shard, so that the gateway doesn't have to query every shard.
         let session = ClientId(random::<u128>() << 16 | u128::from(self.shard.0));
         self.keys.insert(client, (key, session));
         EmulationAddress::new((name, self.incarnation), client, session)
     }
 
-    /// The connection to which a letter goes.
+    /// The target connection of forwarded commands, if their secret matches.
     fn lookup(&self, forwarded: &ForwardedCommands) -> Option<ConnectionKey> {
         let (key, session) = self.keys.get(&forwarded.client)?;
         (*session == forwarded.session).then_some(*key)
@@ -48,7 +48,8 @@ impl ForwardingTable {
 }
 
 impl<S: Socket> Shard<S> {
-    /// Hands commands to their connection. One that is about to leave takes none, as over a socket.
+    /// Passes forwarded commands to their connection. A draining connection accepts none, as with commands from a
+    /// socket.
     pub(super) fn handle_forwarded(&mut self, forwarded: &ForwardedCommands, ack: AckCallback) {
         let now = self.wheel.now();
         let connection =

@@ -1,4 +1,4 @@
-//! Calls backends on behalf of sessions, and brings their answers back. The shard never waits for one.
+//! Calls backends on behalf of sessions, and passes the responses back. The shard never blocks on a call.
 use crate::gateway::connection::ConnectionKey;
 use crate::gateway::session::{BackendCall, CallSubject};
 use crate::gateway::socket::Socket;
@@ -8,7 +8,7 @@ use crate::tasks;
 use super::Shard;
 
 impl<S: Socket> Shard<S> {
-    /// Sends a call. A task of this shard waits for the answer.
+    /// Sends a call, and spawns a local task that waits for the response.
     pub(super) fn call_backend(&mut self, key: ConnectionKey, backend_call: BackendCall) {
         let BackendCall { backend, call, subject } = backend_call;
         let command = match &subject {
@@ -17,7 +17,7 @@ impl<S: Socket> Shard<S> {
         };
         let (response, weak_self) = (backend.send(call), self.weak_self.clone());
         let task = tasks::local::spawn_isolated(async move {
-            // An error means that the node ends.
+            // An error means that the node is shutting down.
             if let (Ok(response), Some(shard)) = (response.await, weak_self.upgrade()) {
                 shard.borrow_mut().handle_hook_response(key, subject, response);
             }
@@ -42,7 +42,8 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    /// Carries out a command that has its answer, and those behind it if nothing else waits.
+    /// Replays a command with its hook response. Then executes the commands queued behind it, if no other command is
+    /// pending.
     fn replay_command(&mut self, key: ConnectionKey, number: u32, response: HookResult) {
         let Some(connection) = self.connections.get_open(key) else { return };
         let Some(command) = connection.session.hooks.resume(number, response) else {

@@ -1,40 +1,40 @@
-//! Subscribers of large channels, to which the shard writes a few at a time. They are sorted by the size of
-//! the channel, so that a channel waits for others of about its size and not for a far larger one.
+//! A fair write queue for the subscribers of large channels, which the shard writes to in time slices. Channels are
+//! grouped in size classes, so that a channel waits for others of similar size and not for a far larger one.
 use std::collections::VecDeque;
 
 use crate::gateway::connection::ConnectionKey;
 
-/// Subscribers that the shard writes to before others have their turn: some 0.2 ms. A channel with more
-/// subscribers on a shard is large.
+/// The number of subscribers that the shard writes to before it yields: about 0.2 ms. A channel with more subscribers
+/// on one shard is large.
 pub(super) const WRITES_PER_SLICE: usize = 16;
-/// The number of sizes. Each is twice the one before it, and the last has no limit. A connection has a bit
-/// for each.
+/// The number of size classes. Each is twice as large as the previous one, and the last is unbounded. A connection has
+/// one flag bit for each.
 pub(super) const SIZE_CLASSES: usize = u16::BITS as usize;
 
-/// See the module.
+/// One FIFO queue of connections for each size class.
 #[derive(Debug, Default)]
 pub(super) struct LargeChannelQueue {
     by_class: [VecDeque<ConnectionKey>; SIZE_CLASSES],
-    /// How many connections were ever listed under each size.
+    /// The total number of connections ever queued in each class.
     enqueued: [u64; SIZE_CLASSES],
-    /// The sizes for which connections wait, a bit each.
+    /// A bitmask of the classes that have queued connections.
     non_empty_classes: u16,
-    /// The size that has its turn, and how many more connections the shard writes to in this turn.
+    /// The class of the current time slice, and the number of writes left in it.
     current_class: u32,
     writes_left: usize,
-    /// The size that last had one of the turns that aren't for the smallest.
+    /// The class that last got a round-robin slice.
     round_robin_class: u32,
     serves_smallest: bool,
 }
 
-/// The size of a channel with so many subscribers on this shard; `None` if it isn't large.
+/// The size class of a channel with this many subscribers on this shard; `None` if the channel isn't large.
 pub(super) fn size_class_of(subscribers: usize) -> Option<usize> {
     let size_class = (subscribers / (WRITES_PER_SLICE + 1)).checked_ilog2()? as usize;
     Some(size_class.min(SIZE_CLASSES - 1))
 }
 
 impl LargeChannelQueue {
-    /// Lists a connection under a size, unless its bits say that it is there.
+    /// Queues a connection in a size class, unless its flags show that it is already queued there.
     pub(super) fn push(&mut self, size_class: usize, key: ConnectionKey, flags: &mut u16) {
         if *flags & (1 << size_class) == 0 {
             *flags |= 1 << size_class;
@@ -44,7 +44,7 @@ impl LargeChannelQueue {
         }
     }
 
-    /// The next connection to write to, and the size under which it was listed.
+    /// The next connection to write to, and its size class.
     pub(super) fn pop(&mut self) -> Option<(ConnectionKey, usize)> {
         if self.writes_left == 0 || self.non_empty_classes & (1 << self.current_class) == 0 {
             self.next_slice();
@@ -59,8 +59,8 @@ impl LargeChannelQueue {
         Some((key, size_class))
     }
 
-    /// Chooses the next size. Every other turn is for the smallest that waits. The others share the rest, so
-    /// that none waits for ever.
+    /// Selects the next size class. Every other slice goes to the smallest non-empty class. The other classes share the
+    /// remaining slices round-robin, so that none starves.
     fn next_slice(&mut self) {
         self.writes_left = WRITES_PER_SLICE;
         self.serves_smallest = !self.serves_smallest;
@@ -75,12 +75,12 @@ impl LargeChannelQueue {
         }
     }
 
-    /// How many connections were ever listed under a size.
+    /// The total number of connections ever queued in a size class.
     pub(super) fn enqueued(&self, size_class: usize) -> u64 {
         self.enqueued[size_class]
     }
 
-    /// How many of them had their turn. Each size keeps its order.
+    /// The total number of connections ever popped from a size class. Each class is FIFO.
     pub(super) fn written(&self, size_class: usize) -> u64 {
         self.enqueued[size_class] - self.by_class[size_class].len() as u64
     }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     fn push(queue: &mut LargeChannelQueue, subscribers: usize, first: usize, flags: &mut [u16]) {
-        let size_class = size_class_of(subscribers).expect("a large one");
+        let size_class = size_class_of(subscribers).expect("a large channel");
         for (n, flags) in flags.iter_mut().enumerate() {
             queue.push(size_class, ConnectionKey { index: first + n, generation: 0 }, flags);
         }
@@ -107,14 +107,17 @@ mod tests {
         push(&mut queue, 1_000, 0, &mut [0; 1_000]);
         let (mut large, mut small) = (0, 0);
         for _ in 0..50 {
-            // The small channel gets as much as can be written meanwhile.
+            // Refill the small channel as fast as the shard can write.
             push(&mut queue, 20, 5_000, &mut [0; 20]);
             for _ in 0..20 {
-                let (key, _) = queue.pop().expect("both wait still");
+                let (key, _) = queue.pop().expect("both channels are still queued");
                 *if key.index < 1_000 { &mut large } else { &mut small } += 1;
             }
         }
-        assert!(small >= 480 && large >= 480, "{small} of the small one, {large} of the large one");
+        assert!(
+            small >= 480 && large >= 480,
+            "writes: {small} small channel, {large} large channel"
+        );
     }
 
     #[test]
@@ -127,7 +130,7 @@ mod tests {
         for _ in 0..20 {
             push(&mut queue, 20, 5_000, &mut [0; 2 * WRITES_PER_SLICE]);
             for _ in 0..4 * WRITES_PER_SLICE {
-                let (key, _) = queue.pop().expect("all wait still");
+                let (key, _) = queue.pop().expect("all channels are still queued");
                 writes[key.index / 1_000] += 1;
             }
         }

@@ -1,46 +1,45 @@
-//! Publications on their way from the cores to the sockets of this shard's clients: measures how long each has taken
-//! since its publisher sent it, at any node. The message has the time at which a gateway took it, so nodes whose
-//! clocks differ show that difference, too.
+//! Measures delivery latency: the time from publishing on any node to the write to this shard's sockets. The start time
+//! comes from the gateway that received the message, so the result includes clock skew between nodes.
 use std::collections::VecDeque;
 
 use super::large_channels::{LargeChannelQueue, SIZE_CLASSES};
 use crate::histogram::DurationHistogram;
 use crate::traces::OpenSpan;
 
-/// Most publications to the large channels of one size that are measured at the same time. Each also waits in the
-/// backlogs of its subscribers, which have a limit in bytes.
+/// Maximum number of samples in flight for each size class of large channels. Each sampled publication is also in its
+/// subscribers' backlogs, which are bounded in bytes.
 const SAMPLES_MAX: usize = 1_024;
 
-/// One publication in so many is measured: to ask the clock for each would make all of them dearer.
+/// One in this many publications is sampled, because reading the clock for each would be too expensive.
 const SAMPLE_INTERVAL: u32 = 8;
 
-/// A publication that was handed to its subscribers.
+/// A publication that was queued for its subscribers.
 #[derive(Debug)]
 pub(super) struct LatencySample {
-    /// When a gateway or the API took it, in milliseconds of the Unix epoch.
+    /// When a gateway or the API received it, in milliseconds since the Unix epoch.
     pub(super) received_ms: u64,
-    /// Set if it is followed.
+    /// Set if the publication is traced.
     pub(super) span: Option<Box<OpenSpan>>,
 }
 
-/// See the module.
+/// Tracks sampled publications until they are written to all subscribers.
 #[derive(Debug, Default)]
 pub(super) struct LatencyTracker {
-    /// Publications whose subscribers are written to at the end of the batch.
+    /// Samples that finish when the current batch is written.
     batch: Vec<LatencySample>,
-    /// Those of large channels, by their sizes. The shard has written to all subscribers when it has written to so many
-    /// connections of that size.
+    /// Samples of large channels, by size class. A sample finishes when the write count of its class reaches the stored
+    /// number.
     large_channels: [VecDeque<(u64, LatencySample)>; SIZE_CLASSES],
-    /// The sizes of which there are any, a bit each.
+    /// A bitmask of the size classes that have samples.
     non_empty_classes: u16,
-    /// Counts publications.
+    /// Counts publications, for sampling.
     publications: u32,
-    /// The durations since this was last emptied.
+    /// The latencies measured since the last collection.
     pub(super) latencies: DurationHistogram,
 }
 
 impl LatencyTracker {
-    /// Notes a publication that was handed to its subscribers. `size_class` is that of its channel, if it is large.
+    /// Tracks a publication that was queued for its subscribers. `size_class` is set if its channel is large.
     pub(super) fn track(
         &mut self,
         sample: LatencySample,
@@ -62,7 +61,7 @@ impl LatencyTracker {
         }
     }
 
-    /// The shard has written to all connections that don't belong to crowds. `now` is in microseconds.
+    /// Finishes the samples of channels that aren't large, after the batch is written. `now` is in microseconds.
     pub(super) fn batch_written(&mut self, now: impl FnOnce() -> u64) {
         if !self.batch.is_empty() {
             let now = now();
@@ -70,7 +69,7 @@ impl LatencyTracker {
         }
     }
 
-    /// The shard has written to some connections of the crowds.
+    /// Finishes the samples of large channels whose subscribers have all been written to.
     pub(super) fn large_channels_written(
         &mut self,
         large_channels: &LargeChannelQueue,
@@ -94,7 +93,7 @@ impl LatencyTracker {
 }
 
 impl LatencySample {
-    /// All subscribers were written to. Returns the microseconds that it took; 0 if the publisher's clock is ahead.
+    /// Ends the span and returns the latency in microseconds; 0 if the publisher's clock is ahead.
     fn finish(self, now: u64) -> u64 {
         self.span.into_iter().for_each(|span| span.end(false));
         now.saturating_sub(self.received_ms.saturating_mul(1_000))
@@ -121,7 +120,7 @@ mod tests {
         tracker.publications = 0;
         tracker.track(LatencySample { received_ms: 1_001, span: None }, None, &large_channels);
         tracker.batch_written(|| 1_003_000);
-        assert_eq!(tracker.latencies.sum_us(), 2_000, "the one to a few");
+        assert_eq!(tracker.latencies.sum_us(), 2_000, "the publication to the small channel");
         for written in 1..=20 {
             assert!(large_channels.pop().is_some());
             tracker.large_channels_written(&large_channels, || 1_007_000);

@@ -1,7 +1,7 @@
-//! The users in channels, for subscribers that are told of users and not of connections. A shard has a list for each
-//! channel with such subscribers. A list begins with the presence that the owner of the channel knows, and follows the
-//! clients that join and leave. If the owner dies, nobody tells of the clients that were on its node. So the shard compares
-//! the owner's count with its own from time to time, and less often the whole list.
+//! Member lists, for subscribers that see presence per user rather than per connection. A shard keeps one list for each
+//! channel with such subscribers. A list starts from the owner's presence and is updated by join and leave events. If
+//! the owner dies, no leave events are sent for the clients on its node. So the shard periodically compares its count
+//! with the owner's, and less often the full list.
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -22,47 +22,48 @@ mod list;
 pub(super) use list::MemberChange;
 use list::MemberList;
 
-/// The pause between two looks at the owner's count.
+/// The interval between checks of the owner's count.
 const COUNT_CHECK_TICKS: u64 = 5 * TICKS_PER_SECOND;
-/// The pause before the second look, if the counts differ. By then, a new owner has heard of the clients of all nodes.
+/// The delay before a second check if the counts differ. By then, a new owner knows the clients of all nodes.
 const RECHECK_TICKS: u64 = 2 * TICKS_PER_SECOND;
-/// The pause between two looks at the whole list. The counts agree if as many clients came unseen as have left so.
+/// The interval between syncs of the full list. The counts alone would match if equally many joins and leaves were
+/// missed.
 const FULL_SYNC_TICKS: u64 = 60 * TICKS_PER_SECOND;
 
-/// A client whose subscription has begun, and that waits for the list.
+/// A subscribed client that is waiting for the member list.
 #[derive(Debug)]
 pub(super) struct PendingMember {
     pub(super) key: ConnectionKey,
     pub(super) subscription: NewSubscription,
-    /// Its messages that come behind the list. Empty unless it wants the last event.
+    /// Messages to send after the list. Empty unless the client requested the last event.
     pub(super) trailing: Vec<u8>,
 }
 
-/// The clients that wait for the list of one channel.
+/// The clients that are waiting for the member list of one channel.
 #[derive(Debug, Default)]
 pub(super) struct PendingMembers {
     pub(super) waiting: Vec<PendingMember>,
-    /// The last event since the first of them came.
+    /// The latest event since the first of them subscribed.
     pub(super) last_event: Option<Arc<Message>>,
 }
 
-/// A list that is the same as the owner's now.
+/// A list that was just synced with the owner's.
 #[derive(Debug)]
 pub(super) struct SyncedList {
     pub(super) channel: Channel,
-    /// The users who came or left without a word.
+    /// The users who joined or left without an event.
     pub(super) missed: Vec<MemberChange>,
 }
 
-/// See the module.
+/// The member lists of one shard, by channel.
 #[derive(Debug)]
 pub(super) struct MemberLists {
     channels: HashMap<Channel, WatchedChannel>,
-    /// The questions that the cores haven't answered.
+    /// The channel of each pending presence query, by request number.
     pub(super) pending_queries: HashMap<u64, Channel>,
-    /// The channels whose whole lists must be asked for.
+    /// The channels whose full lists must be requested.
     needs_sync: Vec<Channel>,
-    /// How many newcomers wait in all channels.
+    /// The number of pending members in all channels.
     waiting: usize,
     memory_tracker: MemoryTracker,
 }
@@ -71,20 +72,20 @@ pub(super) struct MemberLists {
 struct WatchedChannel {
     list: MemberList,
     pending_members: PendingMembers,
-    /// The places of the connections that are told.
+    /// The slab indexes of the connections to notify.
     subscribers: HashSet<usize>,
-    /// Whether the owner's last count was another one.
+    /// Whether the owner's count differed at the last check.
     had_mismatch: bool,
-    /// The tick of the next look at the owner's count.
+    /// The tick of the next check of the owner's count.
     next_count_check: u64,
-    /// The tick of the next look at its whole list.
+    /// The tick of the next sync of the full list.
     next_full_sync: u64,
 }
 
 impl WatchedChannel {
-    /// Takes the owner's count. Returns whether the whole list must be compared.
+    /// Compares the owner's count with the local one. Returns whether the full list must be synced.
     fn check_count(&mut self, clients: u64, now: u64) -> bool {
-        // The owner shows no more than so many.
+        // The owner returns at most this many presence entries.
         if clients > PRESENCE_CLIENTS_MAX as u64 {
             return false;
         }
@@ -110,7 +111,7 @@ impl MemberLists {
         }
     }
 
-    /// Lets a client wait for the list of its channel. Returns whether that is there already.
+    /// Adds a client that waits for its channel's list. Returns whether the list is already loaded.
     pub(super) fn add_pending(&mut self, pending_member: PendingMember, now: u64) -> bool {
         let channel = pending_member.subscription.channel.clone();
         let new = || WatchedChannel {
@@ -126,7 +127,7 @@ impl MemberLists {
         watched.list.is_loaded
     }
 
-    /// Takes out the clients that wait for a list. From now on they are subscribers.
+    /// Turns the pending members of a channel into subscribers, and returns them.
     pub(super) fn activate_pending(&mut self, channel: &Channel) -> PendingMembers {
         let Some(watched) = self.channels.get_mut(channel) else {
             return PendingMembers::default();
@@ -144,7 +145,7 @@ impl MemberLists {
         self.channels.get(channel).into_iter().flat_map(|watched| watched.list.users())
     }
 
-    /// Notes that a client of the channel came or left; see [`MemberList::record_change`].
+    /// Applies a join or a leave in the channel; see [`MemberList::record_change`].
     pub(super) fn apply_change(
         &mut self,
         channel: &Channel,
@@ -154,7 +155,8 @@ impl MemberLists {
         self.update_list(channel, |list| list.record_change(info, is_join)).unwrap_or(false)
     }
 
-    /// Notes an event that newcomers would miss. They are promised only the last that is `kept`.
+    /// Records an event that pending members would miss. They are guaranteed only the last event that is stored in the
+    /// history.
     pub(super) fn record_event(
         &mut self,
         channel: &Channel,
@@ -171,7 +173,7 @@ impl MemberLists {
             .for_each(|watched| watched.pending_members.last_event = Some(message.clone()));
     }
 
-    /// Notes that a connection has no subscription any more. The last one takes the list with it.
+    /// Removes a connection's subscription. The list is dropped with its last subscriber.
     pub(super) fn unsubscribe(&mut self, index: usize, channel: &Channel) {
         let Some(watched) = self.channels.get_mut(channel) else { return };
         watched.subscribers.remove(&index);
@@ -183,7 +185,7 @@ impl MemberLists {
         }
     }
 
-    /// Takes the answer to a question about members.
+    /// Handles the reply to a presence query.
     pub(super) fn handle_reply(
         &mut self,
         request_number: u64,
@@ -202,14 +204,14 @@ impl MemberLists {
             Some(Response::PresenceStats { clients, .. }) if watched.list.is_loaded => {
                 self.needs_sync.extend(watched.check_count(*clients, now).then_some(channel));
             }
-            // Without an answer, the next check asks again.
+            // The query failed. The next check retries it.
             _ if is_for_list => drop(self.update_list(&channel, MemberList::finish_query)),
             _ => {}
         }
         None
     }
 
-    /// Asks the owners for the whole lists that are wanted.
+    /// Requests the full lists that need a sync from their owners.
     pub(super) fn request_lists(&mut self, requests: &mut StateMachineClient, rules: &Rules) {
         for channel in self.needs_sync.drain(..) {
             let list = self.channels.get_mut(&channel).map(|watched| &mut watched.list);
@@ -220,7 +222,7 @@ impl MemberLists {
         }
     }
 
-    /// Compares lists with what the owners of their channels know. Called once a second.
+    /// Reconciles the lists with the owners of their channels. Called once per second.
     pub(super) fn reconcile(&mut self, now: u64, requests: &mut StateMachineClient, rules: &Rules) {
         for (channel, watched) in &mut self.channels {
             if !watched.list.is_loaded {
@@ -235,7 +237,7 @@ impl MemberLists {
         self.request_lists(requests, rules);
     }
 
-    /// Changes a list, and counts the memory that it takes then.
+    /// Updates a list and its memory accounting.
     fn update_list<R>(
         &mut self,
         channel: &Channel,

@@ -1,4 +1,4 @@
-//! A push on its way to many clients.
+//! Encodes a push lazily, once for all clients that need the same frame.
 use std::cell::OnceCell;
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use crate::protocol::client::{Content, Format, PublicationFields, Push, compute_
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::Message;
 
-/// Bytes that most pushes have beside channel and data.
+/// The typical size of a push without its channel name and data.
 const FIELDS_BYTES: usize = 256;
-/// The place of the changes among the frames that shards share. Before it, each kind of content has a place for
-/// each wire.
+/// The index of the delta in the frame cache that shards share. The entries before it hold one frame for each kind of
+/// content and each transport.
 const DELTA_INDEX: usize = 3 * WireFormat::COUNT;
-/// The place of the frame for clients that speak another protocol.
+/// The index of the frame for clients that use another protocol.
 const TRANSLATED_INDEX: usize = DELTA_INDEX + 1;
 const _: () = assert!(TRANSLATED_INDEX < FrameCache::CAPACITY);
 
-/// A push that is encoded and framed when the first client needs it, and once for all that need the same, on
-/// whichever shard they are.
+/// A push that is encoded and framed when the first client needs it. All clients that need the same frame share it,
+/// across shards.
 #[derive(Debug)]
 pub(super) struct OutgoingPush<'a> {
     push: Push<'a>,
-    /// Roughly how long a message will be.
+    /// The approximate size of the encoded message.
     size_hint: usize,
     shared: Option<&'a FrameCache>,
     plain: Encodings,
@@ -35,30 +35,30 @@ pub(super) struct OutgoingPush<'a> {
     translated: OnceCell<Translated>,
 }
 
-/// The same push for clients that speak another protocol.
+/// The push for clients that use another protocol.
 #[derive(Debug)]
 struct Translated {
-    /// Empty if they don't get it.
+    /// Empty if their protocol has no such push.
     frame: Bytes,
-    /// The connection that doesn't get it.
+    /// The connection to exclude.
     except: Option<ClientId>,
 }
 
-/// The same push for clients that keep the payload until the next one comes.
+/// The push for clients that use delta compression.
 #[derive(Debug, Default)]
 struct DeltaEncodings {
     full_frames: Encodings,
-    /// The changes since the last one; empty if they are no shorter than the payload.
+    /// The delta against the previous payload; empty if it is no smaller than the payload.
     delta: OnceCell<Bytes>,
     delta_frames: Encodings,
 }
 
-/// A push in every form that a client of this shard has needed.
+/// The encodings of a push that this shard's clients have needed so far.
 #[derive(Debug, Default)]
 struct Encodings {
-    /// JSON over WebSocket, which nearly all clients get. Other frames with JSON are made of it.
+    /// JSON over WebSocket, which nearly all clients use. The other JSON frames are derived from it.
     text: OnceCell<Bytes>,
-    /// Apart, because few pushes need any of it.
+    /// Boxed, because few pushes need other encodings.
     others: OnceCell<Box<OtherEncodings>>,
 }
 
@@ -66,13 +66,13 @@ struct Encodings {
 struct OtherEncodings {
     /// The message in Protobuf.
     binary: OnceCell<Vec<u8>>,
-    /// By wire.
+    /// One frame for each transport.
     frames: [OnceCell<Bytes>; WireFormat::COUNT],
 }
 
 impl Encodings {
-    /// `bytes`: roughly how long the message will be. `shared`: the frames of other shards, and the place there
-    /// of the first wire.
+    /// Returns the frame for a transport, and encodes it on first use. `shared` is the frame cache of all shards, and
+    /// `index` is the position of the first transport in it.
     fn frame(
         &self,
         push: &Push<'_>,
@@ -95,7 +95,7 @@ impl Encodings {
         }
         let OtherEncodings { binary, frames } = &**self.others.get_or_init(Box::default);
         let make = || match wire.format() {
-            // The usual frame has the message in it.
+            // Reuse the message inside the WebSocket text frame.
             Format::Json => wire.frame(payload(text())),
             Format::Protobuf => wire.frame(binary.get_or_init(|| message(Format::Protobuf))),
         };
@@ -103,7 +103,7 @@ impl Encodings {
     }
 }
 
-/// Takes bytes that other shards may need, too, or makes them.
+/// Gets bytes from the cache that shards share, or builds them.
 fn shared_or_make(
     shared: Option<&FrameCache>,
     index: usize,
@@ -116,7 +116,7 @@ fn shared_or_make(
 }
 
 impl<'a> OutgoingPush<'a> {
-    /// `payload`: the bytes of the payload and the channel's name.
+    /// `payload_len` is the combined size of the payload and the channel name.
     pub(super) fn new(push: Push<'a>, payload_len: usize) -> Self {
         let size_hint = payload_len + FIELDS_BYTES;
         Self {
@@ -129,8 +129,8 @@ impl<'a> OutgoingPush<'a> {
         }
     }
 
-    /// The same push, whose frames other shards need, too. Only for one push of a delivery: the others are rare,
-    /// such as that which tells a new epoch, and each shard makes its own.
+    /// Shares the frames of this push with other shards. Only one push per delivery may do so. The others, such as the
+    /// one that announces a new epoch, are rare, and each shard encodes its own.
     pub(super) fn shared(self, frames: Option<&'a FrameCache>) -> Self {
         Self { shared: frames, ..self }
     }
@@ -143,13 +143,13 @@ impl<'a> OutgoingPush<'a> {
         }
     }
 
-    /// The frame for clients with this wire.
+    /// The frame for clients that use this transport.
     pub(super) fn frame(&self, wire: WireFormat) -> &Bytes {
         self.plain.frame(&self.push, self.size_hint, wire, (self.shared, 0))
     }
 
-    /// The frame for a client that speaks another protocol; `None` if it doesn't get the push. The first such client has
-    /// it translated. The sessions of the others are read only if some connection doesn't get it.
+    /// The frame for a client that uses another protocol; `None` if it doesn't get the push. The first such client
+    /// triggers the translation. The sessions of the others are read only if a connection is excluded.
     pub(super) fn translated(&self, session: &Session) -> Option<&Bytes> {
         let Translated { frame, except } = match self.translated.get() {
             Some(translated) => translated,
@@ -164,7 +164,7 @@ impl<'a> OutgoingPush<'a> {
 
     fn translate(&self, dialect: &dyn Dialect) -> Translated {
         let make = || match &self.push {
-            // These clients know no positions.
+            // These protocols have no stream positions.
             Push::Subscribe { .. } => Bytes::new(),
             push => Some(dialect.encode_push(push))
                 .filter(|it| !it.is_empty())
@@ -174,8 +174,8 @@ impl<'a> OutgoingPush<'a> {
         Translated { frame: shared_or_make(self.shared, TRANSLATED_INDEX, make), except }
     }
 
-    /// The frame for clients that keep the payload, and have kept that of `last`. Of all clients that get this
-    /// push, those that have kept one have kept the same.
+    /// The frame for delta subscribers whose previous payload is `base`. All recipients of this push that have a base
+    /// have the same one.
     pub(super) fn delta_frame(&self, base: Option<&Arc<Message>>, wire: WireFormat) -> &Bytes {
         let Push::Publication { channel, publication } = self.push else { return self.frame(wire) };
         let cache = self.delta.get_or_init(Box::default);

@@ -1,4 +1,4 @@
-//! Lets newcomers into channels whose subscribers know who is there, and tells subscribers of users who come and leave.
+//! Activates subscriptions that wait for a channel's member list, and notifies subscribers when users join or leave.
 use super::Shard;
 use super::deliver::publication_push;
 use super::members::{MemberChange, PendingMember, PendingMembers, SyncedList};
@@ -13,7 +13,7 @@ use crate::protocol::channel::Channel;
 use crate::protocol::client::Push;
 
 impl<S: Socket> Shard<S> {
-    /// Takes the answer to a question about members.
+    /// Handles the reply to a presence query for a member list.
     pub(super) fn handle_member_reply(&mut self, request_number: u64, reply: &Reply) {
         let refreshed = self.members.handle_reply(request_number, reply, self.wheel.now());
         self.members.request_lists(&mut self.requests, &self.rules);
@@ -22,8 +22,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Lets the newcomers of a channel in. The others are told of `changes` and of the new users, and the newcomers get the
-    /// whole list.
+    /// Activates the pending members of a channel. Existing subscribers are notified of `changes` and of the new users.
+    /// The new subscribers get the full list.
     pub(super) fn activate_members(&mut self, channel: &Channel, mut changes: Vec<MemberChange>) {
         let PendingMembers { waiting, last_event } = self.members.activate_pending(channel);
         for pending_member in &waiting {

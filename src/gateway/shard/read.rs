@@ -14,16 +14,16 @@ use crate::gateway::wire::{WireFormat, connect_command};
 use crate::gateway::ws::{self, Flow, Incoming};
 use crate::linger;
 
-/// Reads of one connection before others have their turn.
+/// Maximum number of reads from one connection before its task yields.
 const READS_PER_SLICE: usize = 4;
 
-/// How a turn of reading ended.
+/// Why a time slice of reading ended.
 #[derive(PartialEq, Eq)]
 enum ReadOutcome {
     WouldBlock,
-    /// There may be more.
+    /// The time slice is used up, and more data may be available.
     Yield,
-    /// The client is gone, or must read its answers first.
+    /// The client has disconnected, or must read its replies first.
     Stop,
 }
 
@@ -66,7 +66,7 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    /// Reads what is there, as much as one turn allows. `broken`: the socket can't be read any more.
+    /// Reads the available data for one time slice. `broken` means that the socket is no longer readable.
     fn read(&mut self, key: ConnectionKey, broken: bool) -> ReadOutcome {
         if broken {
             self.remove(key);
@@ -121,8 +121,7 @@ impl<S: Socket> Shard<S> {
         if let Err(error) = result {
             connection.discard_input = true;
             self.queue.push(connection);
-            // The client's close frame can't be read any more, so the shard waits for the end of what it
-            // sends.
+            // The client's close frame can't be parsed after a framing error, so the shard waits for EOF.
             self.stats.closed_bad.add(1);
             self.rules.refusals.record(Cause::Framing, || error.to_string());
             self.close_with(key, error.code(), &error.to_string());
@@ -138,8 +137,8 @@ impl<S: Socket> Shard<S> {
         let now = self.wheel.now();
         let Some(connection) = self.connections.get_open(key).filter(|it| it.accepts_commands(now))
         else {
-            // The connection is closing or about to. Only the client's close frame matters now. Anything else
-            // crossed the close on its way, and the shard ignores it.
+            // The connection is closing or about to close. Only the client's close frame matters. Any other frame raced
+            // with the close, and the shard ignores it.
             return Flow::Continue;
         };
         match (incoming, connection.wire.uncompressed()) {
@@ -152,8 +151,8 @@ impl<S: Socket> Shard<S> {
             (Incoming::Text(text), WireFormat::UniText) => self.handle_one_way_message(key, text),
             (Incoming::Text(_) | Incoming::Binary(_), wire) => {
                 let reason = match wire {
-                    WireFormat::Binary => "a text message came; use Protobuf",
-                    _ => "a binary message came; use JSON",
+                    WireFormat::Binary => "unexpected text message; use Protobuf",
+                    _ => "unexpected binary message; use JSON",
                 };
                 self.refuse(key, DisconnectCode::InappropriateProtocol, Cause::Protocol, reason);
             }
@@ -163,7 +162,7 @@ impl<S: Socket> Shard<S> {
             }
             (Incoming::Pong, wire) => {
                 if connection.session.frame_pings || wire.is_unidirectional() {
-                    // Clients may send a pong without a ping, too.
+                    // Clients may also send unsolicited pongs.
                     connection.deadlines.pong = 0;
                 }
                 self.count_frame(key);
@@ -173,8 +172,8 @@ impl<S: Socket> Shard<S> {
         Flow::Continue
     }
 
-    /// Takes a message of a client that otherwise only receives. The first is its request to connect, unless
-    /// that came with the handshake. Others mean nothing.
+    /// Handles a message from a one-way client. The first message is its connect request, unless the handshake included
+    /// one. Other messages are ignored.
     fn handle_one_way_message(&mut self, key: ConnectionKey, text: &str) {
         let Some(connection) = self.connections.get_open(key) else { return };
         let session = &connection.session;
@@ -195,8 +194,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Carries out the commands of a frame, as many as may be now. Their replies leave in one frame. Returns the length
-    /// of those that needn't be kept.
+    /// Executes as many commands of a frame as the limits allow. Their replies are sent in one frame. Returns the
+    /// number of bytes consumed.
     pub(super) fn handle_frame(
         &mut self,
         key: ConnectionKey,
@@ -218,14 +217,14 @@ impl<S: Socket> Shard<S> {
     }
 }
 
-/// Begins a task that reads from a connection.
+/// Spawns the task that reads from a connection.
 pub(super) fn spawn_reader<S: Socket>(shard: &WeakShard<S>, connection: &mut Connection<S>) {
     let Some(shard) = shard.upgrade() else { return };
     let reader = read_loop(shard, connection.socket.clone(), connection.key);
     connection.reader = Some(tasks::local::spawn_isolated(reader).abort_handle());
 }
 
-/// Reads from a client until it is gone or must read its answers first.
+/// Reads from a client until it disconnects or must read its replies first.
 async fn read_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: ConnectionKey) {
     loop {
         let broken = socket.readable().await.is_err();
@@ -233,7 +232,7 @@ async fn read_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: Connect
         let outcome = shard.borrow_mut().read(key, broken);
         match outcome {
             ReadOutcome::WouldBlock => {}
-            // Waiting for the socket would end at once, and give the others no turn.
+            // The socket is still readable, so awaiting it wouldn't yield to other tasks.
             ReadOutcome::Yield => tokio::task::yield_now().await,
             ReadOutcome::Stop => return,
         }

@@ -1,4 +1,4 @@
-//! A shard's requests to the cores on behalf of its clients. It never waits for the cores.
+//! Sends a shard's requests to the state machines on behalf of its clients. It never blocks.
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -15,19 +15,19 @@ use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::peer::Query;
 
-/// See the module.
+/// A shard's handle to the state machines, with its pending requests.
 #[derive(Debug)]
 pub(super) struct StateMachineClient {
     pub(super) shard: ShardId,
     sender: EngineSender,
     stats: Arc<GatewayStats>,
-    /// The requests that have no answer yet, by their numbers.
+    /// The requests that are waiting for a reply, by request number.
     pub(super) pending: HashMap<u64, (ConnectionKey, ExpectedReply)>,
     last_number: u64,
-    /// Requests that the cores must get, and had no room for. While any wait, the shard asks nothing new, so
-    /// there are no more than subscriptions.
+    /// Notifications that must not be lost but didn't fit in the mailbox. While any are queued, the shard sends no new
+    /// requests, so their number is bounded by the number of subscriptions.
     unsent: VecDeque<Request>,
-    /// How long publications of this shard's clients took until they were answered, since the last tick.
+    /// The publish-to-acknowledgement latencies of this shard's clients since the last tick.
     pub(super) publish_latencies: DurationHistogram,
 }
 
@@ -44,7 +44,7 @@ impl StateMachineClient {
         }
     }
 
-    /// Sends the cores a request that they must not miss, and don't answer.
+    /// Sends a request that gets no reply and must not be lost.
     pub(super) fn notify(
         &mut self,
         channel: Channel,
@@ -65,7 +65,7 @@ impl StateMachineClient {
         }
     }
 
-    /// Asks the cores something for a client. For a long answer, that may wait until the client has read earlier ones.
+    /// Sends a client's request. A request for a large reply may wait until the client has read earlier ones.
     pub(super) fn send<S>(
         &mut self,
         connection: &mut Connection<S>,
@@ -83,7 +83,7 @@ impl StateMachineClient {
             return;
         }
         ctx.rules.refusals.record(Cause::Memory, || {
-            "a client asked for history or presence and hasn't read the last answers".to_owned()
+            "a client requested history or presence without reading earlier replies".to_owned()
         });
         if let Some(expected_reply) = outbound.expected_reply {
             let refused = Reply::Failed(ErrorCode::NoMemory);
@@ -91,7 +91,7 @@ impl StateMachineClient {
         }
     }
 
-    /// Asks for the long answers for which there is room now.
+    /// Sends the deferred requests for large replies that fit in the backlog now.
     pub(super) fn resume_large_reads<S>(
         &mut self,
         connection: &mut Connection<S>,
@@ -106,7 +106,7 @@ impl StateMachineClient {
         }
     }
 
-    /// Asks the cores something. Returns the number of their answer; `None` = they are busy.
+    /// Sends a request and returns its number; `None` = the state machines are busy.
     fn try_send(
         &mut self,
         channel: Channel,
@@ -124,7 +124,7 @@ impl StateMachineClient {
         })
     }
 
-    /// The same for something that the owner of a channel knows.
+    /// Like [`Self::try_send`], for a query to a channel's owner.
     pub(super) fn try_query(
         &mut self,
         channel: &Channel,

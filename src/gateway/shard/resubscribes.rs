@@ -1,23 +1,23 @@
-//! Subscriptions that the shard must end with code 2500, so that their clients subscribe again. They end a few at a time:
-//! each comes back as a subscribe command with recovery.
+//! Throttles the unsubscribe pushes with code 2500 that make clients resubscribe. Each push causes a subscribe command
+//! with recovery, so the shard sends only a limited number per tick.
 use std::collections::VecDeque;
 
 use crate::gateway::connection::ConnectionKey;
 use crate::gateway::timer_wheel::TICKS_PER_SECOND;
 use crate::protocol::channel::Channel;
 
-/// Subscriptions that a shard ends in a tick. If all would take longer than [`DELAY_TICKS_MAX`], the shard ends more in a
-/// tick: the stream must still have what the clients miss meanwhile.
+/// The base number of pushes per tick. If emptying the queue would take longer than [`DELAY_TICKS_MAX`], the shard sends
+/// more: the stream must still contain what the clients miss meanwhile.
 const RESUBSCRIBES_PER_TICK: usize = 250;
 const DELAY_TICKS_MAX: usize = TICKS_PER_SECOND as usize;
 
-/// See the module.
+/// The invalidated subscriptions whose clients haven't been notified yet.
 #[derive(Debug)]
 pub(super) struct ResubscribeQueue {
     pub(super) waiting: VecDeque<(ConnectionKey, Channel)>,
-    /// How many may still end in this tick.
+    /// How many more pushes this tick allows.
     budget: usize,
-    /// The greatest length of `waiting` since it was last empty.
+    /// The maximum length of `waiting` since it was last empty.
     peak_len: usize,
 }
 
@@ -31,7 +31,7 @@ impl ResubscribeQueue {
         self.peak_len = self.peak_len.max(self.waiting.len());
     }
 
-    /// The next subscription that may end in this tick.
+    /// Pops the next subscription, if this tick's budget allows.
     pub(super) fn next(&mut self) -> Option<(ConnectionKey, Channel)> {
         self.budget.checked_sub(1)?;
         let next = self.waiting.pop_front()?;
@@ -39,7 +39,7 @@ impl ResubscribeQueue {
         Some(next)
     }
 
-    /// Another tick has come.
+    /// Resets the budget for a new tick.
     pub(super) fn refill_budget(&mut self) {
         if self.waiting.is_empty() {
             self.peak_len = 0;

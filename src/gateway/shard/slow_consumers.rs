@@ -1,5 +1,5 @@
-//! Clients that read too slowly, or don't finish what they send. The shard drops publications for them, lets their
-//! requests for long answers wait, and closes some when the node has no memory left for them.
+//! Handles slow consumers, and clients that don't finish sending a message. The shard drops publications for them,
+//! defers their requests for large replies, and closes some of them when the node runs out of memory.
 use bytes::Bytes;
 
 use super::{Shard, timers};
@@ -12,12 +12,11 @@ use crate::gateway::socket::Socket;
 use crate::gateway::ws::Decoder;
 use crate::protocol::codes::DisconnectCode;
 
-/// Why a client is parted with that reads too slowly.
-pub(super) const BACKLOG_FULL: &str = "more waits for this client than is allowed";
+/// The close reason for a slow consumer.
+pub(super) const BACKLOG_FULL: &str = "the client's backlog exceeds its limit";
 
 impl<S: Socket> Shard<S> {
-    /// Adds a frame that the client didn't ask for. If there is no room, it replaces older publications whose
-    /// channels allow that.
+    /// Queues an unsolicited frame. If the backlog is full, drops older publications whose channels allow that.
     pub(super) fn push(&mut self, key: ConnectionKey, frame: Bytes, mark: DropPolicy) {
         let Some(connection) = self.connections.get_open(key) else { return };
         if connection.delivery_backlog().try_push(frame.clone(), mark).is_ok() {
@@ -32,7 +31,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Adds an answer or a ping. These have room of their own, however much is published.
+    /// Queues a reply or a ping. They have their own capacity, which publications can't use up.
     pub(super) fn push_reply(&mut self, key: ConnectionKey, frame: Bytes) {
         let Some(connection) = self.connections.get_open(key) else { return };
         match connection.backlog.try_push_reply(frame) {
@@ -41,7 +40,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Asks for the long answers for which the client has room now.
+    /// Sends the deferred requests for large replies that fit in the client's backlog now.
     pub(super) fn resume_large_reads(&mut self, key: ConnectionKey) {
         let waiting =
             self.connections.get_open(key).filter(|connection| connection.has_delayed_reads());
@@ -53,8 +52,7 @@ impl<S: Socket> Shard<S> {
         self.apply_effects(key, effects, ctx);
     }
 
-    /// Lets a client go on that may have read something: its waiting requests are sent, and its commands are
-    /// read again.
+    /// Resumes a client whose backlog may have shrunk: sends its deferred requests and reads its commands again.
     pub(super) fn handle_write_progress(&mut self, key: ConnectionKey) {
         if let Some(connection) = self.connections.get_mut(key) {
             self.unsent.account(&mut connection.backlog);
@@ -63,8 +61,8 @@ impl<S: Socket> Shard<S> {
         self.resume_large_reads(key);
     }
 
-    /// Closes the connections for which the most waits, while the node has no memory for what clients haven't
-    /// read. They come back and recover. Called each tick.
+    /// Closes the connections with the largest backlogs while the node is out of memory for unsent data. The clients
+    /// reconnect and recover. Called on each tick.
     pub(super) fn shed_load(&mut self) {
         let memory = self.rules.memory.clone();
         if memory.has_unsent_capacity(0) {
@@ -78,8 +76,7 @@ impl<S: Socket> Shard<S> {
         self.shedding.threshold_bytes /= 2;
         let open = self.connections.slab.iter().filter(|(_, it)| !it.closing);
         let mut largest: Vec<_> = open.map(|(_, it)| (it.backlog.bytes(), it.key)).collect();
-        // At most a quarter of all waiting bytes at a time: then the shard sees how much memory that has
-        // freed.
+        // Shed at most a quarter of the queued bytes per step, then check how much memory that has freed.
         let mut bytes_to_free = largest.iter().map(|(bytes, _)| bytes).sum::<usize>() / 4;
         largest.retain(|&(bytes, _)| bytes > self.shedding.threshold_bytes);
         largest.sort_unstable_by_key(|&(bytes, _)| std::cmp::Reverse(bytes));
@@ -89,7 +86,7 @@ impl<S: Socket> Shard<S> {
             }
             bytes_to_free = bytes_to_free.saturating_sub(bytes);
             self.shedding.next_step = now + timers::CLOSE_WAIT_TICKS;
-            let reason = "this node has no memory left for what the client hasn't read";
+            let reason = "this node has no memory left for the client's backlog";
             self.refuse(key, DisconnectCode::Slow, Cause::Memory, reason);
             if let Some(connection) = self.connections.get_mut(key) {
                 self.unsent.account(&mut connection.backlog);
@@ -97,8 +94,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Counts what a client has sent and not finished. `bytes_before`: the bytes of that until now. `message_completed`: a message has
-    /// come to its end since.
+    /// Accounts for the memory of a client's partial message. `bytes_before` is its previous size. `message_completed`
+    /// means that a message was completed since then.
     pub(super) fn track_partial_message(
         &mut self,
         key: ConnectionKey,
@@ -114,15 +111,13 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Closes connections with unfinished messages until the others have room.
+    /// Closes connections with partial messages until the rest fit in the memory budget.
     pub(super) fn evict_partial_messages(&mut self) {
         while let Some(key) = self.partial_messages.eviction_candidate() {
             let is_authenticated =
                 self.connections.get_mut(key).is_some_and(|it| it.session.is_authenticated());
             let (code, reason) = match is_authenticated {
-                true => {
-                    (DisconnectCode::Slow, "this node has no memory left for unfinished messages")
-                }
+                true => (DisconnectCode::Slow, "this node has no memory left for partial messages"),
                 false => (
                     DisconnectCode::Stale,
                     "this node has no memory left for clients that don't finish their connect command",
@@ -130,7 +125,7 @@ impl<S: Socket> Shard<S> {
             };
             self.refuse(key, code, Cause::Memory, reason);
             if let Some(connection) = self.connections.get_mut(key) {
-                // The rest of the message means nothing, and a close frame behind it neither.
+                // Discard the rest of the message, and any close frame after it.
                 (connection.decoder, connection.discard_input) = (Decoder::default(), true);
             }
             self.partial_messages.update(key, is_authenticated, 0, false);
@@ -138,14 +133,14 @@ impl<S: Socket> Shard<S> {
     }
 }
 
-/// The next connections that a node without memory closes. All shards go down the same steps, so that the
-/// largest go first, whichever shard has them.
+/// The state of load shedding on a node that is out of memory. All shards step through the same thresholds, so the
+/// largest backlogs are shed first, whichever shard has them.
 #[derive(Debug)]
 pub(super) struct LoadShedding {
-    /// The next step closes connections for which more than half of this waits, in bytes.
+    /// The next step closes connections whose backlog exceeds half of this.
     threshold_bytes: usize,
-    /// The tick of the next step. The memory for the rest of a begun frame is free only when the client has
-    /// read it or is given up.
+    /// The tick of the next step. A partially written frame is freed only when the client has read it or its close has
+    /// timed out.
     next_step: u64,
 }
 

@@ -1,5 +1,5 @@
-//! The subscriptions of a shard's clients: who gets the publications of a channel, in which form, and which of them may
-//! be dropped while they wait for a client that reads too slowly.
+//! The subscriptions of a shard's clients: who receives a channel's publications, in which encoding, and which queued
+//! publications may be dropped for a slow consumer.
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::filters::{FilterId, FilteredSubscribers};
@@ -13,26 +13,26 @@ use crate::gateway::wire::WireFormat;
 use crate::memory::{MemoryCategory, MemoryTracker};
 use crate::protocol::channel::Channel;
 
-/// Bytes that a subscription takes beside the name of its channel: in its session, in the hub and in the cores.
+/// The memory of one subscription in its session, the hub and the state machines, without the channel name.
 const SUBSCRIPTION_BYTES: usize = 512;
 
-/// See the module. Subscribers are named by the places of their connections.
+/// The subscriptions of one shard. A subscriber is identified by the slab index of its connection.
 #[derive(Debug)]
 pub(super) struct ShardSubscriptions {
     pub(super) hub: Hub<Channel, usize, HubSubscriber>,
     pub(super) filters: FilteredSubscribers,
-    /// The bytes of memory that they take.
+    /// Accounts for the memory of the subscriptions.
     memory_tracker: MemoryTracker,
-    /// Whether any namespace drops publications for clients that read too slowly.
+    /// Whether any namespace drops publications for slow consumers.
     may_drop: bool,
 }
 
-/// The facts that decide which frame of a delivery a subscriber gets.
+/// Determines which frame of a delivery a subscriber gets.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HubSubscriber {
     pub(super) kind: SubscriptionKind,
     pub(super) wire: WireFormat,
-    /// Set if the subscriber doesn't take each publication as it is.
+    /// Set if the subscriber uses a tags filter or delta compression.
     pub(super) filter_id: Option<FilterId>,
 }
 
@@ -46,12 +46,12 @@ impl ShardSubscriptions {
         }
     }
 
-    /// Goes by other rules for channels.
+    /// Applies a reloaded channel configuration.
     pub(super) fn apply_config(&mut self, channels: &Channels) {
         self.may_drop = any_namespace_drops(channels);
     }
 
-    /// Begins a subscription, or changes it.
+    /// Adds or replaces a subscription.
     pub(super) fn insert(&mut self, index: usize, wire: WireFormat, subscription: NewSubscription) {
         let NewSubscription { channel, kind, delivery_options } = subscription;
         let filter_id =
@@ -72,7 +72,7 @@ impl ShardSubscriptions {
         self.filters.remove(channel, previous);
     }
 
-    /// Whether and how a publication of this channel may be dropped while it waits for a client.
+    /// Whether and how a queued publication of this channel may be dropped.
     pub(super) fn drop_policy(&self, channel: &Channel, rules: &Rules) -> DropPolicy {
         if !self.may_drop {
             return DropPolicy::KEEP;
@@ -87,13 +87,13 @@ impl ShardSubscriptions {
     }
 }
 
-/// Bytes that a subscription to this channel takes.
+/// The memory of a subscription to this channel, in bytes.
 fn subscription_bytes(channel: &Channel, wire: WireFormat) -> usize {
     let position_bytes = if wire == WireFormat::UniSse { POSITION_BYTES } else { 0 };
     SUBSCRIPTION_BYTES + channel.as_str().len() + position_bytes
 }
 
-/// Whether any namespace drops publications for slow clients.
+/// Whether any namespace drops publications for slow consumers.
 fn any_namespace_drops(channels: &Channels) -> bool {
     let Channels { without_namespace: plain, inbox, status, namespaces, .. } = channels;
     let mut all = [plain, inbox, status].into_iter().chain(namespaces.values());

@@ -1,4 +1,4 @@
-//! Work that is due at certain times: pings, timeouts, expiry, draining.
+//! A shard's timers: pings, timeouts, expiry and draining.
 use bytes::Bytes;
 
 use crate::protocol::codes::DisconnectCode;
@@ -9,10 +9,10 @@ use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
 use crate::gateway::timer_wheel::{TICKS_PER_SECOND, ticks};
 
-/// A backend that is asked about a client has answered by then, or the session does without. With a longer `timeout`
-/// of its hook, `client.auth_timeout` is longer, too.
+/// By this time, a hook call for a client has completed or timed out. If a hook has a longer `timeout`,
+/// `client.auth_timeout` is longer, too.
 const HOOK_WAIT_TICKS: u64 = 6 * TICKS_PER_SECOND;
-/// How long a client may take to answer a close frame.
+/// How long a client may take to respond to a close frame.
 pub(super) const CLOSE_WAIT_TICKS: u64 = 2 * TICKS_PER_SECOND;
 
 impl<S: Socket> Shard<S> {
@@ -69,7 +69,7 @@ impl<S: Socket> Shard<S> {
             .map(|deadline| deadline.is_some_and(|at| at <= unix_seconds));
         let renewal_due =
             connection.session.next_renewal(&self.rules).is_some_and(|at| at <= unix_seconds);
-        // The client has done its part. The question has a time limit of its own.
+        // A pending hook call isn't the client's fault, and has its own timeout.
         let timeout = self.rules.timeouts.connect_timeout;
         let is_hook_pending = connection.session.hooks.has_pending()
             && now < deadline + HOOK_WAIT_TICKS.max(ticks(timeout));
@@ -77,11 +77,11 @@ impl<S: Socket> Shard<S> {
             let reason = format!("no connect command succeeded within {} s", timeout.as_secs());
             self.refuse(key, DisconnectCode::Stale, Cause::Stale, &reason);
         } else if reached(pong) && connection.is_backlogged() {
-            // The client has much to read first. The next ping shows whether it reads at all.
+            // The client has a backlog to read first. The next ping shows whether it reads at all.
             connection.deadlines.pong = ping + 1;
         } else if reached(pong) {
             let timeout = self.rules.timeouts.pong_timeout.as_secs();
-            let reason = format!("no answer to a ping came within {timeout} s");
+            let reason = format!("no pong was received within {timeout} s");
             self.refuse(key, DisconnectCode::NoPong, Cause::Silent, &reason);
         } else if expired {
             self.close(key, DisconnectCode::Expired, "");
@@ -125,12 +125,12 @@ impl<S: Socket> Shard<S> {
         let times = self.rules.timeouts;
         let Some(connection) = self.connections.get_open(key) else { return };
         if std::mem::replace(&mut connection.stalled, connection.writer.is_some()) {
-            // Clients know when pings come. One that answers them in time may still not have read any.
+            // Pings are predictable, so a client can send timely pongs without reading anything.
             return self.refuse(key, DisconnectCode::Slow, Cause::Slow, "it reads nothing");
         }
         connection.deadlines.ping = now + ticks(times.ping_interval);
         if connection.deadlines.pong != 0 {
-            // The client still has to read the last one.
+            // The previous ping is still outstanding.
             return;
         }
         if connection.wire.sends_pongs() {
@@ -143,7 +143,8 @@ impl<S: Socket> Shard<S> {
         self.push_reply(key, frame);
     }
 
-    /// After the connect reply, adds what waited for it and begins the pings, spread over time.
+    /// Runs after the connect reply: releases the buffered frames and commands, and schedules the first ping with
+    /// jitter.
     pub(super) fn handle_connected(&mut self, key: ConnectionKey) {
         let (interval, now) = (ticks(self.rules.timeouts.ping_interval), self.wheel.now());
         let first_ping = now + rand::random_range(interval.div_ceil(2)..=interval);
@@ -154,7 +155,7 @@ impl<S: Socket> Shard<S> {
         connection.schedule_retry(now);
         connection.arm_timer(&mut self.wheel, &self.rules);
         self.queue.push(connection);
-        // Its next message may have begun while it was a stranger.
+        // The client's next message may have started while it was unauthenticated.
         self.track_partial_message(key, usize::MAX, true);
         if !buffered.commands.is_empty() {
             self.handle_resumed_commands(key, &buffered.commands);
@@ -163,7 +164,7 @@ impl<S: Socket> Shard<S> {
         self.resume(key);
     }
 
-    /// Tells clients to subscribe again where their subscriptions have lapsed, as many as this tick allows.
+    /// Makes clients with invalidated subscriptions resubscribe, as many as this tick's budget allows.
     pub(super) fn send_resubscribes(&mut self) {
         while let Some((key, channel)) = self.resubscribes.next() {
             self.stats.resubscribes.add(1);

@@ -12,24 +12,24 @@ use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
 use crate::gateway::wire::WireFormat;
 
-/// Bytes that the shard writes to subscribers of large channels before others have their turn: some 0.2 ms.
+/// Maximum number of bytes that the shard writes to subscribers of large channels before it yields: about 0.2 ms.
 const SLICE_BYTES_MAX: usize = 512 * 1024;
-/// Answers of more bytes are long. Many of them at once would hold up a shard.
+/// A backlog with more reply bytes than this is large. Writing many such backlogs at once would block the shard.
 const LARGE_REPLY_BACKLOG_BYTES: usize = 32 * 1024;
 
 impl<S: Socket> Shard<S> {
-    /// Writes what the batch brought, with one vectored write for each connection. When a client has read, its waiting
-    /// requests go on, and may have answers at once.
+    /// Writes the output of the batch, with one vectored write per connection. A write can resume a client's deferred
+    /// requests, which may produce more output immediately.
     pub(super) fn write_batch(&mut self) {
         while let Some(key) = self.queue.next() {
             self.write_one(key);
         }
         if self.queue.batch_written(|| self.rules.unix_us()) {
-            spawn_time_sliced(&self.weak_self, "crowds", Self::write_large_channels);
+            spawn_time_sliced(&self.weak_self, "large channels", Self::write_large_channels);
         }
     }
 
-    /// Writes to a connection for which the batch brought something.
+    /// Writes to one connection that has output from the batch.
     fn write_one(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.queue_flags.batch = false;
@@ -43,15 +43,15 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Lists a connection for which much waits, so that the shard writes to it when its turn comes.
+    /// Queues a connection with a large backlog for a later time slice.
     fn queue_large_backlog(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if self.queue.push_large_backlog(connection) {
-            spawn_time_sliced(&self.weak_self, "long answers", Self::write_next_large_backlog);
+            spawn_time_sliced(&self.weak_self, "large backlogs", Self::write_next_large_backlog);
         }
     }
 
-    /// Writes to the next connection for which much waits. Returns whether there was one.
+    /// Writes to the next connection with a large backlog. Returns whether there was one.
     fn write_next_large_backlog(&mut self) -> bool {
         let Some(key) = self.queue.next_large_backlog() else { return false };
         if let Some(connection) = self.connections.get_mut(key) {
@@ -64,7 +64,7 @@ impl<S: Socket> Shard<S> {
         true
     }
 
-    /// Writes to a few connections of the crowds. Returns whether any are left.
+    /// Writes to subscribers of large channels for one time slice. Returns whether any are left.
     fn write_large_channels(&mut self) -> bool {
         let mut bytes = 0;
         for _ in 0..self.queue.slice_len() {
@@ -74,7 +74,7 @@ impl<S: Socket> Shard<S> {
             let Some((key, size_class)) = self.queue.large_channels.pop() else { break };
             let Some(connection) = self.connections.get_mut(key) else { continue };
             connection.queue_flags.size_classes &= !(1 << size_class);
-            // The backlog may be empty by now: a subscriber of channels of two sizes is listed twice.
+            // The backlog may already be empty: a connection is queued once for each size class of its channels.
             if connection.writer.is_none() && !connection.backlog.is_empty() {
                 bytes += connection.backlog.bytes().min(WRITE_BYTES_MAX);
                 self.write_or_wait(key);
@@ -85,8 +85,8 @@ impl<S: Socket> Shard<S> {
         has_more
     }
 
-    /// Writes to a connection that has no `writer`. If the socket is full, a task goes on as soon as it
-    /// isn't.
+    /// Writes to a connection that has no `writer`. If the socket is full, spawns a task that continues when it is
+    /// writable.
     fn write_or_wait(&mut self, key: ConnectionKey) {
         match self.write(key) {
             WriteOutcome::FlushedIdle => return,
@@ -104,7 +104,7 @@ impl<S: Socket> Shard<S> {
         self.handle_write_progress(key);
     }
 
-    /// Goes on with a connection whose socket was full. `broken`: it can't be written to any more.
+    /// Continues writing to a connection whose socket was full. `broken` means that the socket is no longer writable.
     fn continue_write(&mut self, key: ConnectionKey, broken: bool) -> WriteOutcome {
         if broken {
             self.remove(key);
@@ -133,7 +133,7 @@ impl<S: Socket> Shard<S> {
         outcome
     }
 
-    /// Closes with a reason that is counted and logged under a cause.
+    /// Closes a connection, and counts and logs the reason under `cause`.
     pub(super) fn refuse(
         &mut self,
         key: ConnectionKey,
@@ -147,8 +147,8 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Closes a connection with a code of the protocol, behind the messages that wait. A slow client gets
-    /// only the rest of a frame that was begun. The close frame says why, unless `why` is empty.
+    /// Closes a connection with a protocol close code, after the queued messages. A slow consumer gets only the rest of
+    /// a partially written frame. The close frame includes `reason`, unless it is empty.
     pub(super) fn close(&mut self, key: ConnectionKey, code: DisconnectCode, reason: &str) {
         let counter = match code {
             DisconnectCode::Slow => Some(&self.stats.closed_slow),
@@ -177,7 +177,7 @@ impl<S: Socket> Shard<S> {
         self.close_session(key);
     }
 
-    /// Takes the client's close frame. It may be the answer to the gateway's.
+    /// Handles the client's close frame, which may be the response to the gateway's.
     pub(super) fn handle_close(&mut self, key: ConnectionKey, code: u16) {
         if self.connections.get_open(key).is_some() {
             let code = if code == 1005 { 1000 } else { code };
@@ -187,7 +187,7 @@ impl<S: Socket> Shard<S> {
         self.remove(key);
     }
 
-    /// Forgets a connection: its socket closes.
+    /// Drops a connection, which closes its socket.
     pub(super) fn remove(&mut self, key: ConnectionKey) {
         self.close_session(key);
         let Some(connection) = self.connections.remove(key) else { return };
@@ -198,7 +198,7 @@ impl<S: Socket> Shard<S> {
         }
         self.stats.connections.sub(1);
         self.load.remove_connection();
-        // One of the two tasks may be the caller. It then ends when it next waits.
+        // One of the two tasks may be the caller. It then stops at its next await.
         for task in [connection.reader, connection.writer].into_iter().flatten() {
             task.abort();
         }
@@ -213,7 +213,7 @@ impl<S: Socket> Shard<S> {
         self.apply_effects(key, effects, ctx);
     }
 
-    /// Closes all connections. Clients get the messages that their sockets take at once.
+    /// Closes all connections. Clients get only the messages that can be written without blocking.
     pub(super) fn stop(&mut self) {
         for key in self.connections.keys(|_| true) {
             self.close(key, DisconnectCode::Shutdown, "");
@@ -223,19 +223,19 @@ impl<S: Socket> Shard<S> {
     }
 }
 
-/// Whether so much waits for a client that others go first.
+/// Whether a backlog is so large that other connections are written first.
 fn is_large(backlog: &Backlog) -> bool {
     backlog.bytes() > WRITE_BYTES_MAX || backlog.reply_bytes() > LARGE_REPLY_BACKLOG_BYTES
 }
 
-/// Whether a user should know why a connection was closed. Clients that close it themselves give no reason, and those
-/// that move to another node come back at once.
+/// Whether a close is recorded as an incident of the user. Clients that close the connection themselves give no reason,
+/// and migrated clients reconnect immediately.
 fn is_incident(code: u16, reason: &str) -> bool {
     let migration_codes = [DisconnectCode::Shutdown, DisconnectCode::ForceReconnect];
     !reason.is_empty() && !migration_codes.map(DisconnectCode::code).contains(&code)
 }
 
-/// Begins a task that calls `turn` until it returns false. All others have their turns in between.
+/// Spawns a task that calls `run_slice` until it returns false, and yields between calls.
 fn spawn_time_sliced<S: Socket>(
     shard: &WeakShard<S>,
     task: &'static str,
@@ -249,7 +249,7 @@ fn spawn_time_sliced<S: Socket>(
     });
 }
 
-/// Writes to a connection whose socket is full, until nothing waits any more.
+/// Writes to a connection whose socket is full, until its backlog is empty.
 async fn write_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: ConnectionKey) {
     loop {
         let broken = socket.writable().await.is_err();

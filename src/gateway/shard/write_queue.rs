@@ -1,5 +1,5 @@
-//! The connections to which a shard must write, in the order in which they have their turn. Most have it at the end of
-//! the batch. Subscribers of large channels, and clients for which much waits, leave others a turn in between.
+//! Schedules a shard's socket writes. Most connections are written at the end of the batch. Subscribers of large
+//! channels and connections with a large backlog are written in time slices, so that other work can run in between.
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 
@@ -7,43 +7,43 @@ use super::large_channels::{LargeChannelQueue, WRITES_PER_SLICE};
 use super::latency::LatencyTracker;
 use crate::gateway::connection::{Connection, ConnectionKey};
 
-/// See the module.
+/// The connections that have pending output.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     /// Connections to write to at the end of the batch.
     batch: VecDeque<ConnectionKey>,
-    /// Connections to write to a few at a time.
+    /// Subscribers of large channels, which are written a few at a time.
     pub(super) large_channels: LargeChannelQueue,
-    /// Whether a task writes to them.
+    /// Whether a task is writing to them.
     has_large_channel_task: bool,
-    /// How many other connections the shard has written to since the crowds came or last had a turn.
+    /// How many other connections the shard has written to since the large-channel task started or last ran.
     writes_since_slice: usize,
-    /// Connections for which much waits, mostly long answers: a history, or the presence of a large room. All members of
-    /// a room may ask at the same moment, so the shard writes to these clients one after the other.
+    /// Connections with a large backlog, mostly from large replies: a history, or the presence of a large channel. All
+    /// subscribers of a channel may request these at once, so the shard writes to them one at a time.
     large_backlogs: VecDeque<ConnectionKey>,
-    /// Whether a task writes to them.
+    /// Whether a task is writing to them.
     has_large_backlog_task: bool,
     pub(super) latency: LatencyTracker,
 }
 
-/// The lists of a [`WriteQueue`] that a connection is on.
+/// The queues of a [`WriteQueue`] that a connection is in.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct QueueFlags {
     pub(super) batch: bool,
-    /// Each bit stands for one size of channel.
+    /// One bit for each size class of large channels.
     pub(super) size_classes: u16,
     pub(super) large_backlog: bool,
 }
 
 impl WriteQueue {
-    /// Lists a connection for the end of the batch.
+    /// Queues a connection for the end of the batch.
     pub(super) fn push<S>(&mut self, connection: &mut Connection<S>) {
         if !replace(&mut connection.queue_flags.batch, true) {
             self.batch.push_back(connection.key);
         }
     }
 
-    /// Lists a subscriber of a channel. `size_class` is that of the channel, if it is large.
+    /// Queues a subscriber of a channel. `size_class` is set if the channel is large.
     pub(super) fn push_subscriber<S>(&mut self, it: &mut Connection<S>, size_class: Option<usize>) {
         match size_class {
             Some(size_class) => {
@@ -53,7 +53,7 @@ impl WriteQueue {
         }
     }
 
-    /// Lists a connection for which much waits. Returns whether a task must begin to write to them.
+    /// Queues a connection with a large backlog. Returns whether the caller must spawn the task that writes to them.
     pub(super) fn push_large_backlog<S>(&mut self, connection: &mut Connection<S>) -> bool {
         if replace(&mut connection.queue_flags.large_backlog, true) {
             return false;
@@ -69,21 +69,21 @@ impl WriteQueue {
         Some(next)
     }
 
-    /// The next connection for which much waits. The task that writes to them ends when there is none.
+    /// The next connection with a large backlog. The task that writes to them exits when there is none.
     pub(super) fn next_large_backlog(&mut self) -> Option<ConnectionKey> {
         let next = self.large_backlogs.pop_front();
         self.has_large_backlog_task = next.is_some();
         next
     }
 
-    /// The number of connections of the crowds that have their turn now. If the shard has written to more other
-    /// connections meanwhile, it is that number, so that the crowds don't wait for ever on a busy shard.
+    /// The number of large-channel subscribers to write to in this time slice. It is at least the number of other
+    /// writes since the last slice, so that large channels don't starve on a busy shard.
     pub(super) fn slice_len(&mut self) -> usize {
         take(&mut self.writes_since_slice).max(WRITES_PER_SLICE)
     }
 
-    /// The shard has written to all connections of the batch. Returns whether a task must begin to write to the crowds.
-    /// `now` is in microseconds.
+    /// Records that the batch is written. Returns whether the caller must spawn the task for large channels. `now` is
+    /// in microseconds.
     pub(super) fn batch_written(&mut self, now: impl FnOnce() -> u64) -> bool {
         self.latency.batch_written(now);
         let must_spawn = !self.has_large_channel_task && !self.large_channels.is_empty();
@@ -93,8 +93,8 @@ impl WriteQueue {
         must_spawn
     }
 
-    /// The shard has written to some connections of the crowds. Returns whether any are left. If not, the task that writes
-    /// to them ends.
+    /// Records that a time slice for large channels is written. Returns whether any subscribers are left; if not, the
+    /// task exits.
     pub(super) fn slice_written(&mut self, now: impl Fn() -> u64) -> bool {
         self.latency.large_channels_written(&self.large_channels, now);
         self.has_large_channel_task = !self.large_channels.is_empty();

@@ -27,7 +27,7 @@ struct MemoryPipe {
     bytes: VecDeque<u8>,
     bytes_max: usize,
     closed: bool,
-    /// See [`Socket::set_user_timeout`]. Nothing is lost in memory, so this only tells tests.
+    /// See [`Socket::set_user_timeout`]. Nothing is lost in memory, so this is only recorded for tests.
     user_timeout: Option<Duration>,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -42,7 +42,7 @@ impl MemoryPipe {
 }
 
 impl MemorySocket {
-    /// Two ends; each direction holds up to `bytes_max` bytes, as a kernel's socket buffers do.
+    /// Creates both ends. Each direction buffers up to `bytes_max` bytes, like a kernel's socket buffers.
     pub fn pair(bytes_max: usize) -> (Self, Self) {
         let pipe = || {
             Arc::new(Mutex::new(MemoryPipe {
@@ -58,7 +58,7 @@ impl MemorySocket {
         (Self { incoming: a.clone(), outgoing: b.clone() }, Self { incoming: b, outgoing: a })
     }
 
-    /// After which silence the other end gives up; `None` = it leaves that to the system.
+    /// The user timeout that the other end has set; `None` if it uses the system default.
     pub fn peer_user_timeout(&self) -> Option<Duration> {
         lock(&self.incoming).user_timeout
     }
@@ -174,7 +174,7 @@ impl AsyncWrite for MemorySocket {
     }
 }
 
-/// Accepts what its [`MemoryDialer`] dials.
+/// Accepts connections from its [`MemoryDialer`].
 #[derive(Debug)]
 pub struct MemoryListener(mpsc::Receiver<(MemorySocket, SocketAddr)>);
 
@@ -183,7 +183,7 @@ pub struct MemoryListener(mpsc::Receiver<(MemorySocket, SocketAddr)>);
 pub struct MemoryDialer(mpsc::Sender<(MemorySocket, SocketAddr)>);
 
 impl MemoryListener {
-    /// A listener that lets `backlog` clients wait, and the dialer that connects to it.
+    /// Creates a listener with a listen backlog of `backlog` connections, and the dialer that connects to it.
     pub fn bind(backlog: usize) -> (Self, MemoryDialer) {
         let (tx, rx) = mpsc::channel(backlog);
         (Self(rx), MemoryDialer(tx))
@@ -191,7 +191,7 @@ impl MemoryListener {
 }
 
 impl MemoryDialer {
-    /// Connects as if from `from`; each direction holds up to `bytes_max` bytes.
+    /// Connects with the source address `from`. Each direction buffers up to `bytes_max` bytes.
     pub async fn dial(&self, from: SocketAddr, bytes_max: usize) -> io::Result<MemorySocket> {
         let (ours, theirs) = MemorySocket::pair(bytes_max);
         let refused = |_| io::Error::from(io::ErrorKind::ConnectionRefused);
@@ -207,7 +207,7 @@ impl Listener for MemoryListener {
     async fn accept(&mut self) -> io::Result<(MemorySocket, SocketAddr)> {
         match self.0.recv().await {
             Some(accepted) => Ok(accepted),
-            // All dialers are gone, so no client can come any more.
+            // All dialers are dropped, so no client can connect.
             None => std::future::pending().await,
         }
     }
@@ -231,24 +231,24 @@ mod tests {
         let full = a.try_write_vectored(&[IoSlice::new(b"ef")]).expect_err("full");
         assert_eq!(full.kind(), io::ErrorKind::WouldBlock);
         let reader = async {
-            b.readable().await.expect("bytes are there");
+            b.readable().await.expect("bytes are available");
             let mut buf = [0; 8];
             assert_eq!(b.try_read(&mut buf).ok(), Some(4));
             assert_eq!(&buf[..4], b"abcd");
         };
         let (written, ()) = tokio::join!(a.writable(), reader);
-        written.expect("room again");
+        written.expect("writable again");
         assert_eq!(a.try_write_vectored(&[IoSlice::new(b"ef")]).ok(), Some(2));
     }
 
     #[tokio::test]
     async fn eof_is_read_after_the_data() {
         let (a, b) = MemorySocket::pair(4);
-        a.try_write_vectored(&[IoSlice::new(b"x")]).expect("room");
+        a.try_write_vectored(&[IoSlice::new(b"x")]).expect("buffer space");
         drop(a);
         let mut buf = [0; 8];
         assert_eq!(b.try_read(&mut buf).ok(), Some(1));
-        b.readable().await.expect("the end is readable");
+        b.readable().await.expect("EOF is readable");
         assert_eq!(b.try_read(&mut buf).ok(), Some(0));
         assert!(b.try_write_vectored(&[IoSlice::new(b"x")]).is_err());
     }

@@ -1,5 +1,5 @@
-//! A client's TCP stream while HTTP is spoken without TLS. It notices clients that try TLS, which would otherwise
-//! look like a broken request.
+//! A client's plaintext TCP stream during the HTTP phase. It detects clients that attempt TLS, which would otherwise
+//! look like a malformed request.
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 
 use super::tls::{TlsError, TlsErrorCell};
 
-/// How each TLS connection begins: a handshake record of a version whose first byte never changed.
+/// The first bytes of every TLS connection: the handshake record type and the major version, which has never changed.
 const TLS_RECORD_PREFIX: [u8; 2] = [0x16, 0x03];
 
-/// See the module.
+/// A plaintext TCP stream that detects TLS handshakes.
 #[derive(Debug)]
 pub struct PlainStream {
     io: TcpStream,

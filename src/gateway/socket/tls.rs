@@ -1,5 +1,5 @@
-//! TLS for clients. The handshake happens when HTTP first reads or writes, so accepting never waits for a client,
-//! and the time limits for requests hold for it, too.
+//! TLS for client connections. The handshake runs on the first HTTP read or write, so accepting never waits for a
+//! client, and the request timeouts also cover the handshake.
 mod certificate;
 mod error;
 mod listener;
@@ -23,13 +23,14 @@ pub use error::{TlsError, TlsErrorCell};
 pub use listener::{TlsListener, TlsStream};
 use session::{Output, TlsSession};
 
-/// Payload of the records that are sent, as much as one may have. No more waits sealed for a slow client.
+/// Maximum payload of an outgoing record, which is the TLS limit. At most this much is buffered in encrypted form for a
+/// slow consumer.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
-/// Bytes that are read at once. The largest record fits in, and so does any sensible beginning of a handshake.
+/// The size of the read buffer. It fits the largest record, and the start of any reasonable handshake.
 const READ_BYTES_MAX: usize = 32 * 1024;
-/// How often more is read of a request without TLS. Sensible ones fit into one read.
+/// Maximum reads to discard the rest of a plaintext request. A reasonable request needs one.
 const DISCARD_READS_MAX: usize = 4;
-/// The answer to a request without TLS.
+/// The response to a plaintext request.
 const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\
     content-type: text/plain; charset=utf-8\r\ncontent-length: 50\r\n\r\n\
     this port speaks only TLS: use https:// or wss://\n";
@@ -51,7 +52,7 @@ impl Buffers {
     }
 }
 
-/// A socket that speaks TLS over another one.
+/// A TLS socket on top of another socket.
 #[derive(Debug)]
 pub struct TlsSocket<S> {
     io: S,
@@ -61,17 +62,17 @@ pub struct TlsSocket<S> {
 #[derive(Debug)]
 struct TlsState {
     session: Box<TlsSession>,
-    /// Records for which the socket had no room.
+    /// Encrypted records that didn't fit into the socket's buffer.
     unsent: Vec<u8>,
-    /// Whether the first byte that is written next is sealed already. While records wait, the last byte in them
-    /// isn't called written: so the caller knows that there is more to do, and comes back when there is room.
+    /// Whether the first byte of the next write is already encrypted. While records are unsent, their last payload byte
+    /// isn't reported as written, so that the caller retries when the socket is writable.
     last_byte_unreported: bool,
     /// Whether the client has sent something.
     received_data: bool,
 }
 
 impl<S: Socket> TlsSocket<S> {
-    /// Speaks TLS as a server.
+    /// Creates the server side of a TLS connection.
     pub fn new(io: S, config: Arc<ServerConfig>) -> io::Result<Self> {
         let session = Box::new(TlsSession::new(config).map_err(TlsError::from)?);
         let state = TlsState {
@@ -83,15 +84,15 @@ impl<S: Socket> TlsSocket<S> {
         Ok(Self { io, state: RefCell::new(state) })
     }
 
-    /// Prepares it for another thread. `detach` does so with the socket beneath.
+    /// Prepares the socket to move to another thread. `detach` does the same for the inner socket.
     fn detach<T>(self, detach: impl FnOnce(S) -> io::Result<T>) -> io::Result<TlsTransport<T>> {
         Ok(TlsTransport { io: detach(self.io)?, state: self.state.into_inner() })
     }
 
-    /// Reads once, and returns how much payload is in `into`. None may have come yet.
+    /// Reads once, and returns the number of plaintext bytes written to the buffer, which may be 0.
     fn receive(&self, state: &mut TlsState, buf: &mut [u8]) -> io::Result<usize> {
         BUFFERS.with_borrow_mut(|Buffers { incoming, outgoing, .. }| {
-            // A handshake that begins with more than the buffer ends here: no bytes are read then.
+            // A handshake message that exceeds the buffer fails here, because the read returns 0.
             let partial_len = state.session.partial.len();
             let read = self.io.try_read(&mut incoming[partial_len..])?;
             incoming[..partial_len].copy_from_slice(&state.session.partial);
@@ -114,12 +115,12 @@ impl<S: Socket> TlsSocket<S> {
         })
     }
 
-    /// Answers a request that came without TLS.
+    /// Responds to a plaintext request.
     fn refuse_plaintext(&self, scratch: &mut [u8]) {
-        // The client may be gone, and then it isn't told.
+        // This fails if the client has already disconnected.
         let _sent = self.io.try_write_vectored(&[IoSlice::new(TLS_REQUIRED_RESPONSE)]);
         self.io.shutdown_write();
-        // Closing a socket with unread bytes would destroy the answer.
+        // Closing a socket with unread bytes resets the connection, and the response would be lost.
         for _ in 0..DISCARD_READS_MAX {
             if !matches!(self.io.try_read(scratch), Ok(read) if read > 0) {
                 return;
@@ -127,7 +128,8 @@ impl<S: Socket> TlsSocket<S> {
         }
     }
 
-    /// Sends what waits, and `outgoing` behind it. Returns whether there was room for all; the rest waits.
+    /// Sends the unsent records, followed by the new ones. Returns whether all were written; the rest stays in
+    /// `unsent`.
     fn send(&self, unsent: &mut Vec<u8>, outgoing: &[u8]) -> io::Result<bool> {
         if unsent.is_empty() {
             let sent = self.write(outgoing)?;
@@ -143,7 +145,7 @@ impl<S: Socket> TlsSocket<S> {
         Ok(unsent.is_empty())
     }
 
-    /// Writes as much as there is room for.
+    /// Writes as much as the socket accepts.
     fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut written = 0;
         while written < bytes.len() {
@@ -157,7 +159,8 @@ impl<S: Socket> TlsSocket<S> {
         Ok(written)
     }
 
-    /// Waits until the handshake can go on. The client may have to read something for that.
+    /// Flushes unsent records, and polls for read readiness. The client may need those records to continue the
+    /// handshake.
     fn poll_flush_and_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.state.borrow_mut();
         while !state.unsent.is_empty() && self.io.poll_writable(context)?.is_ready() {
@@ -173,7 +176,7 @@ impl<S: Socket> TlsSocket<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Goes on with the handshake as far as the client's bytes lead, and returns whether it is over.
+    /// Advances the handshake with the available input, and returns whether it is complete.
     fn try_handshake(&self) -> io::Result<bool> {
         let state = &mut *self.state.borrow_mut();
         while state.session.is_handshaking() {
@@ -224,7 +227,7 @@ impl<S: Socket> Socket for TlsSocket<S> {
     fn shutdown_write(&self) {
         let state = &mut *self.state.borrow_mut();
         let mut outgoing = Vec::new();
-        // An error means that the client is gone, and reading will tell.
+        // An error means that the client has disconnected, which the next read reports.
         if state.session.encrypt(Output::CloseNotify, &mut outgoing).is_ok() {
             let _sent = self.send(&mut state.unsent, &outgoing);
         }
@@ -248,8 +251,8 @@ impl<S: Socket> Socket for TlsSocket<S> {
     }
 }
 
-/// Copies the payload of the next record. It never ends behind the first byte of a further slice: that byte
-/// couldn't be held back, see [`TlsState::last_byte_unreported`], because a caller may replace a slice of which nothing is written.
+/// Copies the payload of the next record. The payload never ends on the first byte of a later slice. That byte couldn't
+/// be left unreported (see [`TlsState::last_byte_unreported`]), because a caller may replace a slice of which nothing is written.
 fn gather(slices: &[IoSlice<'_>], payload: &mut Vec<u8>) {
     payload.clear();
     for slice in slices {
@@ -295,7 +298,7 @@ impl<S: Socket + Unpin> AsyncWrite for TlsSocket<S> {
     }
 }
 
-/// A TLS socket on its way to another thread.
+/// A TLS socket in transit to another thread.
 #[derive(Debug)]
 pub struct TlsTransport<T> {
     io: T,

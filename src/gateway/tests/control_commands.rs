@@ -1,4 +1,4 @@
-//! Orders of the server API at connections, and revoked tokens.
+//! Control commands from the server API to connections, and token revocation.
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ async fn connect(harness: &Harness, claims: Value) -> (Client, Value) {
     match reply {
         Received::Messages(mut messages) => (client, messages.remove(0)["connect"].take()),
         Received::Close(code, reason) => (client, json!({"code": code, "why": reason})),
-        other => panic!("no answer: {other:?}"),
+        other => panic!("no reply: {other:?}"),
     }
 }
 
@@ -42,7 +42,11 @@ async fn a_revoked_token_closes_its_connection_and_cannot_be_reused() {
         assert!(connect(&harness, claims("two")).await.1["client"].is_string());
 
         other.send(json!({"id": 2, "refresh": {"token": token(&claims("one"))}})).await;
-        assert_eq!(other.read().await, closed, "no connection goes on with it");
+        assert_eq!(
+            other.read().await,
+            closed,
+            "a refresh with a revoked token closes the connection"
+        );
 
         harness.core.revoke("u", vec![TokenRevocation::IssuedBefore(1_001)]);
         assert_eq!(connect(&harness, claims("two")).await.1["code"], 3500);
@@ -66,7 +70,7 @@ async fn a_revoked_subscription_token_unsubscribes_and_cannot_be_reused() {
         assert_eq!(client.message().await["push"]["unsubscribe"]["code"], 2501);
         assert_eq!(harness.core.subscribers("quiet:x"), 0);
         let again = client.request(subscribe("s", 900)).await;
-        assert_eq!(again["error"]["code"], 109, "SDKs ask for another token");
+        assert_eq!(again["error"]["code"], 109, "SDKs fetch another token");
         assert!(client.request(subscribe("t", 900)).await["subscribe"].is_object());
         harness.core.revoke("u", vec![TokenRevocation::IssuedBefore(1_000)]);
         assert_eq!(client.message().await["push"]["unsubscribe"]["code"], 2501);
@@ -134,7 +138,11 @@ async fn a_client_can_replace_a_server_side_subscription_once_it_is_in_the_recor
         let subscribe = json!({"id": 2, "subscribe": {"channel": "plain"}});
         assert_eq!(client.request(subscribe.clone()).await["error"]["code"], 105);
         harness.core.set_subscriptions("u", &["plain"]);
-        assert_eq!(control(ConnectionAction::Count).await.len(), 1, "it knows the record");
+        assert_eq!(
+            control(ConnectionAction::Count).await.len(),
+            1,
+            "the shard has processed the record"
+        );
         assert!(client.request(subscribe).await["subscribe"].is_object());
     })
     .await;

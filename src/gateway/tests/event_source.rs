@@ -1,5 +1,5 @@
-//! A browser's `EventSource` gets what it missed. It comes back by itself, always with its first request, and never
-//! after a status other than 200.
+//! Recovery for a browser's `EventSource`. It reconnects automatically and always repeats its first request. It never
+//! reconnects after a status other than 200.
 use serde_json::{Value, json};
 
 use super::harness::{Client, Harness, config, run, token};
@@ -9,7 +9,7 @@ use crate::memory::MemoryBudget;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 
-/// Asks as a browser does; `id`: that of the last event that it got.
+/// Sends the request that a browser would. `id` is the ID of the last event that it received.
 async fn open_event_source(harness: &Harness, request: &Value, id: &str) -> (String, Client) {
     let path = format!("/connection/uni_sse?cf_connect={}", percent_encode(&request.to_string()));
     let last = if id.is_empty() { String::new() } else { format!("Last-Event-ID: {id}\r\n") };
@@ -19,11 +19,11 @@ async fn open_event_source(harness: &Harness, request: &Value, id: &str) -> (Str
         .await
 }
 
-/// Reads until the next id.
+/// Reads up to the next event ID and returns it.
 async fn next_id(client: &mut Client) -> String {
     client.read_until("id: ").await.expect("an id");
     let event = client.read_until("\n\n").await.expect("an event");
-    event.strip_suffix("\ndata: {}\n\n").expect("no news").to_owned()
+    event.strip_suffix("\ndata: {}\n\n").expect("an event without data").to_owned()
 }
 
 #[tokio::test(start_paused = true)]
@@ -41,8 +41,8 @@ async fn a_full_node_tells_an_event_source_to_retry() {
         assert!(stream.contains("client.connections_max"), "{stream}");
         assert!(stream.contains("\nretry: ") && stream.ends_with("000\n\n"), "{stream}");
         let (head, _) = harness.get("/connection/uni_sse").await;
-        assert!(head.starts_with("HTTP/1.1 503 "), "a program: {head}");
-        // Even where there is no room to read the request in peace.
+        assert!(head.starts_with("HTTP/1.1 503 "), "not a browser: {head}");
+        // This also holds when the limit of HTTP connections is reached.
         let _silent = [harness.raw().await, harness.raw().await];
         let (head, mut refused) = open_event_source(&harness, &request, "").await;
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
@@ -64,7 +64,7 @@ async fn an_event_source_recovers_missed_publications_on_reconnect() {
         harness.core.publish("chat:x", "1", true);
         harness.core.set_subscriptions("u", &["chat:recorded"]);
         let token = token(&json!({"sub": "u", "channels": ["chat:x", "plain"]}));
-        // Its first request names a position, and it will repeat that.
+        // The first request contains a position, and every reconnect repeats it.
         let epoch = "1.1.00000000000000000000000000000007";
         let old = json!({"recover": true, "epoch": epoch, "offset": 0});
         let request = json!({"token": token, "subs": {"chat:x": old, "chat:named": {}}});
@@ -98,7 +98,7 @@ async fn an_event_source_recovers_missed_publications_on_reconnect() {
         let (_, mut client) = open_event_source(&harness, &request, &id).await;
         next_event(&mut client).await;
         harness.core.publish("plain", "4", false);
-        assert_eq!(next_event(&mut client).await["pub"]["data"], 4, "nothing comes twice");
+        assert_eq!(next_event(&mut client).await["pub"]["data"], 4, "no duplicates");
     })
     .await;
 }
@@ -153,7 +153,7 @@ async fn a_gap_that_is_detected_late_is_reported() {
         harness.core.refuse_subscribes(Some(ErrorCode::Internal));
         let (_, mut client) = open_event_source(&harness, &request, &old).await;
         let subs = next_event(&mut client).await["connect"]["subs"].take();
-        assert_eq!(subs["chat:x"]["recovered"], true, "nobody knows yet: {subs}");
+        assert_eq!(subs["chat:x"]["recovered"], true, "the gap isn't known yet: {subs}");
         harness.core.refuse_subscribes(None);
         let rest = client.read_to_end().await;
         assert!(rest.contains("\"code\":3010"), "{rest}");
@@ -174,7 +174,7 @@ async fn an_event_id_is_never_ahead_of_the_delivered_publications() {
         let request = json!({"token": token(&json!({"sub": "u", "channels": ["chat:x"]}))});
         let (_, mut client) = open_event_source(&harness, &request, "").await;
         next_id(&mut client).await;
-        // More than may wait for a client, and less than that and its socket hold.
+        // More than a client's backlog holds, but less than the backlog and the socket buffer together.
         let data: &'static str = format!("\"{}\"", "x".repeat(60_000)).leak();
         (0..20).for_each(|_| harness.core.publish("chat:x", data, true));
         let channel = Channel::parse("chat:x").expect("a channel");
@@ -185,8 +185,11 @@ async fn an_event_id_is_never_ahead_of_the_delivered_publications() {
             if let Some((_, id)) = event.split_once("id: ") {
                 let id = id.lines().next().unwrap_or_default();
                 let sse_cursor = SseCursor::new(Some(id.as_bytes()), &MemoryBudget::default());
-                id_offset = sse_cursor.position(&channel).expect("its place").offset;
-                assert!(id_offset <= received, "it is told {id_offset}, and has {received}");
+                id_offset = sse_cursor.position(&channel).expect("its position").offset;
+                assert!(
+                    id_offset <= received,
+                    "the ID is at offset {id_offset}, but only {received} were received"
+                );
             }
         }
     })

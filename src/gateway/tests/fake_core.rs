@@ -1,4 +1,4 @@
-//! The cores of one node in their simplest form: streams in a map, and answers at once.
+//! A minimal fake of one node's state machines: it keeps streams in a map and replies immediately.
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -18,10 +18,10 @@ use crate::protocol::peer::{
 };
 use crate::protocol::user::{Status, TokenRevocation, UserChange, UserState};
 
-/// Bytes that a client of another node tells of itself.
+/// The size in bytes of the connection info of a client on another node.
 pub(crate) const PRESENCE_INFO_BYTES: usize = 4_000;
 
-/// A handle to the cores.
+/// A handle to the fake state machines.
 #[derive(Clone)]
 pub(crate) struct FakeCore(Arc<Mutex<State>>);
 
@@ -29,14 +29,14 @@ struct State {
     shards: Vec<ShardSender>,
     channels: HashMap<Channel, ChannelState>,
     subscribe_error: Option<ErrorCode>,
-    /// The cores don't answer requests for this channel before [`FakeCore::resume`].
+    /// Requests for this channel get no reply until [`FakeCore::resume`] is called.
     stalled_channel: Option<Channel>,
     stalled_requests: Vec<Request>,
-    /// Channels that users are subscribed to, by inbox.
+    /// The subscriptions in each user's record, by inbox.
     subscriptions: HashMap<Channel, Vec<Channel>>,
-    /// Tokens that users may not have, by inbox.
+    /// Each user's revoked tokens, by inbox.
     revoked: HashMap<Channel, Vec<TokenRevocation>>,
-    /// Gets what the shards answer to an order.
+    /// Receives the shards' responses to a control command.
     control_tx: Option<mpsc::UnboundedSender<Vec<Bytes>>>,
     attributes: BTreeMap<Arc<str>, Bytes>,
 }
@@ -97,7 +97,7 @@ impl FakeCore {
         self.0.lock().expect("no test panics with the lock held")
     }
 
-    /// Publishes as the server API would. `stream`: whether the channel keeps a history.
+    /// Publishes as the server API would. `stream` says whether the channel keeps a history.
     pub(crate) fn publish(&self, channel: &str, data: &'static str, stream: bool) {
         let channel = Channel::parse(channel).expect("a channel");
         let message = Message { data: data.as_bytes().into(), ..Message::default() };
@@ -112,7 +112,7 @@ impl FakeCore {
         self.state().publish(&channel, Arc::new(message), true);
     }
 
-    /// Makes a client of another node present in a channel. `told`: subscribers hear that it joins.
+    /// Adds a client of another node to a channel's presence. If `notify` is set, subscribers get a join event.
     pub(crate) fn add_presence(&self, channel: &str, user: &str, client: u128, notify: bool) {
         let channel = Channel::parse(channel).expect("a channel");
         let conn_info = format!("\"{}\"", "x".repeat(PRESENCE_INFO_BYTES)).into();
@@ -126,13 +126,13 @@ impl FakeCore {
         }
     }
 
-    /// Forgets such a client without a word, as a new owner does whose predecessor has died with it.
+    /// Removes such a client without a leave event, as happens when it dies together with the channel's previous owner.
     pub(crate) fn remove_presence_silently(&self, channel: &str, client: u128) {
         let channel = Channel::parse(channel).expect("a channel");
         self.state().channels.entry(channel).or_default().subscribers.remove(&ClientId(client));
     }
 
-    /// Sets the channels that a user's record names.
+    /// Sets the subscriptions in a user's record.
     pub(crate) fn set_subscriptions(&self, user: &str, channels: &[&str]) {
         let channels = channels.iter().map(|name| Channel::parse(name).expect("a channel"));
         let channels: Vec<Channel> = channels.collect();
@@ -142,7 +142,7 @@ impl FakeCore {
         state.deliver(&inbox, DeliveryBody::Subscriptions(channels));
     }
 
-    /// Sets the tokens that a user's connections may not have.
+    /// Sets a user's revoked tokens.
     pub(crate) fn revoke(&self, user: &str, revoked: Vec<TokenRevocation>) {
         let inbox = Channel::inbox(user).expect("a user");
         let mut state = self.state();
@@ -150,7 +150,7 @@ impl FakeCore {
         state.deliver(&inbox, DeliveryBody::Revoked(revoked));
     }
 
-    /// Has an order carried out at connections of a user, and returns what all shards answer.
+    /// Executes a control command on a user's connections, and returns the responses of all shards.
     pub(crate) async fn control(
         &self,
         user: &str,
@@ -168,7 +168,7 @@ impl FakeCore {
         };
         let mut connections = Vec::new();
         for _ in 0..shards {
-            connections.extend(control_rx.recv().await.expect("each shard answers"));
+            connections.extend(control_rx.recv().await.expect("each shard responds"));
         }
         connections
     }
@@ -182,7 +182,7 @@ impl FakeCore {
         channel_state.epoch_changed = true;
     }
 
-    /// Gives a channel a new owner, which has nothing of its stream.
+    /// Gives a channel a new owner that has none of its stream.
     pub(crate) fn replace_owner(&self, channel: &str) {
         let channel = Channel::parse(channel).expect("a channel");
         let mut channel_state = ChannelState::default();
@@ -190,7 +190,7 @@ impl FakeCore {
         self.state().channels.insert(channel, channel_state);
     }
 
-    /// Tells all subscribers that they have reached this offset, without a publication.
+    /// Notifies all subscribers that they have reached this offset, without a publication.
     pub(crate) fn advance_to(&self, channel: &str, offset: u64) {
         let channel = Channel::parse(channel).expect("a channel");
         let mut state = self.state();
@@ -205,7 +205,7 @@ impl FakeCore {
         self.state().deliver(&channel, DeliveryBody::StreamLost);
     }
 
-    /// Answers all subscribe requests with this error from now on.
+    /// Makes all further subscribe requests fail with this error.
     pub(crate) fn refuse_subscribes(&self, code: Option<ErrorCode>) {
         self.state().subscribe_error = code;
     }
@@ -254,7 +254,7 @@ impl State {
             let message = ShardMessage::Reply { number: request.id.number, reply };
             self.shards[usize::from(request.id.shard.0)].push(message);
         }
-        // Joins follow the reply, so that the newcomer sees its own.
+        // The join follows the reply, so that the new subscriber sees its own join.
         if let RequestKind::Subscribe { info: Some(info), .. } = request.kind
             && request.options.join_leave
         {
@@ -320,11 +320,11 @@ impl State {
                 Some(Reply::Changed { copies: 2 })
             }
             RequestKind::Operation(OperationBody::User(other)) => {
-                panic!("clients never ask for {other:?}")
+                panic!("clients never request {other:?}")
             }
             RequestKind::Echo { .. } => None,
             RequestKind::ControlDone { connections, .. } => {
-                let control_tx = self.control_tx.as_ref().expect("an order");
+                let control_tx = self.control_tx.as_ref().expect("a control command");
                 control_tx.send(connections.clone()).expect("a test that waits");
                 None
             }
@@ -344,7 +344,7 @@ impl State {
             )
             | RequestKind::AwaitApplied(_)
             | RequestKind::Control(_) => {
-                panic!("only the API asks that")
+                panic!("only the server API sends this request")
             }
         }
     }
@@ -363,7 +363,7 @@ impl State {
             let mut old = channel_state.top();
             if epoch_changed {
                 old.epoch.epoch.term -= 1;
-                // The line that is left had more publications.
+                // The abandoned branch had more publications.
                 old.offset += 5;
             }
             new_epoch_after = epoch_changed.then_some(old);
@@ -417,7 +417,7 @@ fn history_reply(
     history: &HistoryQuery,
     options: &ChannelOptions,
 ) -> Reply {
-    assert!(options.is_stream(), "history asked of a channel without a stream");
+    assert!(options.is_stream(), "history requested for a channel without a stream");
     let since = history.since.map_or(0, |since| since.offset);
     let mut publications = channel_state.publications.clone();
     if history.reverse {

@@ -1,4 +1,4 @@
-//! Clients that want only publications with certain tags, or only what changed.
+//! Subscriptions with tag filters or delta compression.
 use serde_json::{Value, json};
 
 use super::harness::{Client, config, run};
@@ -22,9 +22,9 @@ async fn publication(client: &mut Client) -> Value {
     client.message().await["push"]["pub"].take()
 }
 
-/// The length of the payload in a publication, and whether it is a change.
+/// The length of a publication's payload, and whether it is a delta.
 fn len_and_is_delta(publication: &Value) -> (usize, bool) {
-    let text = publication["data"].as_str().expect("a text");
+    let text = publication["data"].as_str().expect("a string");
     (text.len(), publication["delta"] == true)
 }
 
@@ -36,7 +36,7 @@ async fn delta_subscribers_get_deltas_after_a_full_payload() {
         assert_eq!(first.request(subscribe.clone()).await["subscribe"]["delta"], true);
         harness.core.publish("chat:x", QUOTES[0], true);
         assert_eq!(publication(&mut first).await["data"], QUOTES[0]);
-        // The second client has kept nothing yet, and gets the next payload whole.
+        // The second client has no base payload yet, so it gets the next payload in full.
         second.request(subscribe).await;
         harness.core.publish("chat:x", QUOTES[1], true);
         assert!(len_and_is_delta(&publication(&mut first).await).1);
@@ -105,7 +105,7 @@ async fn the_last_filter_wins() {
             json!({"id": id, "subscribe": {"channel": "chat:x", "tf": filter}})
         };
         let unsubscribe = json!({"id": 6, "unsubscribe": {"channel": "chat:x"}});
-        // All come before the first is answered.
+        // All commands arrive before the first one is answered.
         let commands = [subscribe(5, "en"), unsubscribe, subscribe(7, "de")];
         client.send_text(&commands.map(|command| command.to_string()).join("\n")).await;
         while client.message().await["id"] != 7 {}
@@ -134,16 +134,16 @@ async fn delta_subscribers_miss_nothing_after_a_reload_enables_dropping() {
             .gateway
             .reload(config_with(SlowConsumerPolicy::Latest))
             .await
-            .expect("a sound configuration");
+            .expect("a valid configuration");
         for n in 0..8 {
-            // More than the slow client's socket holds. No payload is like another, so each comes whole.
+            // More than the slow client's socket buffer holds. The payloads all differ, so each is sent in full.
             let data = format!("\"{}\"", n.to_string().repeat(60_000));
             harness.core.publish("x", data.leak(), false);
             healthy.message().await;
         }
         for n in 0..8 {
             let publication = publication(&mut slow).await;
-            let data = publication["data"].as_str().expect("a text");
+            let data = publication["data"].as_str().expect("a string");
             assert!(data.starts_with(&format!("\"{n}")), "{} instead of {n}", &data[..2]);
         }
     })
@@ -160,7 +160,7 @@ async fn filters_and_deltas_require_channel_options() {
         let subscribe = json!({"id": 6, "subscribe": {"channel": "chat:y", "tf": filter}});
         let refused = client.request(subscribe).await["error"].take();
         assert_eq!(refused["code"], 108);
-        assert!(refused["message"].as_str().expect("a text").contains("allow_tags_filter"));
+        assert!(refused["message"].as_str().expect("a string").contains("allow_tags_filter"));
     })
     .await;
     run(with_filters_and_deltas(), async |harness| {

@@ -1,4 +1,4 @@
-//! A gateway on in-memory sockets and a paused clock, and clients that speak to it byte by byte.
+//! The test harness: a gateway on in-memory sockets with a paused clock, and clients that write raw bytes to it.
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::gateway::{
 use crate::mailbox::EngineSender;
 use crate::protocol::ids::Incarnation;
 
-/// Bytes that a test's socket holds in each direction.
+/// The buffer size of a test socket in each direction, in bytes.
 const SOCKET_BYTES: usize = 256 * 1024;
 pub(crate) const SECRET: &[u8] = b"a secret for tests";
 
@@ -27,11 +27,11 @@ pub(crate) struct Harness {
     pub(crate) gateway: Gateway<MemoryListener>,
     pub(crate) core: FakeCore,
     dialer: MemoryDialer,
-    /// The listener for operators.
+    /// Connects to the admin listener.
     admin: MemoryDialer,
 }
 
-/// A frame that a client reads, or the end.
+/// A frame that a client reads, or the end of the stream.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Received {
     Messages(Vec<Value>),
@@ -49,7 +49,7 @@ pub(crate) struct Client {
     answer_pings: bool,
 }
 
-/// The post of a node without others.
+/// The command forwarder of a node without peers.
 pub(crate) struct NoPeers;
 
 #[async_trait]
@@ -75,7 +75,7 @@ pub(crate) async fn run<F: AsyncFnOnce(Harness)>(config: GatewayConfig, test: F)
     run_on(false, config, test).await;
 }
 
-/// Runs a test on a gateway that has a listener of its own for operators.
+/// Runs a test on a gateway with a separate admin listener.
 pub(crate) async fn run_with_admin_listener<F: AsyncFnOnce(Harness)>(
     config: GatewayConfig,
     test: F,
@@ -95,13 +95,14 @@ async fn run_on<F: AsyncFnOnce(Harness)>(separate_admin: bool, config: GatewayCo
             let (core_handles, threads) = ((core, Arc::new(NoPeers) as _), Threads::Shared);
             let gateway =
                 Gateway::start(config, listeners, routes(), core_handles, receivers, threads)
-                    .expect("a sound configuration");
+                    .expect("a valid configuration");
             test(Harness { gateway, core: fake, dialer, admin }).await;
         })
         .await;
 }
 
-/// Channels: plain ones ephemeral, `chat:` with everything, `quiet:` with nothing.
+/// The default configuration. Channels without a namespace are ephemeral, `chat:` has history and presence, `quiet:`
+/// allows nothing, and `seen:` sends joins and leaves.
 pub(crate) fn config() -> GatewayConfig {
     let plain = Namespace { allow_subscribe: true, allow_publish: true, ..Namespace::default() };
     let chat = Namespace {
@@ -137,14 +138,14 @@ impl Harness {
         self.dialer.dial((address, 999).into(), SOCKET_BYTES).await.expect("a listener")
     }
 
-    /// A client that has done its handshake.
+    /// A client that has completed its WebSocket handshake.
     pub(crate) async fn open(&self, query: &str) -> Client {
         let (response, client) = self.handshake(query, "").await;
         assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
         client
     }
 
-    /// The head of the answer that an operator gets to a plain request.
+    /// Sends a GET request to the admin listener and returns the response head.
     pub(crate) async fn get_admin(&self, path: &str) -> String {
         let from = "10.0.0.2:999".parse().expect("an address");
         let socket = self.admin.dial(from, SOCKET_BYTES).await.expect("a listener");
@@ -158,31 +159,31 @@ impl Harness {
         Client::from_socket(self.dial().await)
     }
 
-    /// Sends a request from this address as it is written here. Returns the client when the gateway has read all of
-    /// it. The client hasn't read anything.
+    /// Sends a raw request from this address. Returns the client once the gateway has read all of it. The client hasn't
+    /// read anything yet.
     pub(crate) async fn start_request(&self, address: [u8; 4], request: &str) -> Client {
         let client = Client::from_socket(self.dial_from(address).await);
         client.write(request.as_bytes()).await;
-        // The paused clock goes on when nobody has anything to do.
+        // The paused clock advances only when all tasks are idle.
         tokio::time::sleep(Duration::from_millis(1)).await;
         client
     }
 
-    /// Sends a plain request. Returns the head of the answer, too.
+    /// Sends a GET request. Returns the response head and the client.
     pub(crate) async fn get(&self, path: &str) -> (String, Client) {
         let mut client = self.raw().await;
         client.write(get_request(path).as_bytes()).await;
         (client.read_head().await, client)
     }
 
-    /// Sends a request as it is written here. Returns the head of the answer, too.
+    /// Sends a raw request. Returns the response head and the client.
     pub(crate) async fn http_request(&self, request: impl AsRef<[u8]>) -> (String, Client) {
         let mut client = self.raw().await;
         client.write(request.as_ref()).await;
         (client.read_head().await, client)
     }
 
-    /// Sends a handshake with further header lines. Returns the head of the answer, too.
+    /// Sends a handshake with additional header lines. Returns the response head and the client.
     pub(crate) async fn handshake(&self, query: &str, headers: &str) -> (String, Client) {
         self.handshake_at(crate::gateway::PATH, query, headers).await
     }
@@ -203,7 +204,7 @@ impl Harness {
         (client.read_head().await, client)
     }
 
-    /// A client of `user` that has sent its connect command and got the answer.
+    /// A client of `user` that has sent its connect command and received the reply.
     pub(crate) async fn connect(&self, user: &str) -> Client {
         self.connect_as(user, "python").await
     }
@@ -231,7 +232,7 @@ impl Client {
         self.answer_pings = false;
     }
 
-    /// How long the gateway waits for the client's machine to confirm what it sends; `None` = as the system does.
+    /// The TCP user timeout that the gateway set on the socket; `None` = the system's default.
     pub(crate) fn user_timeout(&self) -> Option<Duration> {
         self.socket.peer_user_timeout()
     }
@@ -246,7 +247,7 @@ impl Client {
             match self.socket.try_write_vectored(&[IoSlice::new(bytes)]) {
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    self.socket.writable().await.expect("memory");
+                    self.socket.writable().await.expect("an in-memory socket");
                 }
                 Err(_) => return,
             }
@@ -282,7 +283,7 @@ impl Client {
         }
     }
 
-    /// The next message. Pings are answered and left out.
+    /// The next message. Pings are answered and skipped.
     pub(crate) async fn message(&mut self) -> Value {
         loop {
             if let Some(message) = self.messages.pop_front() {
@@ -296,7 +297,7 @@ impl Client {
             }
             match self.read().await {
                 Received::Messages(messages) => self.messages.extend(messages),
-                other => panic!("waited for a message, not for {other:?}"),
+                other => panic!("expected a message, got {other:?}"),
             }
         }
     }
@@ -324,7 +325,7 @@ impl Client {
     pub(crate) async fn frame_text(&mut self) -> String {
         loop {
             if let Some((_, payload)) = self.take_frame() {
-                return String::from_utf8(payload).expect("text");
+                return String::from_utf8(payload).expect("UTF-8");
             }
             assert!(self.fill().await, "closed without a frame");
         }
@@ -348,7 +349,7 @@ impl Client {
                     }
                     9 => Received::Ping,
                     10 => Received::Pong(payload),
-                    other => panic!("a frame of kind {other}"),
+                    other => panic!("unexpected opcode {other}"),
                 };
             }
             if !self.fill().await {
@@ -360,7 +361,7 @@ impl Client {
     async fn fill(&mut self) -> bool {
         let read_timeout = Duration::from_secs(120);
         let ready = tokio::time::timeout(read_timeout, self.socket.readable()).await;
-        ready.expect("something to read within two minutes").expect("memory");
+        ready.expect("something to read within two minutes").expect("an in-memory socket");
         let mut chunk = vec![0; 64 * 1024];
         let read = self.socket.try_read(&mut chunk).expect("it is readable");
         self.buffer.extend_from_slice(&chunk[..read]);
@@ -371,20 +372,20 @@ impl Client {
         loop {
             if let Some(end) = self.buffer.windows(4).position(|w| w == b"\r\n\r\n") {
                 let head = self.buffer.drain(..end + 4).collect();
-                return String::from_utf8(head).expect("text");
+                return String::from_utf8(head).expect("UTF-8");
             }
-            assert!(self.fill().await, "closed without an answer");
+            assert!(self.fill().await, "closed without a response");
         }
     }
 
-    /// The text up to and with `delimiter`; `None` if the connection ends before.
+    /// Reads up to and including `delimiter`; `None` if the connection closes first.
     pub(crate) async fn read_until(&mut self, delimiter: &str) -> Option<String> {
         loop {
             if let Some(index) =
                 self.buffer.windows(delimiter.len()).position(|w| w == delimiter.as_bytes())
             {
                 let text = self.buffer.drain(..index + delimiter.len()).collect();
-                return Some(String::from_utf8(text).expect("text"));
+                return Some(String::from_utf8(text).expect("UTF-8"));
             }
             if !self.fill().await {
                 return None;
@@ -392,7 +393,7 @@ impl Client {
         }
     }
 
-    /// The next message of Protobuf, with the length before it.
+    /// The next Protobuf message, including its length prefix.
     pub(crate) async fn protobuf_message(&mut self) -> Vec<u8> {
         loop {
             let prefix_len = self.buffer.iter().take_while(|byte| **byte > 0x7f).count() + 1;
@@ -405,7 +406,7 @@ impl Client {
         }
     }
 
-    /// All bytes until the connection ends, as text.
+    /// Reads until the connection closes, and returns the bytes as a string.
     pub(crate) async fn read_to_end(&mut self) -> String {
         while self.fill().await {}
         String::from_utf8_lossy(&std::mem::take(&mut self.buffer)).into_owned()

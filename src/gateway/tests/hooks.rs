@@ -1,4 +1,4 @@
-//! Clients whose commands wait for a backend that never answers.
+//! Clients whose commands wait for a backend that never responds.
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::gateway::{GatewayConfig, Timeouts};
 use crate::hooks::{HookStats, Hooks};
 use crate::memory::{MemoryBudget, MemoryCategory};
 
-/// A node with a hook at the listener. `extra`: further fields of the hook.
+/// A node configuration with a hook that points to the listener. `extra` has further fields of the hook.
 fn node_config(backend: &TcpListener, extra: &str) -> Config {
     let url = format!("http://{}/", backend.local_addr().expect("its address"));
     let list = format!(r#"[{{ name = "silent", url = "{url}", {extra} }}]"#);
@@ -24,7 +24,7 @@ fn hook_name() -> HookName {
     HookName::read(Raw::Text("silent")).expect("a name")
 }
 
-/// A gateway that asks the listener who may subscribe to channels of `chat`.
+/// A gateway configuration in which the listener is the subscribe hook of `chat`.
 fn with_subscribe_hook(backend: &TcpListener, extra: &str) -> GatewayConfig {
     let mut config = config();
     let chat = config.channels.namespaces.get_mut("chat").expect("a namespace");
@@ -156,7 +156,7 @@ async fn the_connect_timeout_does_not_fire_during_the_connect_hook() {
         let mut client = harness.open("").await;
         let refused = client.request(json!({"id": 1, "connect": {}})).await;
         assert_eq!(refused["error"]["code"], 100, "{refused}");
-        assert_eq!(client.closed().await, 3101, "it tries nothing else");
+        assert_eq!(client.closed().await, 3101, "the client sends no other connect command");
     })
     .await;
 }

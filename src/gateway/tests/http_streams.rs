@@ -1,4 +1,4 @@
-//! Clients that receive over HTTP and send their commands by post, and clients that only receive.
+//! HTTP streaming and SSE clients that send their commands in POST requests, and unidirectional clients.
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,10 +8,10 @@ use crate::config::size::ByteSize;
 use crate::gateway::GatewayConfig;
 use crate::gateway::rules::Origins;
 
-/// A client that receives over HTTP.
+/// A client that receives over a streaming HTTP response.
 struct StreamClient {
     stream: Client,
-    /// The bytes before and behind each message.
+    /// The prefix and suffix of each message.
     delimiters: (&'static str, &'static str),
     node: String,
     session: String,
@@ -24,7 +24,7 @@ fn post(path: &str, headers: &str, body: &str) -> String {
     )
 }
 
-/// Text as a parameter of a URL.
+/// Percent-encodes a string for a URL parameter.
 pub(super) fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
@@ -56,13 +56,13 @@ impl StreamClient {
         assert!(head.contains("cache-control: no-store") && head.contains("x-accel-buffering: no"));
         let mut client = Self { stream, delimiters, node: String::new(), session: String::new() };
         let reply = client.message().await.expect("a reply")["connect"].take();
-        let text = |field: &str| reply[field].as_str().expect("a text").to_owned();
+        let text = |field: &str| reply[field].as_str().expect("a string").to_owned();
         (client.node, client.session) = (text("node"), text("session"));
         assert_eq!(reply["pong"], true);
         client
     }
 
-    /// The next message; `None` at the end.
+    /// The next message; `None` when the stream has closed.
     async fn message(&mut self) -> Option<Value> {
         let (prefix, suffix) = self.delimiters;
         let frame = self.stream.read_until(suffix).await?;
@@ -70,7 +70,7 @@ impl StreamClient {
         Some(serde_json::from_str(message).expect("JSON"))
     }
 
-    /// Sends commands in a request of their own, and returns its status.
+    /// Sends commands in a separate request, and returns its status.
     async fn send(&self, harness: &Harness, commands: &[Value]) -> u16 {
         let data: Vec<String> = commands.iter().map(Value::to_string).collect();
         let (node, session) = (&self.node, &self.session);
@@ -169,7 +169,7 @@ async fn commands_wait_until_the_streaming_client_has_read_its_replies() {
             (harness.core.published("chat:b"), harness.gateway.stats().held_back.get()),
             (0, 1)
         );
-        while client.message().await.expect("an answer")["id"] != 5 {}
+        while client.message().await.expect("a reply")["id"] != 5 {}
         assert_eq!(harness.core.published("chat:b"), 2);
         assert_eq!(client.request(&harness, json!({"id": 6, "ping": {}})).await["id"], 6);
     })
@@ -236,7 +236,7 @@ async fn an_oversized_request_is_reported_on_the_clients_stream() {
             let (node, session) = (&client.node, &client.session);
             let empty = json!({"node": node, "session": session, "data": ""});
             assert_eq!(post_commands(&harness, &empty).await, 400);
-            // As `centrifuge` for JavaScript writes it.
+            // The JavaScript SDK `centrifuge` encodes it like this.
             let data = "\\\"".repeat(1_100_000);
             let long = format!(r#"{{"session":"{session}","node":"{node}","data":"{data}"}}"#);
             assert_eq!(status(&harness.http_request(&post("/emulation", "", &long)).await.0), 413);
@@ -280,7 +280,7 @@ async fn escaped_quotes_do_not_count_toward_the_command_size() {
 #[tokio::test(start_paused = true)]
 async fn allowed_origins_may_use_http_streams() {
     let listed =
-        vec![crate::config::web_origin::OriginPattern::parse("https://b.org").expect("one")];
+        vec![crate::config::web_origin::OriginPattern::parse("https://b.org").expect("a pattern")];
     let config = GatewayConfig { origins: Origins::Listed(listed), ..config() };
     run(config, async |harness| {
         for path in ["/connection/http_stream", "/connection/sse", "/emulation"] {
@@ -323,13 +323,13 @@ async fn an_http_stream_needs_a_connect_command() {
     .await;
 }
 
-/// A client that only receives, and begins with this request.
+/// Opens a unidirectional SSE connection with this connect request.
 async fn open_unidirectional(harness: &Harness, request: Value) -> Client {
     let path = format!("/connection/uni_sse?cf_connect={}", percent_encode(&request.to_string()));
     harness.get(&path).await.1
 }
 
-/// The next event of a client that only receives. Those that only tell an id are left out.
+/// The next event of a unidirectional client. Events that only carry an ID are skipped.
 pub(super) async fn next_event(client: &mut Client) -> Value {
     loop {
         let event = client.read_until("\n\n").await.expect("an event");
@@ -401,7 +401,7 @@ async fn a_token_is_enough_for_unidirectional_sse() {
         assert_eq!(position["offset"], 1);
         harness.core.publish("news", "2", false);
         assert_eq!(next_event(&mut client).await, json!({"channel": "news", "pub": {"data": 2}}));
-        // No answer is expected to a ping.
+        // Pings need no pong.
         assert_eq!(
             [next_event(&mut client).await, next_event(&mut client).await],
             [json!({}), json!({})]
@@ -425,7 +425,7 @@ async fn clients_that_cannot_send_pongs_get_a_tcp_user_timeout() {
         let request = json!({"token": token(&json!({"sub": "u"}))}).to_string();
         let path = format!("/connection/uni_sse?cf_connect={}", percent_encode(&request));
         let (_, mut client) = harness.get(&path).await;
-        client.read_until("\n\n").await.expect("an answer");
+        client.read_until("\n\n").await.expect("a reply");
         let (ping, pong) = (Duration::from_secs(25), Duration::from_secs(8));
         assert_eq!(client.user_timeout(), Some(ping + pong));
         let others = [StreamClient::sse(&harness, "v").await.stream, harness.connect("w").await];
@@ -451,7 +451,7 @@ async fn a_token_is_enough_for_unidirectional_websocket() {
         for client in &mut clients {
             let connect = client.message().await["connect"].take();
             assert!(connect["subs"]["news"].is_object(), "{connect}");
-            // The node ignores everything that it says.
+            // The node ignores everything that the client sends.
             client.send_text("{\"id\":2,\"ping\":{}}").await;
         }
         harness.core.publish("news", "2", false);

@@ -1,4 +1,4 @@
-//! Requests whose end never comes: they have a time, and they keep nobody out.
+//! Requests whose body never completes: they time out, and they don't lock other clients out.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,7 +10,7 @@ const ATTACKER: [u8; 4] = [10, 0, 0, 1];
 const OTHER: [u8; 4] = [10, 0, 0, 2];
 const PATHS: [&str; 2] = ["/emulation", "/connection/http_stream"];
 
-/// The beginning of a request with a body.
+/// The start of a request whose body is incomplete.
 fn partial_request(path: &str, headers: &str, body: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nHost: a.org\r\nContent-Length: 500000\r\n{headers}\r\n{body}")
 }
@@ -78,7 +78,10 @@ async fn an_address_is_counted_before_its_request_is_read() {
         assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());
         tokio::time::sleep(Duration::from_secs(11)).await;
         let response = harness.start_request(ATTACKER, &request).await.read_head().await;
-        assert!(response.starts_with("HTTP/1.1 408 "), "there is room again: {response}");
+        assert!(
+            response.starts_with("HTTP/1.1 408 "),
+            "the address is below its limit again: {response}"
+        );
     })
     .await;
 }
@@ -101,7 +104,10 @@ async fn behind_a_proxy_the_forwarded_address_is_counted() {
             let response = hello(&harness, proxy, &format!("X-Forwarded-For: {client}\r\n")).await;
             assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         }
-        assert!(honest.read_head().await.starts_with("HTTP/1.1 408 "), "it had its time");
+        assert!(
+            honest.read_head().await.starts_with("HTTP/1.1 408 "),
+            "it was not evicted before its timeout"
+        );
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! The limits of a connection, and that other clients don't notice when one reaches them.
+//! The limits of a connection, and that a client that reaches them doesn't affect others.
 use std::time::Duration;
 
 use serde_json::json;
@@ -59,7 +59,7 @@ async fn a_slow_consumer_is_closed_and_the_others_get_everything() {
         }
         assert_eq!(harness.gateway.stats().closed_slow.get(), 1);
         assert_eq!(harness.core.subscribers("a"), 1);
-        assert_eq!(slow.closed().await, 3008, "frames that were begun are finished before");
+        assert_eq!(slow.closed().await, 3008, "partly written frames are completed first");
     })
     .await;
 }
@@ -73,7 +73,7 @@ async fn a_small_channel_does_not_wait_for_a_large_fanout() {
             client.request(json!({"id": 2, "subscribe": {"channel": "large"}})).await;
             clients.push(client);
         }
-        // The last client of the crowd subscribes to both channels.
+        // The last subscriber of the large channel subscribes to both channels.
         let mut other = harness.connect("other").await;
         for client in [clients.last_mut().expect("some"), &mut other] {
             client.request(json!({"id": 3, "subscribe": {"channel": "small"}})).await;
@@ -83,7 +83,7 @@ async fn a_small_channel_does_not_wait_for_a_large_fanout() {
         harness.core.publish("large", "3", false);
         assert_eq!(other.message().await["push"]["pub"]["data"], 2);
         let waiting = clients.iter().filter(|client| !client.has_unread()).count();
-        assert!(waiting > 100, "{waiting} of the crowd still wait");
+        assert!(waiting > 100, "{waiting} subscribers of the large channel still wait");
         for (n, client) in clients.iter_mut().enumerate() {
             for data in if n == 199 { &[1, 2, 3][..] } else { &[1, 3] } {
                 assert_eq!(client.message().await["push"]["pub"]["data"], *data, "client {n}");
@@ -161,7 +161,7 @@ async fn commands_buffered_while_offline_are_all_processed_in_order() {
         }
         let started = tokio::time::Instant::now();
         let publish = |id: usize| json!({"id": id, "publish": {"channel": "chat:a", "data": id}});
-        // Some in frames of their own, the others in a long one.
+        // Some commands are sent in separate frames, and the rest in one large frame.
         for id in 10..1_010 {
             client.send(publish(id)).await;
         }
@@ -174,7 +174,7 @@ async fn commands_buffered_while_offline_are_all_processed_in_order() {
             replies.extend(message["id"].as_u64());
         }
         assert_eq!(replies, (10..5_010).collect::<Vec<_>>());
-        // The limit of commands a second holds all the same.
+        // The rate limit for commands still applies.
         assert!((2..5).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         for id in 10..5_010 {
             assert_eq!(other.message().await["push"]["pub"]["data"], id);
@@ -218,7 +218,7 @@ async fn channels_of_a_connection_are_limited() {
         for n in 1..CHANNELS_MAX {
             let channel = format!("c{n}");
             let reply = client.request(json!({"id": n, "subscribe": {"channel": channel}})).await;
-            assert_eq!(reply["subscribe"], json!({}), "channel {n} beside the inbox");
+            assert_eq!(reply["subscribe"], json!({}), "channel {n} in addition to the inbox");
         }
         let reply = client.request(json!({"id": 200, "subscribe": {"channel": "one more"}})).await;
         assert_eq!(reply["error"]["code"], 106);
@@ -436,7 +436,7 @@ async fn the_admin_listener_is_reachable_on_a_full_node() {
         assert!(harness.get_admin("/hello").await.starts_with("HTTP/1.1 404 "));
         assert!(harness.get_admin(crate::gateway::PATH).await.starts_with("HTTP/1.1 404 "));
         tokio::time::sleep(Duration::from_secs(5)).await;
-        assert!(harness.get("/health").await.0.starts_with("HTTP/1.1 404 "), "it isn't published");
+        assert!(harness.get("/health").await.0.starts_with("HTTP/1.1 404 "), "it isn't exposed");
         harness.gateway.drain(Duration::ZERO).await;
         assert!(harness.get_admin("/health").await.starts_with("HTTP/1.1 200 "));
     })
@@ -525,7 +525,7 @@ async fn a_drain_waits_for_a_connections_pending_replies() {
         let clients = async {
             assert_eq!(idle.closed().await, 3001);
             idle.send_frame(0x88, &3001u16.to_be_bytes()).await;
-            // The shard carries out requests that the client begins before it is closed.
+            // The shard executes requests that the client sends before it is closed.
             let late =
                 busy.request(json!({"id": 5, "publish": {"channel": "chat:b", "data": 2}})).await;
             assert!(late["error"].is_null(), "{late}");
@@ -590,7 +590,7 @@ async fn a_burst_does_not_close_a_client_whose_socket_accepts_it() {
         let payload: &'static str = format!("\"{}\"", "x".repeat(60_000)).leak();
         let mut client = harness.connect("u").await;
         client.request(json!({"id": 2, "subscribe": {"channel": "a"}})).await;
-        // The shard writes nothing in between, and together this is more than may wait for a client.
+        // The shard writes nothing in between, and the total exceeds a client's backlog limit.
         let count = crate::gateway::backlog::BACKLOG_BYTES_MAX / payload.len() + 2;
         for _ in 0..count {
             harness.core.publish("a", payload, false);
@@ -614,7 +614,7 @@ async fn a_client_that_sends_pongs_but_reads_nothing_is_closed_as_slow() {
         }
         while client.read().await != Received::Messages(vec![json!({})]) {}
         client.send_text("{}").await;
-        // More than the socket holds.
+        // More than the socket buffer holds.
         client.send(json!({"id": 3, "history": {"channel": "chat:a", "limit": -1}})).await;
         for _ in 0..2 {
             tokio::time::sleep(Duration::from_secs(25)).await;

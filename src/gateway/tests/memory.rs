@@ -1,4 +1,4 @@
-//! Clients that would have the node keep more than it has memory for.
+//! Clients that try to make the node store more than its memory limit allows.
 use std::time::Duration;
 
 use serde_json::json;
@@ -8,9 +8,9 @@ use crate::gateway::GatewayConfig;
 use crate::memory::{MemoryBudget, MemoryCategory};
 
 const MEMORY_MAX: u64 = 64 << 20;
-/// The share of unfinished messages of strangers, and that of connected clients.
+/// The memory budget for partial messages. Unauthenticated and connected clients each have one of this size.
 const BUDGET: u64 = MEMORY_MAX / 16;
-/// Bytes that a client sends of a message with one more.
+/// The number of bytes that a client sends of a message that is one byte longer.
 const PARTIAL_BYTES: usize = 200_000;
 
 fn limited() -> (GatewayConfig, MemoryBudget) {
@@ -27,7 +27,7 @@ async fn send_partial_message(client: &Client) {
     client.write(&[&[0x81, 0xff][..], &length, &[0; 4], &[b' '; PARTIAL_BYTES]].concat()).await;
 }
 
-/// Strangers who begin a message, and don't finish it.
+/// Opens unauthenticated connections that each start a message and never finish it.
 async fn stalled_clients(harness: &Harness, count: usize) -> Vec<Client> {
     let mut clients = Vec::new();
     for _ in 0..count {
@@ -48,7 +48,7 @@ async fn stalled_unauthenticated_connections_are_evicted_for_others() {
         let used = memory.used_by(MemoryCategory::Unauthenticated);
         assert!(used > BUDGET / 2 && used <= BUDGET + PARTIAL_BYTES as u64, "{used}");
         assert_eq!(clients[0].closed().await, 3101);
-        // The connect command of an honest one may be long and come in parts.
+        // A legitimate client's connect command may be large and arrive in parts.
         let mut late = harness.open("").await;
         let token = token(&json!({"sub": "late", "info": "x".repeat(30_000)}));
         let connect = json!({"id": 1, "connect": {"token": token}}).to_string();
@@ -121,7 +121,7 @@ async fn client_state_counts_as_memory_until_the_client_disconnects() {
         assert!(used() >= before + 200_000);
         drop(client);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // Meters round what all clients of a shard have.
+        // Memory trackers round the total of each shard's clients.
         assert!(used() < 64 * 1024, "{}", used());
     })
     .await;

@@ -1,4 +1,4 @@
-//! Pings of WebSocket's own, for programs without an SDK.
+//! WebSocket ping frames, for clients without an SDK.
 use serde_json::{Value, json};
 
 use super::harness::{Received, config, run, token};

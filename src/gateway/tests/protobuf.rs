@@ -1,10 +1,10 @@
-//! Clients that speak Protobuf, over WebSocket and over HTTP.
+//! Clients that use Protobuf, over WebSocket and over HTTP.
 use serde_json::json;
 
 use super::harness::{Client, Harness, Received, config, run, token};
 use crate::protocol::client::message_len;
 
-/// A field of Protobuf that holds bytes.
+/// Encodes a length-delimited Protobuf field.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2][..], &length_prefixed(bytes)].concat()
 }
@@ -12,12 +12,14 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
 fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = match u8::try_from(bytes.len()) {
         Ok(short @ ..0x80) => vec![short],
-        _ => vec![bytes.len() as u8 | 0x80, u8::try_from(bytes.len() >> 7).expect("short")],
+        _ => {
+            vec![bytes.len() as u8 | 0x80, u8::try_from(bytes.len() >> 7).expect("a short message")]
+        }
     };
     [&length[..], bytes].concat()
 }
 
-/// A command with its id behind its length.
+/// Encodes a length-prefixed command with this ID.
 fn command(id: u8, method: u8, request: &[u8]) -> Vec<u8> {
     length_prefixed(&[&[8, id][..], &field(method, request)].concat())
 }
@@ -39,15 +41,15 @@ fn publication(data: &[u8], offset: u8) -> Vec<u8> {
 async fn binary(client: &mut Client) -> Vec<u8> {
     match client.read().await {
         Received::Binary(frame) => frame,
-        other => panic!("waited for a binary frame, not for {other:?}"),
+        other => panic!("expected a binary frame, got {other:?}"),
     }
 }
 
-/// The text of this length in a field of a message.
+/// Finds the string field with this number and length in a message.
 fn string_field(message: &[u8], number: u8, length: u8) -> &str {
     let start = [number << 3 | 2, length];
     let index = message.windows(2).position(|tag| tag == start).expect("the field");
-    std::str::from_utf8(&message[index + 2..][..usize::from(length)]).expect("text")
+    std::str::from_utf8(&message[index + 2..][..usize::from(length)]).expect("UTF-8")
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +109,7 @@ async fn protobuf_over_http() {
         let connected = client.protobuf_message().await;
         let (node, session) = (string_field(&connected, 10, 68), string_field(&connected, 9, 32));
         let address = [field(1, node.as_bytes()), field(2, session.as_bytes())].concat();
-        // The commands are behind a tag and a length of four bytes.
+        // The commands follow a tag and a four-byte length.
         let long = [&address, &b"\x1a\xc0\xa3\x86\x01"[..], &[7; 2_200_000]].concat();
         assert!(post(&harness, "/emulation", &long).await.0.starts_with("HTTP/1.1 413 "));
         let disconnect = client.protobuf_message().await;

@@ -61,7 +61,7 @@ async fn the_inbox_is_subscribed_by_the_server_and_recovers() {
         let reply = again.request(json!({"id": 1, "connect": connect})).await;
         let inbox = &reply["connect"]["subs"]["#alice"];
         assert_eq!((&inbox["was_recovering"], &inbox["recovered"]), (&json!(true), &json!(true)));
-        assert_eq!(inbox["offset"], 1, "the position in front of the publications");
+        assert_eq!(inbox["offset"], 1, "the position before the publications");
         assert_eq!(
             inbox["publications"],
             json!([{"data": 2, "offset": 2}, {"data": 3, "offset": 3}])
@@ -195,7 +195,7 @@ async fn protocol_violations_close_with_3501() {
 async fn each_refused_command_gets_its_error_code() {
     run(config(), async |harness| {
         let mut client = harness.connect("u").await;
-        // A pong that nobody asked for means nothing.
+        // An unsolicited pong is ignored.
         client.send_text("{}").await;
         for method in ["subscribe", "publish", "history", "presence"] {
             let empty = json!({"id": 8, method: {"channel": "", "data": 1}});
@@ -315,7 +315,7 @@ async fn tokens_are_refreshed_or_expire() {
             client.request(json!({"id": 2, "refresh": {"token": token_until(now + 500)}})).await;
         assert!(reply["refresh"]["ttl"].as_u64() > Some(400), "{reply}");
         client.send(json!({"id": 3, "refresh": {"token": token_until(now - 500)}})).await;
-        assert_eq!(client.closed().await, 3005, "SDKs get a new token when they connect again");
+        assert_eq!(client.closed().await, 3005, "SDKs get a new token when they reconnect");
         let mut client = harness.open("").await;
         client.request(json!({"id": 1, "connect": {"token": token_until(now - 26)}})).await;
         let other = token(&json!({"sub": "v"}));
@@ -339,7 +339,7 @@ async fn nothing_is_delivered_after_an_unsubscribe_or_to_a_later_connection() {
         while harness.core.subscribers("b") > 0 {
             tokio::task::yield_now().await;
         }
-        // One client on each shard, so that one of them gets the place that alice had.
+        // Connect one client on each shard, so that one of them reuses Alice's connection index.
         for user in ["bob", "carol"] {
             let mut next = harness.connect(user).await;
             harness.core.publish("b", "3", false);
@@ -370,7 +370,7 @@ async fn a_duplicate_subscribe_before_the_reply_gets_the_same_reply() {
     .await;
 }
 
-/// An SDK sends this for a page that is built, taken down and built again at once.
+/// An SDK sends this when a component is mounted, unmounted and mounted again at once.
 #[tokio::test(start_paused = true)]
 async fn subscribe_unsubscribe_subscribe_in_one_frame_ends_subscribed() {
     run(config(), async |harness| {
@@ -387,7 +387,10 @@ async fn subscribe_unsubscribe_subscribe_in_one_frame_ends_subscribed() {
         let [first, unsubscribed, last] = replies;
         assert_eq!(unsubscribed, json!({"id": 3, "unsubscribe": {}}));
         assert_eq!(last["subscribe"]["recoverable"], true, "{last}");
-        assert_eq!(first["subscribe"], last["subscribe"], "older SDKs take the first for the last");
+        assert_eq!(
+            first["subscribe"], last["subscribe"],
+            "older SDKs treat the first reply as the last"
+        );
         harness.core.publish("chat:a", "1", true);
         assert_eq!(client.message().await["push"]["pub"]["data"], 1);
     })
@@ -430,9 +433,12 @@ async fn a_malformed_command_does_not_affect_the_others_in_its_frame() {
                 "publish.data: NaN isn't JSON",
             ),
             (r#"{"publish":{"channel":"a","data":[-Infinity]},"id":7}"#, "data: -Infinity isn't"),
-            (r#"{"id":7,"history":{"channel":"a","limit":null}}"#, "history.limit: null where"),
-            (r#"{"id":7,"history":{"channel":"a","limit":"many"}}"#, "history.limit: a text where"),
-            (r#"{"id":7,"subscribe":{"channel":["a"]}}"#, "subscribe.channel: a list where a text"),
+            (r#"{"id":7,"history":{"channel":"a","limit":null}}"#, "allowed), found null"),
+            (
+                r#"{"id":7,"history":{"channel":"a","limit":"many"}}"#,
+                "history.limit: expected an integer",
+            ),
+            (r#"{"id":7,"subscribe":{"channel":["a"]}}"#, "subscribe.channel: expected a string"),
             (r#"{"id":7,"publish":{"channel":"a","data":[}}"#, "publish.data: "),
             (r#"{"id":7,"publish":{"channel":"a","data":"abc}}"#, "publish.data: "),
         ] {
@@ -504,7 +510,7 @@ async fn a_refused_client_gets_the_reason_and_the_cause_is_counted() {
         assert!(reason.contains("none was sent"), "{reason}");
         for (connect, cause, reason) in [
             (json!({"token": "x"}), "token_form", "isn't a JWT"),
-            (claims(json!({"sub": 42})), "token_claim", "sub must be a text, not 42"),
+            (claims(json!({"sub": 42})), "token_claim", "sub must be a string, not 42"),
             (claims(json!({"exp": "soon"})), "token_claim", "exp must be a number of seconds"),
         ] {
             let mut client = harness.open("").await;

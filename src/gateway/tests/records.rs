@@ -1,11 +1,11 @@
-//! Subscriptions of a user's record, and attributes by RPC: both outlive connections.
+//! The subscriptions in a user's record, and attributes over RPC. Both outlive connections.
 use serde_json::{Value, json};
 
 use super::harness::{Client, Harness, config, run, token};
 use crate::gateway::{CHANNELS_MAX, REQUESTS_MAX};
 use crate::protocol::codes::ErrorCode;
 
-/// Connects with positions of former server-side subscriptions.
+/// Connects with the positions of earlier server-side subscriptions.
 async fn connect(harness: &Harness, subs: Value) -> (Client, Value) {
     let mut client = harness.open("").await;
     let connect = json!({"token": token(&json!({"sub": "u"})), "subs": subs});
@@ -103,13 +103,13 @@ async fn a_client_subscription_replaces_that_of_the_record() {
             harness.core.publish("chat:x", data, true);
         }
         let (mut client, subs) = connect(&harness, json!({})).await;
-        assert_eq!(subs["chat:x"]["offset"], 2, "the record is there first");
+        assert_eq!(subs["chat:x"]["offset"], 2, "the record's subscription comes first");
         let mut own = position(1);
         own["channel"] = "chat:x".into();
         let reply = client.request(json!({"id": 2, "subscribe": own})).await;
         assert_eq!(reply["subscribe"]["publications"], json!([{"data": 2, "offset": 2}]));
         let reset = json!({"push": {"channel": "chat:x", "subscribe": {}}});
-        assert_eq!(client.message().await, reset, "the other's position is to be forgotten");
+        assert_eq!(client.message().await, reset, "the server-side position is reset");
         harness.core.publish("chat:x", "3", true);
         assert_eq!(client.message().await["push"]["pub"], json!({"data": 3, "offset": 3}));
         let twice = client.request(json!({"id": 3, "subscribe": {"channel": "chat:x"}})).await;
@@ -123,7 +123,7 @@ async fn a_client_subscription_replaces_that_of_the_record() {
             harness.core.publish("chat:x", "4", true);
         }
         let resumed = client.message().await["push"]["subscribe"].take();
-        assert_eq!(resumed["offset"], 3, "the record still names it");
+        assert_eq!(resumed["offset"], 3, "the record still lists the channel");
         for offset in [4, 5] {
             assert_eq!(client.message().await["push"]["pub"]["offset"], offset);
         }
@@ -144,7 +144,7 @@ async fn the_records_subscription_resumes_despite_many_pending_requests() {
             client.request(json!({"id": 2, "subscribe": {"channel": channel}})).await;
         }
         let replaced = client.message().await["push"]["subscribe"].take();
-        assert_eq!(replaced, json!({}), "the record's");
+        assert_eq!(replaced, json!({}), "the record's subscription was replaced");
         harness.core.stall("chat:a");
         let publish = |id| json!({"id": id, "publish": {"channel": "chat:a", "data": 1}});
         for _ in 0..REQUESTS_MAX {
@@ -201,7 +201,7 @@ async fn a_subscription_removed_while_connecting_is_omitted() {
         let reply = client.message().await;
         let subs = reply["connect"]["subs"].as_object().expect("subscriptions");
         assert_eq!(subs.keys().collect::<Vec<_>>(), ["#u"]);
-        assert!(started.elapsed().as_secs() < 1, "it waits for nothing more");
+        assert!(started.elapsed().as_secs() < 1, "the reply isn't delayed");
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! Other rules for clients that are connected, and clients that are to go to other nodes.
+//! Configuration reloads with connected clients, and rebalancing clients to other nodes.
 use std::time::Duration;
 
 use serde_json::json;
@@ -16,12 +16,12 @@ async fn after_a_reload_clients_stay_subscribed_and_the_new_settings_apply() {
         other.channels.namespaces.remove("seen");
         other.channels.namespaces.get_mut("chat").expect("chat").allow_publish = false;
         other.token_secret = Some(b"another secret".to_vec());
-        harness.gateway.reload(other).await.expect("a sound configuration");
+        harness.gateway.reload(other).await.expect("a valid configuration");
 
         let publish = json!({"id": 4, "publish": {"channel": "chat:x", "data": 1}});
         assert_eq!(alice.request(publish).await["error"]["code"], 103);
         let history = json!({"id": 5, "history": {"channel": "chat:x"}});
-        assert!(alice.request(history).await["error"].is_null(), "she is a subscriber still");
+        assert!(alice.request(history).await["error"].is_null(), "she is still subscribed");
         let unsubscribed =
             alice.request(json!({"id": 6, "unsubscribe": {"channel": "seen:x"}})).await;
         assert!(unsubscribed["error"].is_null(), "{unsubscribed}");
@@ -80,7 +80,7 @@ async fn a_reload_lowers_the_pending_request_limit_of_connected_clients() {
         busy.request(json!({"id": 2, "subscribe": {"channel": "chat:a"}})).await;
         let mut other = config();
         (other.bounds.requests_max, other.bounds.channels_max) = (16, 16);
-        harness.gateway.reload(other).await.expect("a sound configuration");
+        harness.gateway.reload(other).await.expect("a valid configuration");
         harness.core.stall("chat:a");
         for id in 3..30 {
             busy.send(json!({"id": id, "publish": {"channel": "chat:a", "data": 1}})).await;

@@ -1,4 +1,4 @@
-//! Requests with long heads: many cookies, and channels in the address.
+//! Requests with large heads: many cookies, or many channels in the URL.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ fn cookies(bytes: usize) -> String {
     format!("Cookie: a={}\r\n", "x".repeat(bytes))
 }
 
-/// How often requests were refused over their heads.
+/// The number of requests that were refused because of their heads.
 fn refused(harness: &Harness) -> u64 {
     let stats = harness.gateway.stats();
     stats.refusals.by_cause().find(|(cause, _)| *cause == "head").map_or(0, |(_, count)| count)
@@ -30,7 +30,7 @@ async fn a_browser_with_many_cookies_can_connect() {
         assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
         let (response, _) = harness.get(&format!("/hello?{}", "x".repeat(70_000))).await;
         assert!(response.starts_with("HTTP/1.1 414 "), "{response}");
-        assert_eq!(refused(&harness), 2, "the log and a metric tell it");
+        assert_eq!(refused(&harness), 2, "both refusals are counted");
     })
     .await;
 }
@@ -42,7 +42,7 @@ async fn incomplete_heads_are_limited_in_memory_and_time() {
         let incomplete = format!("GET /hello HTTP/1.1\r\nHost: a.org\r\n{}", cookies(200_000));
         let mut stalled = Vec::new();
         for _ in 0..40 {
-            // The gateway knows them already, so it would wait for their next request for minutes.
+            // This is a keep-alive connection, so the gateway would wait minutes for its next request.
             let (_, mut client) = harness.get("/hello").await;
             client.read_until("hello").await;
             client.write(incomplete.as_bytes()).await;
@@ -52,7 +52,10 @@ async fn incomplete_heads_are_limited_in_memory_and_time() {
         let used = memory.used_by(MemoryCategory::Incoming);
         assert!((2 << 20..=4 << 20).contains(&used), "{used}");
         let (response, _) = harness.handshake("", &cookies(10_000)).await;
-        assert!(response.starts_with("HTTP/1.1 101 "), "nobody is kept out: {response}");
+        assert!(
+            response.starts_with("HTTP/1.1 101 "),
+            "other clients can still connect: {response}"
+        );
         let started = Instant::now();
         for client in &mut stalled {
             assert_eq!(client.read().await, Received::Eof);

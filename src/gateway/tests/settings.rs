@@ -1,5 +1,4 @@
-//! Settings that applications coming from Centrifugo bring: who may do what in a channel, and how much one
-//! client may ask for.
+//! Settings that applications use when they migrate from Centrifugo: channel permissions and per-client limits.
 use serde_json::{Value, json};
 
 use super::harness::{Client, config, run, token};
@@ -8,11 +7,11 @@ use crate::config::size::ByteSize;
 use crate::config::{ClientLimits, Namespace};
 use crate::gateway::{AllowedHosts, GatewayConfig};
 
-/// A gateway on which clients have no rights in `chat:` but these.
+/// A configuration in which clients have only these permissions in `chat:`.
 fn with_permissions(permissions: Permissions) -> GatewayConfig {
     let mut config = config();
     config.permissions.anonymous = true;
-    let chat = config.channels.namespaces.get_mut("chat").expect("it is there");
+    let chat = config.channels.namespaces.get_mut("chat").expect("it is configured");
     *chat = Namespace {
         allow_subscribe: false,
         allow_publish: false,
@@ -74,7 +73,7 @@ async fn clients_may_use_channels_without_subscribing_if_configured() {
         let mut alice = harness.connect("alice").await;
         let refused =
             alice.request(json!({"id": 2, "publish": {"channel": "chat:a", "data": 1}})).await;
-        let reason = refused["error"]["message"].as_str().expect("a text");
+        let reason = refused["error"]["message"].as_str().expect("a string");
         assert!(reason.contains("namespaces.chat.allow_publish isn't set"), "{reason}");
     })
     .await;
@@ -160,7 +159,7 @@ async fn a_user_with_a_very_long_id_connects_without_an_inbox_if_configured() {
         let long = "u".repeat(300);
         let mut client = harness.open("").await;
         let token = token(&json!({"sub": long}));
-        // It may have positions of another cluster. Nothing says that it missed nothing there.
+        // The client may have positions from another cluster. The reply must not claim that they were recovered.
         let subs = json!({"news": {"recover": true, "epoch": "x", "offset": 1}});
         let connect = json!({"token": token, "subs": subs});
         let reply = client.request(json!({"id": 1, "connect": connect})).await;
@@ -230,7 +229,7 @@ async fn dev_mode_accepts_only_loopback_host_names() {
     run(dev, async |harness| {
         let same_origin = "Origin: http://a.org\r\n";
         assert!(harness.handshake("", same_origin).await.0.starts_with("HTTP/1.1 403 "));
-        // A browser names no origin here, because it takes the page for one of the node.
+        // A browser sends no origin here, because it considers the page same-origin with the node.
         let request = "GET /connection/sse?cf_connect=%7B%7D HTTP/1.1\r\nHost: a.org\r\n\r\n";
         let (response, mut refused) = harness.http_request(request).await;
         assert!(response.starts_with("HTTP/1.1 403 "), "{response}");

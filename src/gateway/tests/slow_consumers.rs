@@ -1,4 +1,4 @@
-//! Clients that read too slowly or not at all: what they get, what they cost, and that others don't notice.
+//! Slow consumers: what they receive, how much memory they use, and that they don't affect other clients.
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,11 +8,11 @@ use crate::config::channels::{Namespace, SlowConsumerPolicy};
 use crate::gateway::{GatewayConfig, HISTORY_BYTES_MAX, UNREAD_REPLY_BYTES_MAX};
 use crate::memory::{MemoryBudget, MemoryCategory};
 
-/// Bytes of a publication in these tests. A socket of the rig holds four.
+/// The payload size in these tests. A test socket's buffer holds four such publications.
 const PAYLOAD_BYTES: usize = 60_000;
 
-/// A configuration with plain channels, and with namespaces that drop publications: `game:` the oldest,
-/// `board:` all but the latest.
+/// A configuration with two namespaces that drop publications: `game:` drops the oldest, and `board:` all but the
+/// latest.
 fn dropping() -> GatewayConfig {
     let mut config = config();
     for (name, policy) in
@@ -25,14 +25,14 @@ fn dropping() -> GatewayConfig {
     config
 }
 
-/// Publishes a number, and waits until `reader` has it.
+/// Publishes a numbered payload, and waits until `reader` has received it.
 async fn publish(harness: &Harness, channel: &str, number: usize, reader: &mut Client) {
     let data: &'static str = format!("\"{number} {}\"", "x".repeat(PAYLOAD_BYTES)).leak();
     harness.core.publish(channel, data, channel.starts_with("chat:"));
     assert_eq!(channel_and_number(&reader.message().await), Some((channel.to_owned(), number)));
 }
 
-/// Channel and number of a publication.
+/// The channel and number of a publication.
 fn channel_and_number(message: &Value) -> Option<(String, usize)> {
     let data = message["push"]["pub"]["data"].as_str()?;
     let number = data.split(' ').next()?.parse().ok()?;
@@ -46,7 +46,7 @@ async fn subscribe(client: &mut Client, channels: &[&str]) {
     }
 }
 
-/// All messages up to the answer to a ping.
+/// Sends a ping and returns all messages before its reply.
 async fn read_all(client: &mut Client) -> Vec<Value> {
     client.send(json!({"id": 99, "ping": {}})).await;
     let mut messages = Vec::new();
@@ -81,14 +81,14 @@ async fn the_oldest_publications_are_dropped_and_nothing_else() {
         let numbers: Vec<usize> =
             messages.iter().filter_map(channel_and_number).map(|(_, n)| n).collect();
         assert!(numbers.is_sorted() && numbers[0] == 0 && numbers.ends_with(&[57, 58, 59]));
-        // There is one gap: everything sent before it stays, and everything behind it is newer.
+        // There is one gap: everything that was sent before it arrives, and everything after it is newer.
         let gaps = numbers.windows(2).filter(|pair| pair[1] != pair[0] + 1).count();
         assert_eq!(gaps, 1, "{numbers:?}");
         let stats = harness.gateway.stats();
         assert_eq!(stats.dropped_oldest.get() as usize, 60 - numbers.len());
         assert_eq!(stats.closed_slow.get(), 0);
         publish(&harness, "game:a", 60, &mut healthy).await;
-        assert_eq!(slow.message().await["push"]["channel"], "game:a", "it is subscribed still");
+        assert_eq!(slow.message().await["push"]["channel"], "game:a", "it is still subscribed");
     })
     .await;
 }
@@ -113,7 +113,7 @@ async fn only_the_latest_publication_of_each_channel_is_queued() {
             numbers.iter().filter(|(name, _)| name == channel).map(|&(_, n)| n).collect()
         };
         assert_eq!(numbers_in("c"), [0, 10, 20, 30], "its publications are kept");
-        // The socket took some whole and one in part. Of the others, only the latest is left.
+        // The socket accepted a few publications in full and one partially. Of the others, only the latest remains.
         let (a, b) = (numbers_in("board:a"), numbers_in("board:b"));
         assert!(a.len() + b.len() <= 7, "{numbers:?}");
         assert_eq!((a.last(), b.last()), (Some(&38), Some(&39)));
@@ -123,7 +123,7 @@ async fn only_the_latest_publication_of_each_channel_is_queued() {
     .await;
 }
 
-/// A client that is subscribed to `chat:a`, which has a history as long as one answer may be.
+/// A client that is subscribed to `chat:a`, whose history fills one reply of the maximum size.
 async fn with_history(harness: &Harness, user: &str) -> Client {
     let mut client = harness.connect(user).await;
     subscribe(&mut client, &["chat:a"]).await;
@@ -178,7 +178,7 @@ async fn unread_replies_use_little_memory_and_arrive_once_the_client_reads() {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         let unsent = memory.used_by(MemoryCategory::Unsent) as usize;
-        assert!(unsent > 0 && unsent < 2 * UNREAD_REPLY_BYTES_MAX, "{unsent} bytes wait");
+        assert!(unsent > 0 && unsent < 2 * UNREAD_REPLY_BYTES_MAX, "{unsent} bytes are queued");
         assert_eq!(healthy.request(history(3)).await["history"]["offset"], 8);
         for id in 1000..1060 {
             assert_eq!(slow.message().await["id"], id);
@@ -187,7 +187,7 @@ async fn unread_replies_use_little_memory_and_arrive_once_the_client_reads() {
         let unsent = memory.used_by(MemoryCategory::Unsent) as usize;
         assert!(
             unsent < UNREAD_REPLY_BYTES_MAX / 8,
-            "{unsent} bytes, which isn't only what meters round"
+            "{unsent} bytes, more than the rounding of memory trackers explains"
         );
     })
     .await;
@@ -208,7 +208,7 @@ async fn commands_are_paused_until_the_client_has_read_its_replies() {
         slow.send(json!({"id": 3, "subscribe": since})).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         slow.send(json!({"id": 4, "publish": {"channel": "chat:b", "data": 1}})).await;
-        // Longer than a client may take for a pong.
+        // Longer than the pong timeout.
         tokio::time::sleep(Duration::from_secs(35)).await;
         assert_eq!(
             (harness.core.published("chat:b"), harness.gateway.stats().held_back.get()),
@@ -299,7 +299,7 @@ async fn under_memory_pressure_clients_with_the_largest_backlog_are_closed() {
         }
         let mut others = memory.unsent_tracker();
         others.add((8 << 20) - 400_000);
-        // Long enough to close clients for which half a megabyte waits, and too short for those with less.
+        // Long enough to close clients with half a megabyte of backlog, but not those with less.
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(large_backlog.closed().await, 3008);
         drop(others);

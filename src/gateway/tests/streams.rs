@@ -1,4 +1,4 @@
-//! Positions, recovery, history, and streams that turn to another epoch.
+//! Positions, recovery, history and epoch changes.
 use serde_json::{Value, json};
 
 use super::harness::{Client, config, run, token};
@@ -107,7 +107,7 @@ async fn javascript_takes_a_new_epoch_from_the_publication() {
         assert!(publication["epoch"].is_string() && publication["epoch"] != old);
         harness.core.publish("chat:x", "2", true);
         let next = client.message().await["push"]["pub"].take();
-        assert_eq!(next, json!({"data": 2, "offset": 2}), "the epoch is told once");
+        assert_eq!(next, json!({"data": 2, "offset": 2}), "the epoch is sent once");
     })
     .await;
 }
@@ -138,7 +138,7 @@ async fn other_sdks_resubscribe_to_learn_a_new_epoch() {
     .await;
 }
 
-/// The answer to a publish.
+/// Publishes and returns the reply.
 async fn publish(client: &mut Client) -> Value {
     client.request(json!({"id": 8, "publish": {"channel": "chat:x", "data": 9}})).await
 }
@@ -153,7 +153,7 @@ async fn a_client_that_must_resubscribe_may_publish_meanwhile() {
         assert_eq!(client.message().await["push"]["unsubscribe"]["code"], 2500);
         assert_eq!(publish(&mut client).await, json!({"id": 8, "publish": {}}));
         client.request(json!({"id": 9, "unsubscribe": {"channel": "chat:x"}})).await;
-        assert_eq!(publish(&mut client).await["error"]["code"], 103, "it wants no more of it");
+        assert_eq!(publish(&mut client).await["error"]["code"], 103, "the client has unsubscribed");
     })
     .await;
 }
@@ -179,7 +179,7 @@ async fn subscriptions_that_are_never_retried_do_not_count_toward_the_limit() {
         let mut client = harness.connect("u").await;
         for (code, round) in [(Some(ErrorCode::Internal), "a"), (None, "b")] {
             harness.core.refuse_subscribes(code);
-            // The inbox is one of the channels that are allowed.
+            // The inbox counts toward the channel limit.
             for n in 1..CHANNELS_MAX {
                 let subscribe = json!({"channel": format!("chat:{round}{n}")});
                 let reply = client.request(json!({"id": n, "subscribe": subscribe})).await;
@@ -223,7 +223,7 @@ async fn each_kind_of_subscription_learns_a_new_position_without_a_publication()
         let push = javascript.message().await["push"].take();
         assert_eq!((&push["channel"], &push["subscribe"]["offset"]), (&json!("#u"), &json!(5)));
         assert_eq!(push["subscribe"]["recoverable"], true);
-        // A client that has subscribed again knows the epoch, and isn't told to subscribe once more.
+        // A client that has resubscribed knows the epoch, and doesn't have to resubscribe again.
         subscribe(&mut python, json!({})).await;
         harness.core.publish("chat:x", "1", true);
         assert_eq!(python.message().await["push"]["pub"], json!({"data": 1, "offset": 1}));
@@ -363,7 +363,7 @@ async fn the_connect_reply_has_a_deadline_and_precedes_deliveries() {
         let started = tokio::time::Instant::now();
         let reply = client.message().await;
         assert!(reply["connect"]["subs"]["#u"].is_object(), "{reply}");
-        assert_eq!(reply["connect"]["subs"]["chat:x"], json!({}), "begun, without a position");
+        assert_eq!(reply["connect"]["subs"]["chat:x"], json!({}), "subscribed, without a position");
         assert!((2..=3).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         assert_eq!(client.message().await["push"]["pub"], json!({"data": 1, "offset": 1}));
         harness.core.resume();
@@ -376,7 +376,7 @@ async fn the_connect_reply_has_a_deadline_and_precedes_deliveries() {
     .await;
 }
 
-/// Python SDKs before 0.7 refuse a frame of more than 1 MiB. They would connect again and get the same.
+/// Python SDKs before 0.7 refuse a frame of more than 1 MiB. They would reconnect and get the same frame again.
 #[tokio::test(start_paused = true)]
 async fn recovered_publications_arrive_in_frames_below_one_megabyte() {
     run(config(), async |harness| {
@@ -433,7 +433,7 @@ async fn a_large_presence_reply_fits_each_sdks_frame_limit() {
     .await;
 }
 
-/// Reads an answer and what follows it, up to 40 publications.
+/// Reads a reply and the pushes after it, and checks that 40 publications are recovered.
 async fn assert_recovers(client: &mut Client, channel: &str, result: impl Fn(&Value) -> Value) {
     let mut offsets = Vec::new();
     while offsets.len() < 40 {

@@ -1,4 +1,4 @@
-//! Real TCP sockets, shards on threads of their own, and an independent WebSocket client.
+//! Tests with real TCP sockets, shards on their own threads, and a third-party WebSocket client.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,12 +28,12 @@ fn exchange(url: &str) -> Vec<Value> {
         }
         received.len()
     };
-    socket.send(Message::text(commands.map(|c| c.to_string()).join("\n"))).expect("room");
+    socket.send(Message::text(commands.map(|c| c.to_string()).join("\n"))).expect("an open socket");
     while receive(&mut socket) < 2 {}
     let publish = json!({"id": 3, "publish": {"channel": "chat:x", "data": [1, 2]}});
-    socket.send(Message::text(publish.to_string())).expect("room");
+    socket.send(Message::text(publish.to_string())).expect("an open socket");
     while receive(&mut socket) < 4 {}
-    socket.close(None).expect("room");
+    socket.close(None).expect("an open socket");
     while socket.read().is_ok() {}
     received
 }
@@ -68,7 +68,7 @@ async fn clients_subscribe_and_publish_over_tcp() {
         receivers,
         Threads::Dedicated,
     )
-    .expect("a sound configuration");
+    .expect("a valid configuration");
     let url = format!("ws://{address}/connection/websocket");
     let clients = [(); 4].map(|()| {
         let url = url.clone();

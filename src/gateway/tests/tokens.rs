@@ -1,4 +1,4 @@
-//! Tokens and subscriptions: with options, for a time, and other ones after a refresh.
+//! Connection and subscription tokens: their options, expiry and refresh.
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -11,10 +11,10 @@ use crate::config::ClientLimits;
 use crate::gateway::token::KeySet;
 use crate::gateway::{GatewayConfig, Timeouts};
 
-/// When the tests begin, in seconds of the Unix epoch.
+/// The start time of the tests, in Unix seconds.
 const NOW: u64 = 1_800_000_000;
 
-/// A wall clock that goes with the paused one.
+/// A wall clock that follows the paused clock.
 fn wall_clock() -> Duration {
     thread_local!(static STARTED: Instant = Instant::now());
     STARTED.with(|started| Duration::from_secs(NOW) + started.elapsed())
@@ -59,7 +59,7 @@ async fn a_token_grants_access_to_restricted_channels() {
             json!({"sub": "alice", "channel": "$secret", "exp": NOW - 100}),
         ] {
             let reply = subscribe(&mut again, "$secret", claims).await;
-            assert_eq!(reply["error"]["code"], 109, "SDKs get another one: {reply}");
+            assert_eq!(reply["error"]["code"], 109, "SDKs fetch another token: {reply}");
         }
         let claims = json!({"sub": "alice", "channel": "#bob"});
         assert_eq!(subscribe(&mut again, "#bob", claims).await["error"]["code"], 103);
@@ -110,7 +110,7 @@ async fn an_invalid_token_makes_the_client_fetch_another() {
         assert_eq!(reply["error"]["code"], 109, "{reply}");
         assert_eq!(alice.message().await["push"]["unsubscribe"]["code"], 2501);
         alice.send(json!({"id": 4, "refresh": {"token": invalid[0]}})).await;
-        assert_eq!(alice.closed().await, 3005, "she connects again");
+        assert_eq!(alice.closed().await, 3005, "she reconnects");
     })
     .await;
 }
@@ -152,7 +152,7 @@ async fn others_see_the_channel_info_of_a_subscription_token() {
         let reply = alice.request(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
         let present = reply["presence"]["presence"].as_object().expect("clients");
         let infos: Vec<_> = present.values().map(|info| &info["chan_info"]).collect();
-        assert_eq!(infos, [&json!({"role": "host"})], "Bob doesn't show");
+        assert_eq!(infos, [&json!({"role": "host"})], "Bob is hidden");
         alice.request(json!({"id": 7, "publish": {"channel": "chat:x", "data": 1}})).await;
         let published = alice.message().await["push"]["pub"].take();
         assert_eq!(published["info"]["chan_info"], json!({"role": "host"}));
@@ -188,7 +188,10 @@ async fn the_tokens_options_apply_after_the_client_unsubscribes() {
         let claims = json!({"sub": "alice", "subs": hidden});
         alice.request(json!({"id": 3, "refresh": {"token": token(&claims)}})).await;
         alice.request(json!({"id": 4, "unsubscribe": {"channel": "chat:x"}})).await;
-        assert!(alice.message().await["push"]["subscribe"].is_object(), "the server's begins");
+        assert!(
+            alice.message().await["push"]["subscribe"].is_object(),
+            "the server-side one starts"
+        );
         let reply = alice.request(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
         assert_eq!(reply["presence"]["presence"], json!({}), "nobody sees her");
     })
@@ -210,7 +213,7 @@ async fn a_subscription_expires_with_its_token_unless_refreshed() {
         let push = alice.message().await["push"].take();
         assert_eq!((&push["channel"], &push["unsubscribe"]["code"]), (&json!("$x"), &json!(2501)));
         let elapsed = wall_clock().as_secs() - NOW;
-        assert!((130..=131).contains(&elapsed), "it ended after {elapsed} s");
+        assert!((130..=131).contains(&elapsed), "it expired after {elapsed} s");
         assert_eq!(harness.core.subscribers("$x"), 0);
         let publish = json!({"id": 4, "publish": {"channel": "$x", "data": 1}});
         assert_eq!(alice.request(publish).await["error"]["code"], 103);
@@ -249,7 +252,7 @@ async fn a_refreshed_token_replaces_the_tokens_channels() {
         let counts =
             ["chat:a", "chat:b", "chat:c"].map(|channel| harness.core.subscribers(channel));
         assert_eq!(counts, [0, 1, 1]);
-        // The user's record names it, too, so it stays when the token no longer does.
+        // The user's record lists the channel, too, so it stays subscribed when the token drops it.
         harness.core.set_subscriptions("alice", &["chat:c"]);
         harness.core.publish("chat:b", "1", true);
         assert_eq!(alice.message().await["push"]["pub"]["data"], 1);
@@ -257,7 +260,7 @@ async fn a_refreshed_token_replaces_the_tokens_channels() {
         assert_eq!(alice.message().await["push"]["channel"], "chat:b");
         assert_eq!(harness.core.subscribers("chat:c"), 1);
         let unknown = json!({"id": 4, "refresh": {"token": token(json!(["none:x"]))}});
-        assert!(alice.request(unknown).await["refresh"].is_object(), "she keeps what she has");
+        assert!(alice.request(unknown).await["refresh"].is_object(), "she keeps her subscriptions");
     })
     .await;
 }
@@ -278,7 +281,7 @@ async fn a_refreshed_token_without_info_keeps_the_previous_info() {
     .await;
 }
 
-/// A token that nobody signed, with the id of a key that isn't known.
+/// An unsigned token with an unknown key ID.
 fn token_with_unknown_key(id: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(json!({"alg": "RS256", "kid": id}).to_string());
     format!("{header}.e30.AAAA")
@@ -304,10 +307,10 @@ async fn clients_stay_connected_while_the_keys_of_their_new_tokens_cannot_be_fet
             alice.request(json!({"id": 3, "sub_refresh": next})).await["error"]["code"],
             100
         );
-        // Without that, the time of both is over at 90 s.
+        // Without these attempts, both tokens' grace periods would run out at 90 s.
         let received = timeout(Duration::from_secs(25), alice.message()).await;
         assert!(received.is_err(), "{received:?}");
-        assert_eq!(alice.closed().await, 3005, "30 s after her last try");
+        assert_eq!(alice.closed().await, 3005, "30 s after her last attempt");
     })
     .await;
 }
@@ -326,7 +329,7 @@ async fn forged_key_ids_do_not_postpone_expiry_while_keys_can_be_fetched() {
             assert!(received.is_err(), "{received:?}");
         }
         assert_eq!(mallory.closed().await, 3005);
-        assert!(wall_clock().as_secs() - NOW <= 91, "her time was put off");
+        assert!(wall_clock().as_secs() - NOW <= 91, "her expiry must not be postponed");
     })
     .await;
 }
@@ -362,7 +365,10 @@ async fn token_verification_is_rate_limited() {
         for sent in 1..=burst {
             let reply = subscribe(&mut alice, "$x", json!({"sub": "alice"})).await;
             let expected = if sent == burst { 111 } else { 109 };
-            assert_eq!(reply["error"]["code"], expected, "token {sent}, after that for connecting");
+            assert_eq!(
+                reply["error"]["code"], expected,
+                "token {sent}, after the connection token"
+            );
         }
     })
     .await;
@@ -401,10 +407,10 @@ async fn the_grace_period_after_token_expiry_is_configurable() {
         subscribe(&mut alice, "$x", claims).await;
         assert_eq!(alice.message().await["push"]["unsubscribe"]["code"], 2501);
         let elapsed = wall_clock().as_secs() - NOW;
-        assert!((6..=7).contains(&elapsed), "the subscription ended after {elapsed} s");
+        assert!((6..=7).contains(&elapsed), "the subscription expired after {elapsed} s");
         assert_eq!(alice.closed().await, 3005);
         let elapsed = wall_clock().as_secs() - NOW;
-        assert!((21..=22).contains(&elapsed), "the connection ended after {elapsed} s");
+        assert!((21..=22).contains(&elapsed), "the connection expired after {elapsed} s");
     })
     .await;
 }

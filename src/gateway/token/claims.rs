@@ -1,5 +1,4 @@
-//! The claims of tokens: those of a connect token and those of a subscription token. They have the meanings
-//! that Centrifugo gives them.
+//! The claims of connect tokens and subscription tokens. They have the same meaning as in Centrifugo.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,10 +11,10 @@ use crate::memory::MemoryBudget;
 use super::parse::{parse_claim, parse_part, parse_payload, parse_time, raw_fields};
 use super::{AHEAD_SECONDS_MAX, LEEWAY_SECONDS, Lifetime, TokenError, TokenVerifier};
 
-/// Longest id of a token in bytes. The session keeps it as long as the client is connected.
+/// Maximum size of a token id in bytes. The session stores the id while the client is connected.
 const ID_BYTES_MAX: usize = 255;
-/// Longest `meta` in bytes that the session keeps as long as the client is connected. A longer one counts as
-/// none: the client has done nothing wrong.
+/// Maximum size of `meta` in bytes. The session stores it while the client is connected. A larger value is ignored
+/// rather than refused, because it isn't the client's fault.
 const META_BYTES_MAX: usize = 4096;
 
 /// The claims of a connect token.
@@ -23,27 +22,27 @@ const META_BYTES_MAX: usize = 4096;
 pub struct ConnectClaims {
     /// The user id; empty = anonymous.
     pub user: String,
-    /// How long the connection goes on.
+    /// The lifetime of the connection.
     pub lifetime: Lifetime,
-    /// JSON for others to see, as it came; empty = none.
+    /// Raw JSON that other clients see; empty = none.
     pub info: Bytes,
     /// Channels that the server subscribes the connection to.
     pub channels: Vec<(String, Grant)>,
-    /// The claims by which the token is named later.
+    /// The claims that identify the token later.
     pub credentials: Credentials,
-    /// The mistake in a claim that has no effect.
+    /// Describes an invalid claim that was ignored.
     pub warning: Option<String>,
 }
 
 impl ConnectClaims {
-    /// Bytes that a session keeps of them.
+    /// The number of bytes that a session stores for these claims.
     pub(in crate::gateway) fn bytes(&self) -> usize {
         let meta = self.credentials.meta.as_ref().map_or(0, Bytes::len);
         let grants = self.channels.iter().map(|(name, grant)| name.len() + grant.bytes());
         self.info.len() + meta + grants.sum::<usize>()
     }
 
-    /// The same claims, whose bytes `memory` counts as long as they are kept.
+    /// Charges the claims' buffers to `memory` until they are dropped.
     pub(in crate::gateway) fn tracked(self, memory: &MemoryBudget) -> Self {
         let channels = self.channels.into_iter().map(|(name, grant)| (name, grant.tracked(memory)));
         let meta = self.credentials.meta.map(|meta| memory.track_client_bytes(meta));
@@ -56,19 +55,19 @@ impl ConnectClaims {
     }
 }
 
-/// The claims by which an operator can name a token that a client has used.
+/// The claims by which an operator can identify a token that a client has used.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Credentials {
     /// The token's own id (`jti`).
     pub id: Option<Box<str>>,
-    /// When it was made (`iat`), in seconds of the Unix epoch.
+    /// The issue time (`iat`), in seconds since the Unix epoch.
     pub issued_at: Option<u64>,
-    /// JSON about the connection for the server API alone.
+    /// JSON about the connection that only the server API sees.
     pub meta: Option<Bytes>,
 }
 
 impl Credentials {
-    /// Its [`meta`](Self::meta) as text.
+    /// Returns [`meta`](Self::meta) as a string.
     pub fn meta(&self) -> Option<&str> {
         self.meta.as_deref().and_then(|meta| std::str::from_utf8(meta).ok())
     }
@@ -77,42 +76,42 @@ impl Credentials {
 /// The claims of a subscription token.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SubscriptionClaims {
-    /// The user whose token it is; empty = anonymous.
+    /// The user id; empty = anonymous.
     pub user: String,
-    /// The only channel that it is for.
+    /// The only channel that the token is valid for.
     pub channel: String,
-    /// The only connection that it is for, as old applications say it.
+    /// The only connection that the token is valid for. Legacy applications set this.
     pub client: Option<String>,
-    /// The client's rights in the channel.
+    /// What the token grants in the channel.
     pub grant: Grant,
 }
 
-/// All that a token gives a client in one channel, beside the subscription.
+/// What a token grants a client in one channel, besides the subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Grant {
-    /// How long the subscription goes on.
+    /// The lifetime of the subscription.
     pub lifetime: Lifetime,
-    /// The user as whom others see the client in this channel; `None` = the one who is connected.
+    /// The user id that other clients see in this channel; `None` = the connected user.
     pub user: Option<Arc<str>>,
-    /// JSON about the client in this channel, for others to see; empty = none.
+    /// JSON about the client that other clients see in this channel; empty = none.
     pub info: Bytes,
-    /// JSON for the client, which comes with the answer; empty = none.
+    /// JSON for the client in the subscribe reply; empty = none.
     pub data: Bytes,
-    /// Whether others don't see the client in the channel, even if its options say so.
+    /// Whether the client is hidden from others in the channel, regardless of the channel's options.
     pub hidden: bool,
-    /// Whether the client can continue from a position; `None` = as the channel's options say.
+    /// Whether the client can recover from a position; `None` = use the channel's options.
     pub recovery: Option<bool>,
-    /// The subscription token that gives all this, if one does.
+    /// The credentials of the subscription token, if the grant came from one.
     pub credentials: Option<Box<Credentials>>,
 }
 
 impl Grant {
-    /// Bytes that a session keeps of it.
+    /// The number of bytes that a session stores for this grant.
     pub(in crate::gateway) fn bytes(&self) -> usize {
         size_of::<Self>() + self.info.len() + self.data.len()
     }
 
-    /// The same grant, whose bytes `memory` counts as long as they are kept.
+    /// Charges the grant's buffers to `memory` until they are dropped.
     pub(in crate::gateway) fn tracked(self, memory: &MemoryBudget) -> Self {
         Self {
             info: memory.track_client_bytes(self.info),
@@ -121,20 +120,20 @@ impl Grant {
         }
     }
 
-    /// `None` if it gives nothing more than the subscription.
+    /// Boxes the grant; `None` if it grants only the subscription.
     pub(in crate::gateway) fn into_non_default(self) -> Option<Box<Self>> {
         (self != Self::default()).then(|| Box::new(self))
     }
 }
 
 raw_fields! {
-    /// Each claim is read separately, so that an error can name it.
+    /// Each claim is parsed separately, so that an error can name it.
     pub(super) struct RawClaims {
         sub exp nbf iat aud iss jti expire_at info b64info meta channels subs channel client
     }
 }
 
-/// The options of a subscription: in `subs` by channel, in a subscription token beside the other claims.
+/// The options of a subscription: per channel in `subs`, or at the top level of a subscription token.
 #[derive(Deserialize)]
 pub(super) struct SubscriptionOptions<'a> {
     #[serde(borrow)]
@@ -148,7 +147,7 @@ pub(super) struct SubscriptionOptions<'a> {
     r#override: Option<Overrides>,
 }
 
-/// Options that differ from those of the channel. Others are skipped: here, they follow from these.
+/// Overrides of the channel's options. Other overrides are ignored, because Orbweb derives them from these.
 #[derive(Deserialize)]
 struct Overrides {
     presence: Option<BoolValue>,
@@ -163,7 +162,7 @@ struct BoolValue {
 }
 
 impl RawClaims<'_> {
-    /// Checks what both kinds of tokens have: times, audience and issuer.
+    /// Validates the claims that both kinds of token have: times, audience and issuer.
     pub(super) fn validate(&self, verifier: &TokenVerifier, now: u64) -> Result<(), TokenError> {
         check_expiry(parse_time("exp", self.exp)?, now)?;
         for (claim, value) in [("nbf", self.nbf), ("iat", self.iat)] {
@@ -173,7 +172,7 @@ impl RawClaims<'_> {
             }
         }
         let invalid = |name: &str, expected: &str| {
-            TokenError::Claim(format!("{name} isn't {expected:?}, which token.{name} demands"))
+            TokenError::Claim(format!("{name} isn't {expected:?}, which token.{name} requires"))
         };
         if let Some(expected) = &verifier.audience
             && !string_or_list(self.aud).contains(expected)
@@ -203,7 +202,7 @@ impl RawClaims<'_> {
         })
     }
 
-    /// Whether the token says who its user is, even if that is nobody.
+    /// Whether the token has a `sub` claim, even an empty one.
     pub(super) fn has_user(&self) -> bool {
         self.sub.is_some()
     }
@@ -217,7 +216,7 @@ impl RawClaims<'_> {
         })
     }
 
-    /// The claims of a token for a channel. `text` is the JSON of all claims.
+    /// The claims of a subscription token. `json` contains all claims.
     pub(super) fn subscription_claims(
         &self,
         channel: String,
@@ -228,23 +227,23 @@ impl RawClaims<'_> {
         let credentials = Some(Box::new(self.credentials()?));
         let lifetime = Lifetime::until(self.expires_at(now)?);
         let grant = Grant { lifetime, credentials, ..options.grant()? };
-        let client = parse_claim("client", "a text", self.client)?;
+        let client = parse_claim("client", "a string", self.client)?;
         let client = client.filter(|client: &String| !client.is_empty());
         Ok(SubscriptionClaims { user: self.user()?, channel, client, grant })
     }
 
     /// The channel that the token is for. An empty one counts as none, as in Centrifugo.
     pub(super) fn parse_channel(&self) -> Result<Option<String>, TokenError> {
-        let channel: Option<String> = parse_claim("channel", "a text", self.channel)?;
+        let channel: Option<String> = parse_claim("channel", "a string", self.channel)?;
         Ok(channel.filter(|channel| !channel.is_empty()))
     }
 
-    /// The user id, of any length: the session knows the limit.
+    /// The user id, of any length: the session enforces the limit.
     fn user(&self) -> Result<String, TokenError> {
-        Ok(parse_claim("sub", "a text", self.sub)?.unwrap_or_default())
+        Ok(parse_claim("sub", "a string", self.sub)?.unwrap_or_default())
     }
 
-    /// `expire_at` counts in place of `exp` for what the token opens; 0 = it never ends.
+    /// The expiry of the connection or subscription. `expire_at` overrides `exp`; 0 = never.
     fn expires_at(&self, now: u64) -> Result<Option<u64>, TokenError> {
         let Some(at) = parse_time("expire_at", self.expire_at)? else {
             return parse_time("exp", self.exp);
@@ -256,7 +255,7 @@ impl RawClaims<'_> {
 
     fn id(&self) -> Result<Option<Box<str>>, TokenError> {
         let Some(raw) = self.jti.map(RawValue::get) else { return Ok(None) };
-        // A number is no id by the standard, but some services write one.
+        // The standard requires a string, but some issuers use a number.
         let id: String = serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned());
         if id.len() > ID_BYTES_MAX {
             let reason = format!("jti has {} bytes; at most {ID_BYTES_MAX} are allowed", id.len());
@@ -272,7 +271,7 @@ impl RawClaims<'_> {
     }
 }
 
-/// The channels of `subs`, with their options.
+/// Parses the channels of `subs`, with their options.
 pub(super) fn parse_subs(subs: Option<&RawValue>) -> Result<Vec<(String, Grant)>, TokenError> {
     let Some(subs) = subs.map(RawValue::get) else { return Ok(Vec::new()) };
     let subs: BTreeMap<String, SubscriptionOptions<'_>> =
@@ -283,11 +282,11 @@ pub(super) fn parse_subs(subs: Option<&RawValue>) -> Result<Vec<(String, Grant)>
     all.map(|(channel, options)| Ok((channel, options.grant()?))).collect()
 }
 
-/// The channels of `channels`, which have no options.
+/// Parses the `channels` claim, which has no options.
 pub(super) fn parse_channels(
     channels: Option<&RawValue>,
 ) -> Result<Vec<(String, Grant)>, TokenError> {
-    let names: Option<Vec<String>> = parse_claim("channels", "a list of texts", channels)?;
+    let names: Option<Vec<String>> = parse_claim("channels", "a list of strings", channels)?;
     let names = names.unwrap_or_default().into_iter();
     Ok(names.map(|name| (name, Grant::default())).collect())
 }
@@ -314,17 +313,17 @@ pub(super) fn is_within_limit(meta: &&str) -> bool {
     meta.len() <= META_BYTES_MAX
 }
 
-/// The mistake in a `meta` that isn't kept.
+/// The warning for a `meta` value that is too large to store.
 pub(super) fn meta_warning(meta: Option<&RawValue>) -> Option<String> {
     let bytes = meta.map(RawValue::get).filter(|meta| !is_within_limit(meta))?.len();
-    Some(format!("`meta` has {bytes} bytes and is forgotten; at most {META_BYTES_MAX} are kept"))
+    Some(format!("`meta` has {bytes} bytes and is ignored; at most {META_BYTES_MAX} are allowed"))
 }
 
 pub(super) fn copy_to_bytes(meta: &str) -> Bytes {
     Bytes::copy_from_slice(meta.as_bytes())
 }
 
-/// A token, and what it opens, counts a little longer than it says.
+/// Checks an expiry time, with leeway for clock skew.
 fn check_expiry(expires_at: Option<u64>, now: u64) -> Result<(), TokenError> {
     match expires_at.and_then(|expires_at| now.checked_sub(expires_at)) {
         Some(ago) if ago >= LEEWAY_SECONDS => Err(TokenError::Expired(ago)),
@@ -332,7 +331,7 @@ fn check_expiry(expires_at: Option<u64>, now: u64) -> Result<(), TokenError> {
     }
 }
 
-/// A claim that is a text or a list of texts.
+/// Parses a claim that is a string or a list of strings.
 fn string_or_list(value: Option<&RawValue>) -> Vec<String> {
     let Some(value) = value.map(RawValue::get) else { return Vec::new() };
     let one = serde_json::from_str(value).map(|one: String| vec![one]);

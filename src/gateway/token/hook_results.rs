@@ -1,5 +1,5 @@
-//! Reads the results by which backends grant something to clients. The fields are those of tokens, and payloads may
-//! be any bytes.
+//! Parses the results of hook calls. The fields are the same as the claims of tokens, and payloads may be arbitrary
+//! bytes.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -12,33 +12,33 @@ use super::claims::{
 use super::parse::{parse_claim, parse_payload, parse_time, raw_fields};
 use super::{ConnectClaims, Credentials, Grant, Lifetime, TokenError};
 
-/// The answer about a client that connects.
+/// The result of a connect hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gateway) struct ConnectHookResult {
     pub(in crate::gateway) claims: ConnectClaims,
-    /// Data for the client, which comes with the connect reply; empty = none.
+    /// Data for the client in the connect reply; empty = none.
     pub(in crate::gateway) data: Bytes,
 }
 
-/// The answer about a connection or a subscription whose time is over.
+/// The result of a refresh hook for a connection or a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::gateway) struct RefreshHookResult {
-    /// Whether it ends now.
+    /// Whether it expires now.
     pub(in crate::gateway) expired: bool,
-    /// Its new end, in seconds of the Unix epoch; `None` = never.
+    /// The new expiry time, in seconds since the Unix epoch; `None` = never.
     pub(in crate::gateway) expires_at: Option<u64>,
-    /// JSON for others to see from now on; `None` = the same.
+    /// New JSON that other clients see; `None` = unchanged.
     pub(in crate::gateway) info: Option<Bytes>,
-    /// JSON that no client sees; `None` = the same.
+    /// New JSON that no client sees; `None` = unchanged.
     pub(in crate::gateway) meta: Option<Bytes>,
-    /// The mistake in a field that has no effect.
+    /// Describes an invalid field that was ignored.
     pub(in crate::gateway) warning: Option<String>,
 }
 
-/// The answer about a publication.
+/// The result of a publish hook.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::gateway) struct PublishHookResult {
-    /// The payload in place of the client's; empty = the client's.
+    /// A replacement for the client's payload; empty = keep the client's.
     pub(in crate::gateway) data: Bytes,
     pub(in crate::gateway) tags: BTreeMap<String, String>,
     pub(in crate::gateway) skip_history: bool,
@@ -49,7 +49,7 @@ pub(in crate::gateway) struct PublishHookResult {
 }
 
 raw_fields! {
-    /// Every field that a result may have, whatever it is about.
+    /// Every field that the result of any hook may have.
     #[derive(Default)]
     struct ResultFields {
         user expired expire_at info b64info data b64data meta channels subs tags skip_history
@@ -60,14 +60,15 @@ raw_fields! {
 fn parse_fields(result: &str) -> Result<ResultFields<'_>, TokenError> {
     let invalid = |reason: String| TokenError::Claim(format!("result must be an object{reason}"));
     match result {
-        // PHP writes an empty object so. A list of values would be read as fields, too.
+        // PHP encodes an empty object as `[]`. Other lists are rejected, because serde would parse their values as
+        // fields.
         "[]" => Ok(ResultFields::default()),
         result if !result.starts_with('{') => Err(invalid(String::new())),
         result => serde_json::from_str(result).map_err(|error| invalid(format!(": {error}"))),
     }
 }
 
-/// An empty list of PHP in place of an empty object counts as none.
+/// Treats an empty list, which PHP sends for an empty object, as absent.
 fn without_empty_list(value: Option<&RawValue>) -> Option<&RawValue> {
     value.filter(|value| value.get() != "[]")
 }
@@ -82,7 +83,7 @@ impl ResultFields<'_> {
     }
 }
 
-/// Reads the result for a client that connects. `now`: the credentials are as old as the connection.
+/// Parses the result of a connect hook. `now` becomes the issue time of the credentials.
 pub(in crate::gateway) fn parse_connect_result(
     result: &str,
     now: u64,
@@ -93,7 +94,7 @@ pub(in crate::gateway) fn parse_connect_result(
     let mut lifetime = Lifetime::until(fields.expires_at()?);
     lifetime.by_backend = true;
     let claims = ConnectClaims {
-        user: parse_claim("user", "a text", fields.user)?.unwrap_or_default(),
+        user: parse_claim("user", "a string", fields.user)?.unwrap_or_default(),
         lifetime,
         info: parse_payload("info", fields.info, fields.b64info)?,
         channels,
@@ -107,20 +108,20 @@ pub(in crate::gateway) fn parse_connect_result(
     Ok(ConnectHookResult { claims, data: parse_payload("data", fields.data, fields.b64data)? })
 }
 
-/// Reads the result for a client that subscribes.
+/// Parses the result of a subscribe hook.
 pub(in crate::gateway) fn parse_subscribe_result(result: &str) -> Result<Grant, TokenError> {
     let mut lifetime = Lifetime::until(parse_fields(result)?.expires_at()?);
     lifetime.by_backend = lifetime.expires_at.is_some();
     let options: SubscriptionOptions<'_> = match result {
         "[]" => return Ok(Grant::default()),
         result => serde_json::from_str(result).map_err(|error| {
-            TokenError::Claim(format!("override must be an object of switches: {error}"))
+            TokenError::Claim(format!("override must be an object of boolean options: {error}"))
         })?,
     };
     Ok(Grant { lifetime, ..options.grant()? })
 }
 
-/// Reads the result for a connection or a subscription whose time is over.
+/// Parses the result of a refresh hook.
 pub(in crate::gateway) fn parse_refresh_result(
     result: &str,
 ) -> Result<RefreshHookResult, TokenError> {
@@ -135,25 +136,26 @@ pub(in crate::gateway) fn parse_refresh_result(
     })
 }
 
-/// Reads the result for a publication.
+/// Parses the result of a publish hook.
 pub(in crate::gateway) fn parse_publish_result(
     result: &str,
 ) -> Result<PublishHookResult, TokenError> {
     let fields = parse_fields(result)?;
-    let tags = parse_claim("tags", "an object of texts", without_empty_list(fields.tags))?;
-    let string = |name, value| Ok(parse_claim(name, "a text", value)?.unwrap_or_default());
+    let tags = parse_claim("tags", "an object of strings", without_empty_list(fields.tags))?;
+    let string = |name, value| Ok(parse_claim(name, "a string", value)?.unwrap_or_default());
     Ok(PublishHookResult {
         data: parse_payload("data", fields.data, fields.b64data)?,
         tags: tags.unwrap_or_default(),
         skip_history: parse_claim("skip_history", "true or false", fields.skip_history)?
             .unwrap_or_default(),
         idempotency_key: string("idempotency_key", fields.idempotency_key)?,
-        version: parse_claim("version", "a whole number", fields.version)?.unwrap_or_default(),
+        version: parse_claim("version", "a non-negative integer", fields.version)?
+            .unwrap_or_default(),
         version_epoch: string("version_epoch", fields.version_epoch)?,
     })
 }
 
-/// Reads the result of a method.
+/// Parses the result of an RPC hook.
 pub(in crate::gateway) fn parse_rpc_result(result: &str) -> Result<Bytes, TokenError> {
     let fields = parse_fields(result)?;
     parse_payload("data", fields.data, fields.b64data)

@@ -1,5 +1,5 @@
-//! Keys that another server publishes as a JWKS (RFC 7517). The node fetches them and puts them here; the
-//! gateway asks here, never waits, and says which keys it misses.
+//! A cache of the keys that another server publishes as a JWKS (RFC 7517). The node fetches the keys and stores them
+//! here. The gateway looks keys up without blocking, and records the ids that are missing.
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,45 +17,45 @@ use super::parse::from_base64;
 use crate::config::token_key::{Algorithm, KEY_ID_BYTES_MAX};
 use crate::tasks::lock;
 
-/// Most keys of a set. Servers publish a few: the present key, the next and the last.
+/// Maximum number of keys in a set. Servers publish only a few: the current key, the next and the previous.
 pub const KEYS_MAX: usize = 100;
-/// Most ids of missing keys that are remembered. Clients can write any.
+/// Maximum number of missing key ids to remember. Clients can send arbitrary ids.
 const MISSING_MAX: usize = 64;
-/// A set of this age has all keys that its server publishes. Longer than the pause between two fetches, so that a token
-/// that an older set doesn't explain is accepted or refused when it comes again.
+/// A set younger than this is assumed to be complete. This is longer than the interval between fetches, so a token that
+/// a stale set can't verify gets a definite result when it is retried.
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(10);
 
 /// Why a JWKS can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KeySetError {
-    /// It is something else.
+    /// The document isn't a JWKS.
     #[error("it isn't a JWKS, an object with the list `keys`: {0}")]
     Malformed(String),
-    /// It has keys in the form that Google has used before JWKS.
+    /// The document has the certificate format that Google used before JWKS.
     #[error(
-        "it has certificates, and a JWKS is expected; that of Firebase is at https://www.googleapis.com/service_accounts/v1/jwk/securetoken@system.gserviceaccount.com"
+        "it contains certificates, but a JWKS is expected; the JWKS of Firebase is at https://www.googleapis.com/service_accounts/v1/jwk/securetoken@system.gserviceaccount.com"
     )]
     Certificates,
-    /// It is too long.
+    /// The set has too many keys.
     #[error("it has {0} keys; at most {KEYS_MAX} are allowed")]
     TooManyKeys(usize),
-    /// It has no key for tokens.
+    /// The set has no key that can verify tokens.
     #[error("none of its {keys} keys can verify tokens{}", .last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
     NoUsableKey {
         /// The number of keys.
         keys: usize,
-        /// The fault of the last key that is meant for tokens.
+        /// The error of the last signing key.
         last_error: Option<KeyError>,
     },
 }
 
-/// A set of keys that is replaced from time to time. Clones are the same set.
+/// A key set that is refreshed periodically. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub struct KeySet(Arc<SharedKeys>);
 
 #[derive(Debug, Default)]
 struct SharedKeys {
-    /// `None` until the first set has come.
+    /// `None` until the first set is loaded.
     set: ArcSwapOption<LoadedKeys>,
     /// Whether the last fetch has failed.
     is_failing: AtomicBool,
@@ -66,23 +66,23 @@ struct SharedKeys {
 #[derive(Debug)]
 struct LoadedKeys {
     keys: Vec<Key>,
-    /// The text from which they were read.
+    /// The JSON from which the keys were parsed.
     jwks: Box<str>,
-    /// When their server gave them to this node; `None` = another node did.
+    /// When this node fetched the keys; `None` = they came from a peer.
     fetched_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 struct KeyIds {
-    /// Ids of keys that tokens have named since the last fetch began.
+    /// Unknown key ids that tokens have used since the last fetch started.
     requested: BTreeSet<String>,
-    /// Ids that were still missing after the last fetch that was made for them.
+    /// Ids that were still missing after a fetch that was made for them.
     missing: BTreeSet<String>,
 }
 
 impl KeyIds {
-    /// Remembers the ids that a new set lacks: those for which it was fetched, and earlier ones, because clients may take
-    /// longer than the next fetch to try again.
+    /// Records the ids that are missing from a new set: those that triggered the fetch, and earlier ones, because a
+    /// client may retry only after the next fetch.
     fn record_missing(
         &mut self,
         requested: BTreeSet<String>,
@@ -97,19 +97,19 @@ impl KeyIds {
 /// The result of checking a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SignatureCheck {
-    /// One of the keys made it.
+    /// One of the keys verifies the signature.
     Valid,
-    /// None did.
+    /// No key verifies it.
     Invalid,
-    /// The key may be there soon.
+    /// The key may arrive with the next fetch.
     Pending,
     /// The key may exist, but the last fetch has failed.
     Unreachable,
 }
 
 impl KeySet {
-    /// Replaces the keys by those of a JWKS. `requested` is what [`KeySet::take_requested`] returned before that was
-    /// fetched. If it can't be used, the keys stay as they are. Returns the number of keys.
+    /// Replaces the keys with those of a fetched JWKS, and returns their number. `requested` is what
+    /// [`KeySet::take_requested`] returned before the fetch. An unusable JWKS leaves the keys unchanged.
     pub fn update(&self, jwks: &str, requested: BTreeSet<String>) -> Result<usize, KeySetError> {
         let keys = parse_jwks(jwks)?;
         let is_missing = |id: &String| !keys.iter().any(|key| key.id.as_ref() == Some(id));
@@ -118,7 +118,7 @@ impl KeySet {
         Ok(self.store(keys, jwks, Some(Instant::now())))
     }
 
-    /// Takes the keys of a JWKS that another node fetched some time ago. Newer ones may be missing.
+    /// Loads a JWKS that a peer fetched earlier. Newer keys may be missing.
     pub fn update_from_peer(&self, jwks: &str) -> Result<usize, KeySetError> {
         Ok(self.store(parse_jwks(jwks)?, jwks, None))
     }
@@ -129,32 +129,32 @@ impl KeySet {
         count
     }
 
-    /// Notes that no new set can be fetched. Until the next one comes, clients whose key isn't here needn't suffer.
+    /// Records that a fetch failed. Until one succeeds, clients whose key is missing aren't penalized.
     pub fn record_failure(&self) {
         self.0.is_failing.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a set has come.
+    /// Whether a set has been loaded.
     pub fn is_loaded(&self) -> bool {
         self.0.set.load().is_some()
     }
 
-    /// The JWKS that is in use, for another node that can't fetch it.
+    /// The current JWKS, for a peer that can't fetch it.
     pub fn jwks(&self) -> Option<String> {
         self.0.set.load().as_ref().map(|set| set.jwks.to_string())
     }
 
-    /// Waits until a token comes whose key isn't here.
+    /// Waits until a token needs a key that isn't in the set.
     pub async fn refresh_requested(&self) {
         self.0.refresh_needed.notified().await;
     }
 
-    /// The ids of the keys that tokens have named in vain since the last call.
+    /// Takes the unknown key ids that tokens have used since the last call.
     pub fn take_requested(&self) -> BTreeSet<String> {
         std::mem::take(&mut lock(&self.0.ids).requested)
     }
 
-    /// Looks for the key that made a signature. `id` is the `kid` of the token.
+    /// Checks a signature against the matching keys. `id` is the token's `kid`.
     pub(super) fn check_signature(
         &self,
         algorithm: &str,
@@ -179,7 +179,7 @@ impl KeySet {
             Some(id) if !keys.iter().any(|key| key.id.as_deref() == Some(id)) => {
                 self.handle_unknown_id(id)
             }
-            // A service with one key needn't name it, and may give the next one the same name.
+            // An issuer with one key may omit the id, or reuse it for the next key.
             _ => {
                 self.0.refresh_needed.notify_one();
                 let is_fresh =
@@ -189,7 +189,7 @@ impl KeySet {
         }
     }
 
-    /// Asks for a new set because of a key that isn't in this one.
+    /// Requests a refresh because the set has no key with this id.
     fn handle_unknown_id(&self, id: &str) -> SignatureCheck {
         if id.len() > KEY_ID_BYTES_MAX {
             return SignatureCheck::Invalid;
@@ -206,7 +206,7 @@ impl KeySet {
         }
     }
 
-    /// The finding about a key that the next set may have.
+    /// The result for a key that the next fetch may return.
     fn pending_or_unreachable(&self) -> SignatureCheck {
         match self.0.is_failing.load(Ordering::Relaxed) {
             true => SignatureCheck::Unreachable,
@@ -234,7 +234,7 @@ struct Jwk {
     y: Option<String>,
 }
 
-/// The keys that can verify tokens. Others are skipped: a set may have keys for other purposes.
+/// Parses the keys that can verify tokens. Other keys are skipped, because a set may have keys for other purposes.
 fn parse_jwks(jwks: &str) -> Result<Vec<Key>, KeySetError> {
     let malformed = |error: serde_json::Error| match jwks.contains("-----BEGIN CERTIFICATE-----") {
         true => KeySetError::Certificates,
@@ -261,14 +261,14 @@ fn parse_jwks(jwks: &str) -> Result<Vec<Key>, KeySetError> {
 }
 
 impl Jwk {
-    /// The algorithms that the key is for; none if it isn't for tokens. A secret doesn't belong into a public set, so none
-    /// is taken.
+    /// The key's algorithms; empty if it isn't a signing key. Symmetric keys are ignored, because a secret doesn't
+    /// belong in a public set.
     fn algorithms(&self) -> Vec<Algorithm> {
         use Algorithm::{EdDsa, Es256, Es384, Es512, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
         if self.r#use.as_deref().is_some_and(|purpose| purpose != "sig") {
             return Vec::new();
         }
-        // Without `alg`, the kind of key decides.
+        // Without `alg`, the key type decides.
         let candidates: &[Algorithm] = match (self.kty.as_str(), self.crv.as_deref()) {
             ("RSA", _) => &[Rs256, Rs384, Rs512, Ps256, Ps384, Ps512],
             ("EC", Some("P-256")) => &[Es256],
@@ -280,7 +280,7 @@ impl Jwk {
         match self.alg.as_deref() {
             _ if candidates.is_empty() => Vec::new(),
             None => candidates.to_vec(),
-            // RFC 9864 names the curve.
+            // RFC 9864 uses the curve as the algorithm name.
             Some("Ed25519") => vec![EdDsa],
             Some(name) => Algorithm::from_name(name).into_iter().collect(),
         }

@@ -1,4 +1,4 @@
-//! One key that verifies tokens, with the one algorithm that it is for.
+//! A JWT verification key, bound to one algorithm.
 use jsonwebtoken::crypto;
 use jsonwebtoken::{Algorithm as Jwt, DecodingKey};
 use p521::ecdsa::signature::Verifier as _;
@@ -18,54 +18,54 @@ const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
 const P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
-/// Sizes of an RSA key in bits. RFC 7518, section 3.3, asks for the least; a longer key than the most would
-/// only cost time.
+/// The allowed sizes of an RSA key in bits. RFC 7518, section 3.3, requires the minimum. A key above the maximum would
+/// only slow verification down.
 const RSA_BITS_MIN: usize = 2048;
 const RSA_BITS_MAX: usize = 4096;
 
 /// Why a key can't be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KeyError {
-    /// RFC 7518, section 3.2, asks for a secret as long as the hash.
+    /// RFC 7518, section 3.2, requires a secret at least as long as the hash output.
     #[error("{algorithm} needs a secret of at least {needed} bytes, and this one has {bytes}")]
     SecretTooShort {
         /// The algorithm.
         algorithm: &'static str,
-        /// Least number of bytes.
+        /// The minimum size in bytes.
         needed: usize,
-        /// The secret's bytes.
+        /// The secret's size in bytes.
         bytes: usize,
     },
-    /// It isn't a public key in the right form.
+    /// The input isn't a public key in PEM format.
     #[error("it isn't a public key in PEM, which begins with -----BEGIN PUBLIC KEY-----")]
     Malformed,
-    /// It is the half that signs.
+    /// The input is a private key.
     #[error("it is a private key: a node needs only the public one")]
     Private,
-    /// The key is for other algorithms.
-    #[error("it is no key for {0}")]
+    /// The key doesn't match the algorithm.
+    #[error("it is not a key for {0}")]
     WrongAlgorithm(&'static str),
     /// The RSA key is too small or too large.
     #[error("an RSA key must have {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, and this one has {0}")]
     RsaSize(usize),
 }
 
-/// A key.
+/// A key for verifying JWTs.
 #[derive(Clone)]
 pub struct Key {
-    /// The `kid` of its tokens; `None` = it may have signed any token.
+    /// The `kid` of its tokens; `None` = it matches any `kid`.
     pub(super) id: Option<String>,
     pub(super) algorithm: Algorithm,
-    /// The only kind of tokens that it may sign; `None` = both.
+    /// The only kind of token that the key is valid for; `None` = both.
     pub(super) purpose: Option<TokenPurpose>,
     material: KeyMaterial,
 }
 
-/// The half of a key that verifies.
+/// The secret or public key that verifies signatures.
 #[derive(Clone)]
 enum KeyMaterial {
     Jwt(Jwt, DecodingKey),
-    /// The crate for tokens doesn't have this curve.
+    /// The `jsonwebtoken` crate doesn't support this curve.
     P521(VerifyingKey),
 }
 
@@ -76,13 +76,13 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// A secret for HS256, of any length.
+    /// Creates an HS256 key from a secret of any length.
     pub fn hs256(secret: &[u8]) -> Self {
         let material = KeyMaterial::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
         Self { id: None, algorithm: Algorithm::Hs256, purpose: None, material }
     }
 
-    /// A key as a configuration has it: text for HS256 and its like, else PEM.
+    /// Parses a configured key: a secret for the HMAC algorithms, otherwise a public key in PEM.
     pub fn parse(id: Option<&str>, algorithm: Algorithm, text: &str) -> Result<Self, KeyError> {
         let material = match secret_bytes_min(algorithm) {
             Some(needed) if text.len() < needed => {
@@ -95,12 +95,12 @@ impl Key {
         Ok(Self { id: id.map(str::to_owned), algorithm, purpose: None, material })
     }
 
-    /// The same key for one kind of tokens.
+    /// Restricts the key to one kind of token.
     pub fn with_purpose(self, purpose: Option<TokenPurpose>) -> Self {
         Self { purpose, ..self }
     }
 
-    /// A public key of a JWKS.
+    /// Creates a public key from the components in a JWKS.
     pub(super) fn from_components(
         id: Option<String>,
         algorithm: Algorithm,
@@ -109,7 +109,7 @@ impl Key {
         Ok(Self { id, algorithm, purpose: None, material: build_material(algorithm, components)? })
     }
 
-    /// Whether the key made a signature, given in base64url, of a message.
+    /// Verifies a message's signature, which is encoded in base64url.
     pub(super) fn verify(&self, message: &str, signature: &str) -> bool {
         match &self.material {
             KeyMaterial::Jwt(algorithm, key) => {
@@ -122,7 +122,7 @@ impl Key {
     }
 }
 
-/// The numbers of a public key.
+/// The raw components of a key.
 pub(super) enum KeyComponents<'a> {
     Secret(&'a [u8]),
     Rsa {
@@ -134,7 +134,7 @@ pub(super) enum KeyComponents<'a> {
     Ed25519(&'a [u8]),
 }
 
-/// Least bytes of a secret; `None` if the algorithm has public keys.
+/// The minimum size of a secret; `None` if the algorithm is asymmetric.
 fn secret_bytes_min(algorithm: Algorithm) -> Option<usize> {
     match algorithm {
         Algorithm::Hs256 => Some(32),
@@ -144,7 +144,7 @@ fn secret_bytes_min(algorithm: Algorithm) -> Option<usize> {
     }
 }
 
-/// Makes the half that verifies. It refuses a key that would only fail later, with each token.
+/// Builds the key material. Rejects a key that would otherwise fail later, on every token.
 fn build_material(
     algorithm: Algorithm,
     components: KeyComponents<'_>,
@@ -166,7 +166,7 @@ fn build_material(
         KeyComponents::Ed25519(_) => return Err(invalid),
     };
     let jwt: Jwt = algorithm.name().parse().map_err(|_| invalid.clone())?;
-    // A verifier is made from the key at each use. If that fails, the key is of another family or curve.
+    // The crate builds a verifier from the key on each use. If that fails, the key has the wrong family or curve.
     match crypto::verify("", b"", &key, jwt) {
         Ok(_) => Ok(KeyMaterial::Jwt(jwt, key)),
         Err(_) => Err(invalid),

@@ -1,57 +1,57 @@
-//! How long a connection or a subscription goes on that a token or a backend has opened.
+//! The lifetime of a connection or a subscription, as set by a token or a backend.
 use std::time::Duration;
 
 use super::{LEEWAY_SECONDS, OUTAGE_SECONDS};
 
-/// Longest time that a client is told. SDKs count the milliseconds in 32 bits with a sign, and would take a longer time
-/// for one that is over. The 23 days are long enough for a client to get its next token early.
+/// The largest TTL sent to a client. SDKs store it as signed 32-bit milliseconds, so a larger one would overflow and
+/// count as expired. At 23 days, refreshing the token early does no harm.
 const TTL_SECONDS_MAX: u64 = 2_000_000;
 
-/// Seconds until a backend is asked again that gave no answer.
+/// The delay before a failed refresh hook call is retried.
 const RETRY_SECONDS: u64 = 10;
 
-/// See the module. All times are in seconds of the Unix epoch.
+/// When a connection or a subscription expires. All times are in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lifetime {
-    /// When it ends; `None` = never.
+    /// The expiry time; `None` = never.
     pub expires_at: Option<u64>,
-    /// Whether a backend has said when that is. Then the client has no token that could follow.
+    /// Whether a backend set the expiry. The client then has no token to refresh.
     pub by_backend: bool,
-    /// When the token ended, if it goes on because no new one can be checked.
+    /// The token's own expiry time, if the lifetime was extended because a new token can't be verified.
     original_expiry: Option<u64>,
-    /// Before this time, a backend isn't asked again whether it goes on.
+    /// The refresh hook isn't called again before this time.
     retry_at: u64,
 }
 
 impl Lifetime {
-    /// As a token says it.
+    /// Creates a lifetime from a token's expiry time.
     pub fn until(expires_at: Option<u64>) -> Self {
         Self { expires_at, ..Self::default() }
     }
 
-    /// Sets another end.
+    /// Sets a new expiry time.
     pub(in crate::gateway) fn renew(&mut self, expires_at: Option<u64>) {
         *self = Self { by_backend: self.by_backend, ..Self::until(expires_at) };
     }
 
-    /// When a backend must next be asked whether it goes on.
+    /// When the next refresh hook call is due.
     pub(in crate::gateway) fn next_renewal(&self) -> Option<u64> {
         Some(self.expires_at?.max(self.retry_at))
     }
 
-    /// Notes that a backend is asked.
+    /// Records that the refresh hook was called.
     pub(in crate::gateway) fn record_renewal_attempt(&mut self, now: u64) {
         self.retry_at = now + RETRY_SECONDS;
     }
 
-    /// Seconds until the client must send a new token; `None` if it needn't, because a backend decides in its place.
-    /// `renewed`: a backend is asked when the time is over.
+    /// Seconds until the client must send a new token; `None` if it doesn't have to, because a backend manages the
+    /// expiry. `renewable` means that a refresh hook is called at expiry.
     pub(in crate::gateway) fn ttl(&self, renewable: bool, now: u64) -> Option<u64> {
         let expires_at = self.expires_at.filter(|_| !self.by_backend && !renewable)?;
         Some(expires_at.saturating_sub(now).clamp(1, TTL_SECONDS_MAX))
     }
 
-    /// When it is over for good. A token may still be refreshed for a while: `grace_period`.
+    /// The final deadline: the expiry time plus the `grace_period` in which a refresh is still accepted.
     pub(in crate::gateway) fn closes_at(
         &self,
         renewable: bool,
@@ -61,15 +61,15 @@ impl Lifetime {
         Some(self.expires_at?.saturating_add(grace_period))
     }
 
-    /// Puts off the end, so that it comes no sooner than [`LEEWAY_SECONDS`] from now. For a client whose next token
-    /// can't be checked, because the key that signed it can't be fetched at present: that isn't the client's fault.
+    /// Postpones the deadline to at least [`LEEWAY_SECONDS`] from now. This is for a client whose next token can't be
+    /// verified because its key can't be fetched, which isn't the client's fault.
     pub(in crate::gateway) fn extend_for_outage(&mut self, grace_period: Duration, now: u64) {
         let until = (now + LEEWAY_SECONDS).saturating_sub(grace_period.as_secs());
         let Some(expires_at) = self.expires_at.as_mut().filter(|expires_at| **expires_at < until)
         else {
             return;
         };
-        // The longest time counts from the first end.
+        // The maximum extension is measured from the original expiry.
         let latest = self.original_expiry.get_or_insert(*expires_at).saturating_add(OUTAGE_SECONDS);
         *expires_at = until.min(latest).max(*expires_at);
     }
@@ -89,7 +89,7 @@ mod tests {
             assert_eq!(lifetime.expires_at, Some(expires_at), "at {now}");
         }
         lifetime.extend_for_outage(grace_period, 101 + OUTAGE_SECONDS);
-        assert_eq!(lifetime.expires_at, Some(43_300), "it doesn't move any more");
+        assert_eq!(lifetime.expires_at, Some(43_300), "the expiry is not extended further");
         let mut never = Lifetime::default();
         never.extend_for_outage(grace_period, 120);
         assert_eq!(never, Lifetime::default());

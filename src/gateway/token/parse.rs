@@ -1,4 +1,4 @@
-//! Reads the parts of a token and single claims, so that an error can name what is wrong.
+//! Parses the parts of a token and individual claims, so that an error can name the invalid one.
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use super::TokenError;
 use crate::protocol::client::frame::describe_json_error;
 use crate::protocol::payload::{self, Payload, PayloadError};
 
-/// Letters of a claim that an error quotes.
+/// Maximum number of characters of a claim that an error quotes.
 const EXCERPT_CHARS_MAX: usize = 24;
 
-/// Defines an object whose fields are read one by one, so that an error can name the wrong one.
+/// Defines a struct whose fields are parsed individually, so that an error can name the invalid one.
 macro_rules! raw_fields {
     ($(#[$about:meta])* $vis:vis struct $name:ident { $($field:ident)+ }) => {
         $(#[$about])*
@@ -25,32 +25,32 @@ macro_rules! raw_fields {
 }
 pub(super) use raw_fields;
 
-/// The JSON of one of a token's parts.
+/// Decodes one part of a token into its JSON string.
 pub(super) fn decode_part(part: &str, name: &str) -> Result<String, TokenError> {
     let malformed = |reason: &str| TokenError::Malformed(format!("its {name}: {reason}"));
     let json = from_base64(part).ok_or_else(|| malformed("not base64url"))?;
     String::from_utf8(json).map_err(|_| malformed("not UTF-8"))
 }
 
-/// Reads the JSON of a part.
+/// Parses the JSON of a part.
 pub(super) fn parse_part<'a, T: Deserialize<'a>>(
     json: &'a str,
     name: &str,
 ) -> Result<T, TokenError> {
     let reason = |error: serde_json::Error| match error.is_eof() {
-        true => "it ends too early".to_owned(),
+        true => "it is truncated".to_owned(),
         false => describe_json_error(json, &error),
     };
     let malformed = |error| TokenError::Malformed(format!("its {name}: {}", reason(error)));
     serde_json::from_str(json).map_err(malformed)
 }
 
-/// Bytes in the encoding that all parts of a token have.
+/// Decodes unpadded base64url, the encoding of all parts of a token.
 pub(super) fn from_base64(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part).ok()
 }
 
-/// A claim, if it is there and isn't `null`.
+/// Parses a claim; `None` if it is absent or `null`.
 pub(super) fn parse_claim<T: DeserializeOwned>(
     name: &str,
     expected: &str,
@@ -63,14 +63,14 @@ pub(super) fn parse_claim<T: DeserializeOwned>(
     })
 }
 
-/// Seconds, which may have fractions (RFC 7519, 2).
+/// Parses a time in seconds, which may be fractional (RFC 7519, 2).
 pub(super) fn parse_time(name: &str, value: Option<&RawValue>) -> Result<Option<u64>, TokenError> {
     let seconds: Option<f64> = parse_claim(name, "a number of seconds", value)?;
     Ok(seconds.map(|seconds| seconds as u64))
 }
 
-/// Reads a payload for clients, in the form in which nodes carry it: JSON as it came, or any bytes in base64 under the
-/// name with `b64` before it. The latter counts first.
+/// Parses a payload for clients into the form that nodes use internally. The claim is either raw JSON, or arbitrary
+/// bytes in base64 under its name with the prefix `b64`. The base64 claim takes precedence.
 pub(super) fn parse_payload(
     name: &str,
     json_value: Option<&RawValue>,
@@ -96,13 +96,13 @@ fn raw_json(name: &str, json_value: Option<&RawValue>) -> Result<Bytes, TokenErr
 
 fn decode_b64_claim(name: &str, base64: Option<&RawValue>) -> Result<Option<Vec<u8>>, TokenError> {
     let name = format!("b64{name}");
-    let encoded: Option<String> = parse_claim(&name, "a text", base64)?;
+    let encoded: Option<String> = parse_claim(&name, "a string", base64)?;
     let Some(encoded) = encoded.filter(|encoded| !encoded.is_empty()) else { return Ok(None) };
     let decoded = STANDARD.decode(encoded);
     decoded.map(Some).map_err(|_| TokenError::Claim(format!("{name} isn't base64")))
 }
 
-/// The beginning of a text, for an error.
+/// Truncates a string for an error message.
 pub(super) fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((cut_at, _)) => format!("{}…", &text[..cut_at]),

@@ -1,23 +1,24 @@
-//! How many tokens a node verifies for one client. Some signatures take a millisecond, in which the thread serves
-//! nobody else.
+//! Limits the rate of token verifications per client. Some signatures take a millisecond to verify, which blocks the
+//! thread.
 
-/// Tokens that one client may send a second.
+/// The sustained number of tokens that one client may send per second.
 pub const TOKENS_PER_SECOND: u64 = 20;
 const INTERVAL_MS: u64 = 1000 / TOKENS_PER_SECOND;
 
-/// The tokens that a client has sent lately.
+/// A rate limiter (GCRA) for one client's tokens.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct TokenRateLimiter {
-    /// When all of them would have come at that rate, in milliseconds of the Unix epoch.
+    /// When the tokens so far would have arrived at the sustained rate, in milliseconds since the Unix epoch.
     theoretical_arrival_ms: u64,
 }
 
 impl TokenRateLimiter {
-    /// Counts one; false = there were too many. `burst`: how many may come at once.
+    /// Counts one token. Returns false if it exceeds the limit. `burst` is the number of tokens that may arrive at
+    /// once.
     pub(in crate::gateway) fn try_acquire(&mut self, now_ms: u64, burst: u64) -> bool {
         let latest = now_ms + burst * INTERVAL_MS;
         let next = self.theoretical_arrival_ms.max(now_ms) + INTERVAL_MS;
-        // After the clock was set back, the client doesn't wait for the old time.
+        // If the clock jumps back, the client doesn't have to wait until it catches up.
         self.theoretical_arrival_ms = next.min(latest);
         next <= latest
     }

@@ -1,4 +1,4 @@
-//! The half of a key that signs. No node has one: it is for `orbweb token`, and for tests.
+//! A private key for signing JWTs. Nodes have none: only `orbweb token` and tests use it.
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm as Jwt, EncodingKey, crypto};
@@ -15,20 +15,20 @@ use crate::config::token_key::Algorithm;
 /// Why a token can't be signed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SigningError {
-    /// It isn't a private key in the right form.
+    /// The input isn't a private key in a supported PEM format.
     #[error(
-        "it isn't a private key in PEM, which begins with -----BEGIN PRIVATE KEY-----; `openssl pkcs8 -topk8 -nocrypt` makes one of other forms"
+        "it isn't a private key in PEM, which begins with -----BEGIN PRIVATE KEY-----; `openssl pkcs8 -topk8 -nocrypt` converts other formats"
     )]
     Malformed,
-    /// The key is for other algorithms.
-    #[error("it is no private key for {0}")]
+    /// The key doesn't match the algorithm.
+    #[error("it is not a private key for {0}")]
     WrongAlgorithm(&'static str),
-    /// The claims can't be written.
-    #[error("the claims can't be written as JSON: {0}")]
+    /// The claims can't be serialized.
+    #[error("the claims can't be serialized as JSON: {0}")]
     Claims(String),
 }
 
-/// A key that signs tokens by one algorithm.
+/// A key that signs tokens with one algorithm.
 pub struct SigningKey {
     algorithm: Algorithm,
     material: KeyMaterial,
@@ -40,7 +40,7 @@ enum KeyMaterial {
 }
 
 impl SigningKey {
-    /// Reads a secret for HS256 and its like, else a private key in PEM.
+    /// Parses a secret for the HMAC algorithms, otherwise a private key in PEM.
     pub fn parse(algorithm: Algorithm, text: &str) -> Result<Self, SigningError> {
         let invalid = || SigningError::WrongAlgorithm(algorithm.name());
         let material = match algorithm {
@@ -60,12 +60,12 @@ impl SigningKey {
             }
         };
         let key = Self { algorithm, material };
-        // Some keys only show when they are used that they are of another kind.
+        // Some mismatches between key and algorithm appear only when signing.
         key.signature(b"").ok_or_else(invalid)?;
         Ok(key)
     }
 
-    /// Makes a token. `id` is the `kid` of its header.
+    /// Creates a signed token. `id` is the `kid` of its header.
     pub fn sign(&self, id: Option<&str>, claims: &impl Serialize) -> Result<String, SigningError> {
         let mut header = json!({ "alg": self.algorithm.name(), "typ": "JWT" });
         if let Some(id) = id {

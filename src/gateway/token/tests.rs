@@ -1,5 +1,5 @@
-//! Tokens of every algorithm, as services sign them, and why others are refused. The keys in `keys/` were made for
-//! these tests, and open nothing.
+//! Tests verification for every algorithm, and the reasons for refusals. The keys in `keys/` were generated for these
+//! tests and protect nothing.
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ const RSA_1024: &str = include_str!("tests/keys/rsa1024.pub");
 /// Long enough for HS512.
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// Both halves of a key for an algorithm.
+/// The signing key and the verification key for an algorithm.
 fn key_pair(algorithm: Algorithm) -> (&'static str, &'static str) {
     match algorithm.name() {
         "ES256" => P256,
@@ -50,7 +50,7 @@ fn hs256(claims: &Value) -> String {
     SigningKey::parse(Algorithm::Hs256, "k").expect("a secret").sign(None, claims).expect("JSON")
 }
 
-/// A token with claims as they stand here.
+/// Signs the claims verbatim.
 fn sign_raw(claims: &str) -> String {
     sign_with(r#"{"alg":"HS256"}"#, claims)
 }
@@ -76,7 +76,10 @@ fn every_algorithm_is_verified_only_with_its_own_key() {
             let result = verifier.verify(&token, 0);
             match algorithm == other {
                 true => assert_eq!(result.expect("its own key").user, "u"),
-                false => assert_eq!(result.expect_err("others").cause(), Cause::TokenAlgorithm),
+                false => assert_eq!(
+                    result.expect_err("another algorithm").cause(),
+                    Cause::TokenAlgorithm
+                ),
             }
         }
         let (message, _) = token.rsplit_once('.').expect("a signature");
@@ -85,15 +88,17 @@ fn every_algorithm_is_verified_only_with_its_own_key() {
             .map(|(message, signature)| (message.to_owned(), signature.to_owned()))
             .expect("a signature");
         let verifier = TokenVerifier { keys: vec![key(algorithm, None)], ..Default::default() };
-        let error = verifier.verify(&format!("{message}.{signature}"), 0).expect_err("another's");
+        let error = verifier
+            .verify(&format!("{message}.{signature}"), 0)
+            .expect_err("another token's signature");
         assert_eq!(error, TokenError::InvalidSignature(algorithm.name().to_owned()));
     }
 }
 
 #[test]
 fn a_public_key_is_not_accepted_as_an_hmac_secret() {
-    // The header names HS256, and the "secret" is the text that everybody can read.
-    let forged = SigningKey::parse(Algorithm::Hs256, RSA.1).expect("any text");
+    // Algorithm confusion: the header says HS256, and the "secret" is the public key.
+    let forged = SigningKey::parse(Algorithm::Hs256, RSA.1).expect("any string");
     let forged = forged.sign(None, &json!({"sub": "u"})).expect("JSON");
     let keys = vec![key(Algorithm::Rs256, None)];
     let verifier = TokenVerifier { keys, ..Default::default() };
@@ -117,9 +122,12 @@ fn a_key_can_be_restricted_to_subscription_tokens() {
         TokenVerifier { keys: vec![subscribe_only(Key::hs256(b"k"))], ..Default::default() };
     assert!(verifier.verify_subscription(&hs256(&json!({"channel": "a"})), 0).is_ok());
     let error = verifier.verify(&hs256(&json!({"sub": "u"})), 0).expect_err("a connect token");
-    assert!(error.to_string().ends_with("is for subscription tokens"), "{error}");
+    assert!(error.to_string().ends_with("is only for subscription tokens"), "{error}");
     verifier.keys.push(Key::hs256(b"k"));
-    assert!(verifier.verify(&hs256(&json!({"sub": "u"})), 0).is_ok(), "it is there for both, too");
+    assert!(
+        verifier.verify(&hs256(&json!({"sub": "u"})), 0).is_ok(),
+        "the key is also configured for both kinds"
+    );
 }
 
 #[test]
@@ -129,10 +137,10 @@ fn a_key_that_cannot_verify_is_refused_with_the_reason() {
         (Algorithm::Rs256, "-----BEGIN", "isn't a public key in PEM"),
         (Algorithm::Rs256, RSA.0, "it is a private key"),
         (Algorithm::Rs256, RSA_1024, "2048 to 4096 bits, and this one has 1024"),
-        (Algorithm::Rs256, P256.1, "no key for RS256"),
-        (Algorithm::Es256, P384.1, "no key for ES256"),
-        (Algorithm::Es512, ED25519.1, "no key for ES512"),
-        (Algorithm::EdDsa, RSA.1, "no key for EdDSA"),
+        (Algorithm::Rs256, P256.1, "not a key for RS256"),
+        (Algorithm::Es256, P384.1, "not a key for ES256"),
+        (Algorithm::Es512, ED25519.1, "not a key for ES512"),
+        (Algorithm::EdDsa, RSA.1, "not a key for EdDSA"),
     ] {
         let error = Key::parse(None, algorithm, text).expect_err(reason).to_string();
         assert!(error.contains(reason), "{error}");
@@ -227,7 +235,7 @@ fn audience_and_issuer_are_checked_if_configured() {
         (json!({"aud": "orbweb"}), "issuer"),
         (json!({"aud": "orbweb", "iss": "other"}), "issuer"),
     ] {
-        assert!(verify(claims).expect_err(key).contains(&format!("which token.{key} demands")));
+        assert!(verify(claims).expect_err(key).contains(&format!("which token.{key} requires")));
     }
 }
 
@@ -280,7 +288,7 @@ fn an_algorithm_error_lists_each_expected_algorithm_once() {
     let keys = algorithms.map(|algorithm| key(algorithm, None)).into();
     let verifier = TokenVerifier { keys, ..TokenVerifier::default() };
     let token = sign(Algorithm::Hs512, None, &json!({}));
-    let error = verifier.verify(&token, 1000).expect_err("no key is for it");
+    let error = verifier.verify(&token, 1000).expect_err("no key for this algorithm");
     assert!(error.to_string().ends_with("HS512; HS256 or HS384 is expected"), "{error}");
 }
 
@@ -293,24 +301,24 @@ fn each_refusal_has_a_cause_and_a_reason() {
         (sign(Algorithm::Hs256, None, &json!({})), Cause::TokenSecret, "another secret"),
         (sign(Algorithm::Hs384, None, &json!({})), Cause::TokenAlgorithm, "HS384; HS256"),
         (unsigned.to_owned(), Cause::TokenAlgorithm, "with none"),
-        (hs256(&json!({"sub": 7})), Cause::TokenClaim, "sub must be a text, not 7"),
+        (hs256(&json!({"sub": 7})), Cause::TokenClaim, "sub must be a string, not 7"),
         (hs256(&json!({"exp": "9"})), Cause::TokenClaim, "exp must be a number of seconds"),
         (hs256(&json!({"channels": "a"})), Cause::TokenClaim, "channels must be a list"),
         (hs256(&json!({"subs": ["a"]})), Cause::TokenClaim, "subs must be an object"),
         (hs256(&json!({"b64info": "?"})), Cause::TokenClaim, "b64info isn't base64"),
         (hs256(&deep), Cause::TokenClaim, "info: lists and objects are nested"),
         (hs256(&json!({"jti": "t".repeat(256)})), Cause::TokenClaim, "jti has 256 bytes"),
-        (sign_raw(r#"{"sub":"\ud83e"}"#), Cause::TokenClaim, "sub must be a text"),
+        (sign_raw(r#"{"sub":"\ud83e"}"#), Cause::TokenClaim, "sub must be a string"),
         (sign_raw(&nested), Cause::TokenClaim, "info: lists and objects are nested"),
         (sign_raw(r#"{"sub":"u","info":NaN}"#), Cause::TokenForm, "info: NaN isn't JSON"),
         (
             sign_with(r#"{"alg":"HS256","crit":["b64"],"b64":false}"#, "{}"),
             Cause::TokenForm,
-            r#"demands ["b64"] by crit"#,
+            r#"crit header requires ["b64"], but"#,
         ),
         ("x".to_owned(), Cause::TokenForm, "three parts"),
         ("x.y.z".to_owned(), Cause::TokenForm, "its header"),
-        ("..".to_owned(), Cause::TokenForm, "its header: it ends too early"),
+        ("..".to_owned(), Cause::TokenForm, "its header: it is truncated"),
         (String::new(), Cause::TokenForm, "three parts"),
     ] {
         let error = verifier().verify(&token, 1000).expect_err(reason);
@@ -328,7 +336,7 @@ fn an_anonymous_token_needs_an_explicit_empty_sub() {
     let strict = TokenVerifier { requires_user: true, ..verifier() };
     let verify = |claims: Value| strict.decode(&hs256(&claims), 0);
     for missing in [json!({"preferred_username": "ann"}), json!({"sub": null})] {
-        let error = verify(missing).expect_err("nobody knows whose token it is");
+        let error = verify(missing).expect_err("the token has no user");
         assert!(error.to_string().contains("it has no sub"), "{error}");
     }
     assert!(verify(json!({"sub": ""})).is_ok());

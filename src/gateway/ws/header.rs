@@ -1,4 +1,4 @@
-//! Reads the headers of frames from clients.
+//! Parses the headers of client frames.
 use super::{COMPRESSED, WsError};
 
 /// The bits of a frame's first byte that only extensions may set.
@@ -8,18 +8,18 @@ const RESERVED: u8 = 0x70;
 pub(super) struct FrameHeader {
     /// Whether the message ends with this frame.
     pub(super) fin: bool,
-    /// Whether this frame begins a packed message.
+    /// Whether this frame starts a compressed message.
     pub(super) compressed: bool,
     pub(super) opcode: u8,
     pub(super) mask: [u8; 4],
-    /// Bytes of the header itself.
+    /// The length of the header.
     pub(super) len: usize,
-    /// Bytes behind it.
+    /// The length of the payload.
     pub(super) payload_len: usize,
 }
 
 impl FrameHeader {
-    /// `Ok(Err(n))`: at least `n` bytes are needed. `payload_max`: the longest payload of any kind.
+    /// `Ok(Err(n))` means that at least `n` bytes are needed. `payload_max` is the maximum payload for any opcode.
     #[inline]
     pub(super) fn parse(bytes: &[u8], payload_max: usize) -> Result<Result<Self, usize>, WsError> {
         let &[first, second, ref rest @ ..] = bytes else { return Ok(Err(2)) };
@@ -27,7 +27,7 @@ impl FrameHeader {
             return Err(WsError::Framing("reserved bits are set without an extension"));
         }
         if second & 0x80 == 0 {
-            return Err(WsError::Framing("frames of clients must be masked"));
+            return Err(WsError::Framing("client frames must be masked"));
         }
         let (payload, rest) = match (second & 0x7f, rest) {
             (126, &[a, b, ref rest @ ..]) => (u64::from(u16::from_be_bytes([a, b])), rest),
@@ -48,7 +48,7 @@ impl FrameHeader {
         }
         let len = bytes.len() - rest.len() + 4;
         let payload = usize::try_from(payload).map_err(|_| WsError::TooBig)?;
-        // `Decoder::check` refuses frames that are too long for their kind. This limit keeps its sums from
+        // `Decoder::check` refuses frames that are too long for their opcode. This limit keeps its sums from
         // overflowing.
         if payload > payload_max {
             return Err(WsError::TooBig);
@@ -66,7 +66,7 @@ impl FrameHeader {
     }
 }
 
-/// Works on words of eight bytes, so that the compiler can use wide registers.
+/// Unmasks eight bytes at a time, so that the compiler can vectorize the loop.
 #[inline]
 pub(super) fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     let wide = u64::from_ne_bytes([

@@ -7,7 +7,7 @@ use tungstenite::{Message, WebSocket};
 
 use super::*;
 
-/// An incoming message with its own bytes.
+/// An incoming message that owns its bytes.
 #[derive(Debug, PartialEq, Eq, Clone)]
 enum OwnedIncoming {
     Text(String),
@@ -121,7 +121,7 @@ proptest! {
     ) {
         let mut client = tungstenite_client(Vec::new());
         for message in &messages {
-            client.send(message.clone()).expect("an unbounded wire");
+            client.send(message.clone()).expect("an unbounded stream");
         }
         let written = &client.get_ref().written;
         let (mut chunks, mut at) = (Vec::new(), 0);
@@ -195,7 +195,7 @@ fn framing_rules() {
     }
 }
 
-/// "Hello", packed as in RFC 7692.
+/// "Hello", compressed as in RFC 7692.
 const HELLO: [u8; 7] = [0xf2, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00];
 
 #[test]
@@ -216,8 +216,8 @@ fn compressed_messages_are_decoded_if_compression_is_enabled() {
         [text("Hello"), OwnedIncoming::Ping(b"hi".to_vec()), text("Hello"), text("plain")]
     );
     for (name, frames) in [
-        ("a packed ping", masked(0xc9, &HELLO)),
-        ("a packed fragment", [masked(0x41, begin), masked(0xc0, end)].concat()),
+        ("a compressed ping", masked(0xc9, &HELLO)),
+        ("a compressed continuation", [masked(0x41, begin), masked(0xc0, end)].concat()),
         ("another reserved bit", masked(0xa1, &HELLO)),
         ("noise", masked(0xc1, &[0xff; 9])),
     ] {
@@ -238,7 +238,7 @@ fn the_size_limit_applies_after_decompression() {
     assert!(read(&largest) == Ok(vec![OwnedIncoming::Text(largest.clone())]));
     assert_eq!(read(&format!("{largest} ")), Err(WsError::TooBig));
 
-    // Many of them in a row are as much work as if they came unpacked.
+    // Many of them in a row cost as much as their uncompressed equivalent.
     let frame = crate::gateway::deflate::compress_frame(true, largest.as_bytes()).expect("shorter");
     let (mut decoder, mut count) = (Decoder::with_compression(), 0);
     let read = decoder.feed(&mut masked(0xc1, &frame[4..]).repeat(100), |_| {
@@ -263,7 +263,7 @@ fn text_must_be_utf8() {
 #[test]
 fn size_limits_apply_before_the_payload_arrives() {
     let largest = masked(0x81, &vec![b'x'; MESSAGE_BYTES_MAX]);
-    assert_eq!(decode(&[&largest]).expect("the most allowed").len(), 1);
+    assert_eq!(decode(&[&largest]).expect("the maximum size").len(), 1);
     let too_large = (MESSAGE_BYTES_MAX as u64 + 1).to_be_bytes();
     let header = [&[0x81, 0xff][..], &too_large].concat();
     assert_eq!(decode(&[&header]), Err(WsError::TooBig), "of {} bytes", header.len());

@@ -1,26 +1,26 @@
-//! A node's own side: its keeper is told who its clients are.
+//! The reporting side: keeps a node's backup node up to date about its clients.
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
 use super::{BackupReport, ClientBackup, Cluster};
 use crate::protocol::ids::Incarnation;
 
-/// About how many bytes of clients go into one letter.
+/// Approximate size of the clients in one report.
 pub(super) const REPORT_BYTES: usize = 256 * 1024;
 
-/// See the module.
+/// Produces the reports that a node sends to its backup node.
 #[derive(Debug, Default)]
 pub struct BackupReporter {
     backup_node: Option<Incarnation>,
-    /// Nodes that know this one's clients, and are the keeper no more.
+    /// Former backup nodes that still store this node's clients.
     former_backups: BTreeSet<Incarnation>,
     changes: Changes,
-    /// Whether the keeper hasn't answered the last letter.
+    /// Whether the backup node has yet to respond to the last report.
     awaiting_response: bool,
 }
 
 impl BackupReporter {
-    /// Goes by which nodes there are. `clients` are those of this node, `local_node`.
+    /// Selects the backup node for the current membership. `clients` are the local clients.
     pub fn set_cluster(
         &mut self,
         cluster: &Cluster,
@@ -40,12 +40,13 @@ impl BackupReporter {
             .retain(|node| cluster.nodes.contains_key(node) && Some(*node) != backup_node);
     }
 
-    /// A client has come, has another session, or is gone. Returns whether the keeper must hear of it.
+    /// Records that a client has connected, changed its session, or disconnected. Returns whether that makes a report
+    /// necessary.
     pub fn mark_dirty(&mut self, client: u32) -> bool {
         self.backup_node.is_some() && self.changes.clients.insert(client)
     }
 
-    /// The next letter, and to whom it goes; `None` if there is nothing to tell. `address`: where workers reach this
+    /// The next report and its destination; `None` if there is nothing to report. `address` is where workers reach this
     /// node.
     pub fn next_report(
         &mut self,
@@ -57,7 +58,7 @@ impl BackupReporter {
             self.awaiting_response = true;
             return Some((backup_node, report));
         }
-        // These forget the clients only now, so that at each moment somebody knows them.
+        // Former backup nodes are reset only after that, so that some node has a complete backup at all times.
         let former = *self.former_backups.first()?;
         let (generation, removed, updated) = (self.changes.generation, Vec::new(), Vec::new());
         Some((
@@ -73,14 +74,14 @@ impl BackupReporter {
         ))
     }
 
-    /// Whether the keeper knows everything, or there is none.
+    /// Whether the backup node is up to date, or there is none.
     pub fn is_synced(&self) -> bool {
         let up_to_date =
             !self.changes.reset && self.changes.clients.is_empty() && !self.awaiting_response;
         up_to_date || self.backup_node.is_none()
     }
 
-    /// Notes whether a node has taken its letter.
+    /// Records whether a node has accepted its report.
     pub fn handle_response(
         &mut self,
         node: Incarnation,
@@ -96,22 +97,22 @@ impl BackupReporter {
     }
 }
 
-/// The clients that the keeper hasn't heard of as they are now.
+/// The clients whose current state hasn't been reported.
 #[derive(Debug, Default)]
 struct Changes {
-    /// How often it has begun.
+    /// How many full syncs have been started.
     generation: u64,
     reset: bool,
     clients: BTreeSet<u32>,
 }
 
 impl Changes {
-    /// There is a new keeper, or one that has missed something.
+    /// Starts over for a new backup node, or for one that has missed a report.
     fn start_full_sync(&mut self, clients: impl Iterator<Item = u32>) {
         *self = Self { generation: self.generation + 1, reset: true, clients: clients.collect() };
     }
 
-    /// The next letter; `None` if the keeper knows everything.
+    /// The next report; `None` if everything has been reported.
     fn next_report(
         &mut self,
         node: SocketAddrV4,

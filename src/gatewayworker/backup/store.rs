@@ -1,5 +1,5 @@
-//! The keeper's side: it knows the clients of other nodes. When one of these has died, it asks the other living nodes
-//! whether it may have workers told: for a moment, two nodes may know the same clients.
+//! The backup node's side: it stores the clients of other nodes. When one of these nodes dies, it requests approval
+//! from all other live nodes before it sends `onClose`, because two nodes may briefly have backups of the same clients.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -10,27 +10,28 @@ use super::{BackupReport, ClientBackup, Cluster};
 use crate::mutant::{Rule, without};
 use crate::protocol::ids::Incarnation;
 
-/// A node that is silent for so long counts as dead. If its process is known to be gone, it does so at once.
+/// A node that is missing for this long counts as dead. If its process is known to have exited, it counts as dead at
+/// once.
 pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between the death of a node and `onClose` for its clients. Meanwhile all workers hear that the node is gone:
-/// code in `onClose` may ask all gateways something, which fails if one of them is dead.
+/// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
+/// code in `onClose` may query all gateways, which fails if one of them is dead.
 const CLOSE_EVENT_DELAY: Duration = Duration::from_secs(1);
-/// Without a look for so long, this node stood still, and what it knows of others is old.
+/// A gap this long between two polls means that this node was stalled, so its knowledge of other nodes is stale.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// Dead nodes that are remembered. Their last letters are only moments late.
+/// Maximum number of handled dead nodes to remember. Their last reports are only moments late.
 const HANDLED_MAX: usize = 1_000;
 
-/// See the module.
+/// Stores the client backups of other nodes, and decides when to send `onClose` for them.
 #[derive(Debug, Default)]
 pub struct BackupStore {
     nodes: BTreeMap<Incarnation, NodeBackup>,
     last_poll: Option<Instant>,
     dead_nodes: BTreeMap<Incarnation, DeadNode>,
-    /// The last dead nodes about whose clients this one has told workers, or needn't do so.
+    /// The most recent dead nodes for whose clients this node has sent `onClose`, or doesn't need to.
     handled: VecDeque<Incarnation>,
 }
 
-/// The state of a node, as far as it is known.
+/// The backup of one node's clients.
 #[derive(Debug)]
 struct NodeBackup {
     address: SocketAddrV4,
@@ -38,39 +39,39 @@ struct NodeBackup {
     generation: u64,
     complete: bool,
     clients: BTreeMap<u32, ClientBackup>,
-    /// The memory that they take.
+    /// The memory that the clients use.
     bytes: usize,
-    /// Whether the node was leaving when it was seen last.
+    /// Whether the node was draining when it was last seen.
     is_draining: bool,
     missing_since: Option<Instant>,
 }
 
-/// A dead node.
+/// A dead node for whose clients `onClose` is still to be sent.
 #[derive(Debug)]
 struct DeadNode {
     backup: NodeBackup,
     since: Instant,
-    /// Nodes that let this one tell.
+    /// The nodes that have approved that this node sends `onClose`.
     approved_by: BTreeSet<Incarnation>,
 }
 
-/// The next thing to do about a dead node.
+/// The next action for a dead node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupAction {
     /// Nothing yet.
     Wait,
-    /// To ask these nodes, and to tell them the turn in which this one became the keeper.
+    /// Request approval from these nodes. The number is the generation of this node's backup.
     RequestApproval(Vec<Incarnation>, u64),
-    /// To tell workers that these clients are gone. The address is that at which they reached the node.
+    /// Send workers `onClose` for these clients. The address is where workers reached the dead node.
     SendCloseEvents(SocketAddrV4, Vec<ClientBackup>),
 }
 
 impl BackupStore {
-    /// Takes what a node tells of its clients. False if the node must tell everything anew.
+    /// Applies a node's report. Returns false if the node must start a full sync.
     pub fn handle_report(&mut self, from: Incarnation, report: BackupReport) -> bool {
         let BackupReport { node_address: node, generation, reset, complete, removed, updated } =
             report;
-        // Such a letter was late.
+        // The report arrived after its sender was declared dead.
         if self.dead_nodes.contains_key(&from) || self.handled.contains(&from) {
             return false;
         }
@@ -100,14 +101,13 @@ impl BackupStore {
         true
     }
 
-    /// The memory that the clients take.
+    /// The memory that all backups use.
     pub fn bytes(&self) -> usize {
         let dead_node = self.dead_nodes.values().map(|dead_node| &dead_node.backup);
         self.nodes.values().chain(dead_node).map(|backup| backup.bytes).sum()
     }
 
-    /// Looks for nodes that have died, and returns what to do about each. To be called several times a second. `local_node`:
-    /// this node.
+    /// Detects dead nodes, and returns the next action for each. Call it several times a second.
     pub fn poll(
         &mut self,
         cluster: &Cluster,
@@ -122,7 +122,7 @@ impl BackupStore {
                 dead_node.approved_by.clear();
             }
         }
-        // Nodes that were only silent for long are back, or this one was.
+        // Nodes that were only unreachable for a long time are back, or this node was the unreachable one.
         self.handled.retain(|node| !cluster.nodes.contains_key(node));
         let recovered = self.dead_nodes.extract_if(.., |node, _| cluster.nodes.contains_key(node));
         self.nodes.extend(recovered.map(|(node, DeadNode { backup, .. })| (node, backup)));
@@ -132,12 +132,12 @@ impl BackupStore {
             .filter_map(|(node, backup)| backup.check_dead(*node, cluster, now))
             .collect();
         for node in dead {
-            // If it hasn't told all of them, another keeper knows them.
+            // If this backup is incomplete, another node has a complete one.
             let Some(backup) = self.nodes.remove(&node).filter(|backup| backup.complete) else {
                 continue;
             };
             if backup.is_draining && backup.clients.is_empty() {
-                // It has closed its clients itself, and told so.
+                // The node has closed its clients itself, and reported that.
                 self.mark_handled(node);
             } else {
                 self.dead_nodes
@@ -182,8 +182,8 @@ impl BackupStore {
         }
     }
 
-    /// Whether another node may tell workers about the clients of a dead one. Of two that know them, the one that
-    /// became the keeper later does so. `generation`: when the other one did.
+    /// Returns whether another node may send `onClose` for the clients of a dead node. If two nodes have a backup, the
+    /// newer one wins. `generation` is that of the requester's backup.
     pub fn handle_approval_request(&mut self, dead: Incarnation, generation: u64) -> bool {
         let backup =
             self.nodes.get(&dead).or(self.dead_nodes.get(&dead).map(|dead_node| &dead_node.backup));
@@ -197,7 +197,7 @@ impl BackupStore {
         true
     }
 
-    /// Notes the answer of a node that was asked. One that refuses has told workers, or will do so.
+    /// Records the response to an approval request. A node that refuses has sent `onClose` itself, or will do so.
     pub fn handle_approval(&mut self, node: Incarnation, dead: Incarnation, approved: bool) {
         match self.dead_nodes.get_mut(&dead) {
             Some(dead_node) if approved => _ = dead_node.approved_by.insert(node),

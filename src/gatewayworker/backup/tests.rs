@@ -1,5 +1,6 @@
-//! Properties of the whole way: whatever happens to clients, and however letters are cut, the keeper tells of exactly
-//! those who were there when their node died. `simulations` does this with many nodes and faults.
+//! End-to-end properties: whatever happens to clients, and however reports are split, the backup node sends `onClose`
+//! for exactly the clients that were connected when their node died. `simulations` tests this with many nodes and
+//! faults.
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -47,7 +48,7 @@ fn report_with_generation(
     BackupReport { node_address: ADDRESS, generation, reset, complete, removed: vec![], updated }
 }
 
-/// The clients of which the keeper tells within two seconds. Other nodes agree.
+/// The clients for which the store sends `onClose` within two seconds. All other nodes approve.
 fn closed_clients(
     store: &mut BackupStore,
     cluster: &Cluster,
@@ -118,21 +119,24 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     let expected = vec![(ADDRESS, vec![backup_of(8, 3)])];
     let mut store = new_store();
     assert!(closed_clients(&mut store, &both, now).is_empty());
-    assert_eq!(closed_clients(&mut store, &killed, now), expected, "its process is gone");
-    assert!(!store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])), "a late letter");
+    assert_eq!(closed_clients(&mut store, &killed, now), expected, "its process has exited");
+    assert!(!store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])), "a late report");
     assert!(closed_clients(&mut store, &killed, now).is_empty());
     let mut store = new_store();
     assert!(
         closed_clients_within(DEAD_NODE_TIMEOUT, &mut store, &alone, now).is_empty(),
-        "only silent"
+        "only unreachable"
     );
-    assert!(closed_clients(&mut store, &both, now + DEAD_NODE_TIMEOUT).is_empty(), "back");
+    assert!(
+        closed_clients(&mut store, &both, now + DEAD_NODE_TIMEOUT).is_empty(),
+        "reachable again"
+    );
     let long = DEAD_NODE_TIMEOUT + Duration::from_secs(2);
     assert_eq!(closed_clients_within(long, &mut store, &alone, now + DEAD_NODE_TIMEOUT), expected);
     let mut store = new_store();
     assert!(closed_clients(&mut store, &alone, now).is_empty());
     let later = now + 2 * DEAD_NODE_TIMEOUT;
-    assert!(closed_clients(&mut store, &alone, later).is_empty(), "this node itself stood still");
+    assert!(closed_clients(&mut store, &alone, later).is_empty(), "this node itself was stalled");
     let draining = cluster(&[(1, 1, true), (2, 2, false)], &[]);
     let mut store = new_store();
     store.poll(&draining, BACKUP_NODE, now);
@@ -150,10 +154,10 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     );
     let mut store = new_store();
     store.handle_report(NODE, report(true, false, vec![]));
-    assert!(closed_clients(&mut store, &killed, now).is_empty(), "another one is its keeper now");
+    assert!(closed_clients(&mut store, &killed, now).is_empty(), "it has another backup node");
     assert!(
         !BackupStore::default().handle_report(NODE, report(false, true, vec![])),
-        "the beginning is missing"
+        "the first report is missing"
     );
 }
 
@@ -168,14 +172,14 @@ fn only_one_of_two_backup_nodes_sends_close_events() {
         );
         store
     });
-    assert!(!current.handle_approval_request(NODE, 1), "it knows them better");
+    assert!(!current.handle_approval_request(NODE, 1), "its own backup is newer");
     assert!(former.handle_approval_request(NODE, 2));
     assert!(
         closed_clients(&mut former, &killed, Instant::now()).is_empty(),
-        "it has forgotten them"
+        "it has dropped its backup"
     );
     assert_eq!(closed_clients(&mut current, &killed, Instant::now()).len(), 1);
-    assert!(!current.handle_approval_request(NODE, 3), "it has told already");
+    assert!(!current.handle_approval_request(NODE, 3), "it has already sent the close events");
 }
 
 proptest! {
@@ -204,7 +208,7 @@ proptest! {
             }
             reporter.mark_dirty(client);
             match chance {
-                // A letter got lost.
+                // A report is lost.
                 0 => {
                     reporter.next_report(ADDRESS, |client| clients.get(&client).cloned());
                     reporter.handle_response(BACKUP_NODE, false, clients.keys().copied());

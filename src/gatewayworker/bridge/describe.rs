@@ -1,4 +1,4 @@
-//! Describes clients for the server API, in the format in which the gateway describes its own.
+//! Describes clients for the server API, in the same format as the gateway.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,18 +29,18 @@ struct State {
 }
 
 impl Bridge {
-    /// Whether an order of the server API concerns a client.
+    /// Whether a control command of the server API applies to a client.
     pub(in crate::gatewayworker) fn is_selected(
         &self,
         client: u32,
         selection: &ConnectionSelector,
     ) -> bool {
-        // These clients are told no secret by which somebody could name them.
+        // These clients have no session secret by which a caller could select them.
         selection.session.is_none()
             && selection.matches(self.client_id(client), self.client_id(client))
     }
 
-    /// `connected_for`: for how long the client has been connected.
+    /// Describes a client as JSON.
     pub(in crate::gatewayworker) fn describe(
         &self,
         client: u32,

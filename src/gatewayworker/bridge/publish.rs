@@ -1,4 +1,4 @@
-//! Publishes messages of PHP in channels, for all other clients.
+//! Publishes messages from PHP to channels, for all other clients.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -17,28 +17,28 @@ use crate::protocol::message::Message;
 use crate::protocol::payload::PayloadError;
 use crate::protocol::peer::OperationBody;
 
-/// Why a message of PHP isn't published.
+/// Why a message from PHP wasn't published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(in crate::gatewayworker) enum PublishError {
-    #[error("its name can't be that of a channel")]
+    #[error("the name isn't a valid channel name")]
     InvalidName,
     #[error("the namespace `{0}` isn't configured any more")]
     UnknownNamespace(String),
     #[error("it has {0} bytes, and `message_max` allows {1}")]
     TooLarge(usize, usize),
-    #[error("it is neither text nor an array that JSON can say")]
+    #[error("it is neither a string nor an array that can be encoded as JSON")]
     UnsupportedFormat,
     #[error(transparent)]
     Payload(#[from] PayloadError),
     #[error(transparent)]
     Busy(#[from] Busy),
-    /// The cores have refused it.
+    /// The state machines rejected it.
     #[error("{0}")]
     Rejected(&'static str),
 }
 
 impl PublishError {
-    /// Under what the log and the metrics count it.
+    /// The cause under which the log and the metrics count it.
     fn cause(&self) -> Cause {
         match self {
             Self::InvalidName | Self::UnknownNamespace(_) => Cause::UnknownChannel,
@@ -49,7 +49,8 @@ impl PublishError {
 }
 
 impl Bridge {
-    /// Publishes a message of PHP for users or groups. PHP sends it to all nodes, and one of them does this.
+    /// Publishes a message that PHP sent to users or groups. PHP sends it to all nodes, and only one of them publishes
+    /// it.
     pub(in crate::gatewayworker) fn publish(
         &mut self,
         subscribers: &Recipients,
@@ -80,11 +81,11 @@ impl Bridge {
 
     pub(in crate::gatewayworker) fn log_error(&self, error: &PublishError) {
         self.admission.record_refusal(error.cause(), || {
-            format!("a message to a user or group reaches only clients of GatewayWorker: {error}")
+            format!("a message to a user or group reaches only GatewayWorker clients: {error}")
         });
     }
 
-    /// Publishes JSON in a channel.
+    /// Publishes JSON to a channel.
     pub(super) fn publish_to(
         &mut self,
         channel: Option<Channel>,
@@ -111,7 +112,7 @@ impl Bridge {
     }
 }
 
-/// The data of a publication.
+/// Converts a message from PHP into the data of a publication.
 fn publication_data(
     PhpMessage { format, body }: PhpMessage<'_>,
     bytes_max: usize,
@@ -121,7 +122,7 @@ fn publication_data(
         BodyFormat::Serialized => Cow::Owned(to_json(body).ok_or(PublishError::UnsupportedFormat)?),
         BodyFormat::Framed => return Err(PublishError::UnsupportedFormat),
     };
-    // The text of a short message may be up to six times as long in JSON.
+    // JSON escaping can make a message up to six times as large, so the size is checked before and after.
     if text.len() > bytes_max {
         return Err(PublishError::TooLarge(text.len(), bytes_max));
     }

@@ -1,4 +1,4 @@
-//! Checks that the cores hear of exactly the clients that are there, in any order of events.
+//! Checks that the state machines learn of exactly the connected clients, for any order of events.
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::sync::mpsc::Receiver;
@@ -19,7 +19,7 @@ struct Fixture {
     directory: Directory,
     events: Receiver<Event>,
     _mailbox: (ShardSender, ShardReceiver),
-    /// The belief of the cores: the clients of each channel, with the user that others see.
+    /// A model of the state machines: the subscribers of each channel, with the user that others see.
     subscribed: BTreeMap<(Channel, ClientId), Option<String>>,
 }
 
@@ -64,7 +64,7 @@ impl Fixture {
         requests.collect()
     }
 
-    /// Answers everything as the cores do. `refuse`: they have no time.
+    /// Replies to all requests like the state machines. With `reject`, they act as if overloaded.
     fn reply_to_all(&mut self, reject: bool) {
         for Request { id, channel, kind, .. } in self.requests() {
             match kind {
@@ -201,7 +201,7 @@ enum Step {
     Join(u32, u8),
     Leave(u32, u8),
     Ungroup(u8),
-    /// The cores answer what they have been asked.
+    /// The state machines reply to all pending requests.
     Reply,
     Reject,
     Retry,

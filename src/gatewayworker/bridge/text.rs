@@ -1,5 +1,5 @@
-//! Clients of GatewayWorker get texts, and all others JSON. Text that is JSON becomes that JSON, other text a JSON text; and
-//! back.
+//! Converts between the plain text that GatewayWorker clients get and the JSON that all other clients get. Text that is
+//! valid JSON stays as it is; other text becomes a JSON string, and vice versa.
 use std::borrow::Cow;
 
 use bytes::Bytes;
@@ -7,7 +7,8 @@ use serde_json::value::RawValue;
 
 use crate::protocol::payload::{Payload, PayloadError};
 
-/// Turns a message of PHP into data for other clients. Bytes that aren't text are base64, as with those of Protobuf clients.
+/// Converts a message from PHP into data for other clients. Invalid UTF-8 is encoded as base64, as for Protobuf
+/// clients.
 pub(in crate::gatewayworker) fn to_data(message: &[u8]) -> Result<Bytes, PayloadError> {
     let Ok(text) = std::str::from_utf8(message) else {
         return Payload::Bytes(message).to_internal();
@@ -18,7 +19,7 @@ pub(in crate::gatewayworker) fn to_data(message: &[u8]) -> Result<Bytes, Payload
     }
 }
 
-/// Turns the data of a publication into a message for clients of GatewayWorker.
+/// Converts the data of a publication into a message for GatewayWorker clients.
 pub(in crate::gatewayworker) fn to_message(data: &[u8]) -> Cow<'_, [u8]> {
     let data = data.trim_ascii();
     let text = data.starts_with(b"\"").then(|| serde_json::from_slice::<String>(data).ok());

@@ -1,53 +1,53 @@
-//! The clients by a name: that of their user, or that of a group.
+//! An index from user or group names to clients.
 use std::collections::{BTreeSet, HashMap};
 
 use super::Name;
 
-/// See the module. No name is without clients.
+/// Maps each name to its clients. A name is removed with its last client.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     names: HashMap<Name, BTreeSet<u32>>,
-    /// The changes since the last look; `None` if nobody looks.
+    /// The member changes that weren't taken yet; `None` if tracking is off.
     member_changes: Option<Vec<MemberChange>>,
-    /// The names that came or went since the last look; `None` if nobody looks.
+    /// The name changes that weren't taken yet; `None` if tracking is off.
     name_changes: Option<Vec<NameChange>>,
 }
 
-/// A name that has got its first client, or has lost its last one.
+/// A name got its first client, or lost its last one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gatewayworker) struct NameChange {
     pub(in crate::gatewayworker) name: Name,
-    /// Whether it has clients now.
+    /// Whether the name got its first client.
     pub(in crate::gatewayworker) added: bool,
 }
 
-/// A client has got a name, or has it no more.
+/// A client was added to a name, or removed from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gatewayworker) struct MemberChange {
     pub(in crate::gatewayworker) client: u32,
     pub(in crate::gatewayworker) name: Name,
-    /// Whether the client has it now.
+    /// Whether the client was added.
     pub(in crate::gatewayworker) added: bool,
 }
 
 impl Index {
-    /// Notes all changes from now on, for [`Index::take_member_changes`].
+    /// Starts recording member changes, for [`Index::take_member_changes`].
     pub(super) fn track_members(&mut self) {
         self.member_changes = Some(Vec::new());
     }
 
-    /// The changes since the last call, in order.
+    /// The member changes since the last call, in order.
     pub(super) fn take_member_changes(&mut self) -> Vec<MemberChange> {
         self.member_changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Notes which names come and go from now on, beginning with those that are here. With `false`, no more.
+    /// Starts or stops recording name changes. The existing names are recorded as added.
     pub(super) fn track_names(&mut self, enabled: bool) {
         let existing = self.names.keys().map(|name| NameChange { name: name.clone(), added: true });
         self.name_changes = enabled.then(|| existing.collect());
     }
 
-    /// The names that came or went since the last call, in order.
+    /// The name changes since the last call, in order.
     pub(super) fn take_name_changes(&mut self) -> Vec<NameChange> {
         self.name_changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -97,7 +97,7 @@ impl Index {
         }
     }
 
-    /// The clients with a name, in the order of their numbers.
+    /// The clients with a name, ordered by ID.
     pub(super) fn clients(&self, name: &[u8]) -> impl Iterator<Item = u32> + use<'_> {
         self.names.get(name).into_iter().flatten().copied()
     }
@@ -107,7 +107,7 @@ impl Index {
         self.names.get(name).map_or(0, |clients| clients.len() as u64)
     }
 
-    /// The name as its clients share it.
+    /// Returns the allocation of the name that its clients share.
     pub(super) fn intern(&self, name: Name) -> Name {
         self.names.get_key_value(&name).map_or(name, |(interned, _)| interned.clone())
     }

@@ -1,4 +1,5 @@
-//! Answers to questions. Each node at one address finds a part; together, they are written as PHP's `serialize` does.
+//! Responses to queries from PHP. Each node at one address computes a partial result; the merged result is encoded in
+//! PHP's `serialize` format.
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -9,32 +10,32 @@ use crate::gateway::backlog::REPLY_BYTES_MAX;
 use crate::gatewayworker::request::{PhpQuery, Select, SelectFilter, SelectedField};
 use crate::php::PhpWriter;
 
-/// Longest piece of an answer that goes to another node at once.
+/// Maximum size of one chunk of a response that is sent to another node.
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Longest answer, with the parts of all nodes. Its length goes before it.
+/// Maximum size of a response, merged from all nodes. A length prefix precedes it.
 const RESPONSE_BYTES_MAX: usize = REPLY_BYTES_MAX - size_of::<u32>();
 
-/// The findings of a node for a question.
+/// One node's result for a query, or several merged results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::gatewayworker) enum PhpResponse {
-    /// A value as PHP writes it. Only the client's own node is asked for one.
+    /// A serialized PHP value. Only the client's own node is queried for one.
     Value(Bytes),
     Count(u64),
     Clients(Vec<u32>),
-    /// PHP stops reading at the first client that lacks a field, so these come last.
+    /// PHP stops reading at the first client with a missing field, so the incomplete entries come last.
     Entries {
         complete: SerializedEntries,
         #[serde(rename = "lacking")]
         incomplete: SerializedEntries,
     },
     Names(BTreeSet<Bytes>),
-    /// One for each name in the question.
+    /// One result for each name in the query.
     Each(Vec<Self>),
-    /// More than may go to PHP.
+    /// The result exceeds the size limit.
     TooLong,
 }
 
-/// Entries of an array as PHP writes them, one behind the other. They may be cut anywhere.
+/// Concatenated entries of a serialized PHP array. They may be split at any byte.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::gatewayworker) struct SerializedEntries {
     count: u64,
@@ -66,7 +67,7 @@ impl SerializedEntries {
     }
 }
 
-/// Writes entries.
+/// Serializes array entries that are keyed by client ID.
 #[derive(Default)]
 struct EntryWriter {
     count: u64,
@@ -86,7 +87,7 @@ impl EntryWriter {
 }
 
 impl PhpResponse {
-    /// Adds what another node has found for the same question.
+    /// Merges in another node's result for the same query.
     pub(in crate::gatewayworker) fn merge(&mut self, other: Self) {
         match (self, other) {
             (Self::Count(sum), Self::Count(count)) => *sum = sum.saturating_add(count),
@@ -103,12 +104,12 @@ impl PhpResponse {
                 incomplete.append(l);
             }
             (result, other @ (Self::Value(_) | Self::TooLong)) => *result = other,
-            // Another version may find something else.
+            // A node of another version may return a different variant.
             _ => {}
         }
     }
 
-    /// About how long it is in a letter.
+    /// The approximate encoded size in bytes.
     pub(in crate::gatewayworker) fn bytes(&self) -> usize {
         match self {
             Self::Value(value) => value.len(),
@@ -120,12 +121,12 @@ impl PhpResponse {
         }
     }
 
-    /// These findings, or [`Self::TooLong`].
+    /// Returns this result, or [`Self::TooLong`] if it exceeds the size limit.
     pub(in crate::gatewayworker) fn enforce_size_limit(self) -> Self {
         if self.bytes() > RESPONSE_BYTES_MAX { Self::TooLong } else { self }
     }
 
-    /// Cuts a long answer into pieces. Added to each other in their order, they are the answer.
+    /// Splits a large response into chunks. Merging them in order restores the response.
     pub(in crate::gatewayworker) fn into_chunks(self) -> Vec<Self> {
         let (complete, incomplete) = match self {
             Self::Entries { complete, incomplete } => (complete, incomplete),
@@ -145,7 +146,7 @@ impl PhpResponse {
         }
     }
 
-    /// The answer for PHP; `None` if it is too long.
+    /// Serializes the response for PHP; `None` if it is too large.
     pub(in crate::gatewayworker) fn serialize_for_php(
         &self,
         query: &PhpQuery<'_>,
@@ -178,7 +179,7 @@ impl PhpResponse {
                 let serialized = complete.written.iter().chain(&incomplete.written);
                 writer.raw_array(complete.count + incomplete.count, serialized);
             }
-            // PHP has these names from the keys of an array.
+            // In a PHP gateway these names are array keys, so numeric ones are integers.
             Self::Names(names) => writer.list(names.iter(), |writer, name| writer.key(name)),
             Self::Each(each) => writer.list(each.iter(), |writer, result| result.write_to(writer)),
             Self::TooLong => {}
@@ -186,7 +187,7 @@ impl PhpResponse {
     }
 }
 
-/// Cuts many names into pieces. There is at least one.
+/// Splits a set of names into chunks. Returns at least one.
 fn chunk_names(names: BTreeSet<Bytes>) -> Vec<BTreeSet<Bytes>> {
     let (mut chunks, mut chunk, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
     for name in names {
@@ -202,13 +203,13 @@ fn chunk_names(names: BTreeSet<Bytes>) -> Vec<BTreeSet<Bytes>> {
 }
 
 impl Directory {
-    /// The answer to a question, by this node's clients alone.
+    /// The serialized response to a query, from local clients only.
     #[cfg(test)]
     pub(in crate::gatewayworker) fn respond(&self, query: &PhpQuery<'_>) -> Vec<u8> {
-        self.query(query).serialize_for_php(query).expect("a short answer")
+        self.query(query).serialize_for_php(query).expect("a response within the limit")
     }
 
-    /// Finds out what this node's clients add to an answer.
+    /// Computes this node's partial result for a query.
     pub(in crate::gatewayworker) fn query(&self, query: &PhpQuery<'_>) -> PhpResponse {
         match query {
             PhpQuery::Sessions => {
@@ -276,7 +277,7 @@ impl Directory {
         PhpResponse::Entries { complete: complete.finish(), incomplete: incomplete.finish() }
     }
 
-    /// The clients that fit any of the lists.
+    /// The clients that match any of the lists.
     fn matching(&self, SelectFilter { groups, uid, clients }: &SelectFilter) -> BTreeSet<u32> {
         let groups = groups.0.iter().flat_map(|group| self.groups.clients(group.as_ref()));
         let users = uid.0.iter().flat_map(|user| self.users.clients(user.as_ref()));

@@ -1,4 +1,4 @@
-//! Golden answers, and properties against a model that only keeps a list of clients.
+//! Golden responses, and property tests against a model that only keeps a list of clients.
 use std::collections::BTreeMap;
 use std::slice::from_ref;
 
@@ -11,7 +11,7 @@ use crate::gatewayworker::frame::{Frame, php_frame};
 use crate::gatewayworker::json_arrays::JsonName;
 use crate::gatewayworker::request::PhpRequest;
 
-/// Does what a frame asks for, and returns the answer.
+/// Executes a frame, and returns the response.
 fn execute(directory: &mut Directory, command: u8, client: u32, ext: &str) -> String {
     let frame = php_frame(command, client, 1, ext.as_bytes(), b"");
     let frame = Frame::parse(&frame).expect("a frame");
@@ -29,7 +29,7 @@ fn execute(directory: &mut Directory, command: u8, client: u32, ext: &str) -> St
     }
 }
 
-/// Ann (1) and Bob (2), both in group 12, and a client (3) of nobody.
+/// Clients 1 and 2 have users and are in group 12. Client 3 has no user.
 fn three_clients() -> Directory {
     let mut directory = Directory::default();
     for client in 1..=3 {
@@ -139,7 +139,7 @@ fn limits_are_enforced() {
         directory.change(3, ClientChange::Join(b"one more")),
         Err(ChangeError::TooManyGroups)
     );
-    assert_eq!(directory.change(3, ClientChange::Join(b"g0")), Ok(()), "it is in this one already");
+    assert_eq!(directory.change(3, ClientChange::Join(b"g0")), Ok(()), "it is already a member");
 }
 
 /// A step of the model.
@@ -206,7 +206,7 @@ fn apply(directory: &mut Directory, model: &mut Model, step: &Step) {
     }
 }
 
-/// Applies changes. Each must be one.
+/// Applies member changes, and asserts that none is redundant.
 fn apply_changes(mirror: &mut [BTreeSet<(u8, u32)>; 2], changes: [Vec<MemberChange>; 2]) {
     for (mirror, changes) in mirror.iter_mut().zip(changes) {
         for MemberChange { client, name, added } in changes {
@@ -251,7 +251,7 @@ proptest! {
             directory.remove(client);
         }
         let remaining = directory.users.names().len() + directory.groups.names().len();
-        prop_assert_eq!(remaining, 0, "nothing is left behind");
+        prop_assert_eq!(remaining, 0, "no index entry leaks");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tells this node's keeper of its clients, and workers of the clients of dead nodes; see [`crate::gatewayworker::backup`].
+//! Reports the local clients to the backup node, and sends workers `onClose` for the clients of dead nodes; see
+//! [`crate::gatewayworker::backup`].
 use std::net::SocketAddrV4;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,31 +18,31 @@ use crate::gatewayworker::envelope::Envelope;
 use crate::protocol::ids::Incarnation;
 use crate::tasks;
 
-/// How long another node may take to answer.
+/// How long another node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Changes of so long go into one letter.
+/// Changes within this time are batched into one report.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// First pause before a letter that wasn't taken is written anew; it doubles. A node that has just come may not know
-/// this one yet.
+/// Initial backoff before a report that wasn't accepted is retried; it doubles each time. A node that has just joined
+/// may not know this one yet.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Pause between two looks for dead nodes.
+/// Interval between checks for dead nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Clients that a worker is told of in one turn.
+/// Maximum number of `onClose` events sent in one turn.
 const CLOSE_BATCH_LEN: usize = 64;
 
-/// The reports to this node's keeper, and the signals for those who wait for them.
+/// The reports to this node's backup node, and the signals that tasks wait on.
 #[derive(Default)]
 pub(super) struct BackupReports {
     reporter: BackupReporter,
-    /// Tells that there is something for the keeper.
+    /// Notified when there is something to report.
     changed: Rc<Notify>,
-    /// Tells that the keeper has answered.
+    /// Notified when a report was answered or has timed out.
     responded: Rc<Notify>,
 }
 
 impl BackupReports {
-    /// Has the keeper told of this client.
+    /// Schedules a report about this client.
     pub(super) fn mark_dirty(&mut self, client: u32) {
         if self.reporter.mark_dirty(client) {
             self.changed.notify_one();
@@ -49,16 +50,16 @@ impl BackupReports {
     }
 }
 
-/// The clients of the nodes whose keeper this one is.
+/// The clients of the nodes that this node backs up.
 #[derive(Default)]
 pub(super) struct Backups {
     store: BackupStore,
-    /// The memory that they were last seen to take.
+    /// Their memory use, as last accounted.
     accounted_bytes: usize,
 }
 
 impl Backups {
-    /// Takes what a node tells of its clients. False if the node must tell everything anew.
+    /// Applies a node's report. Returns false if the node must start a full sync.
     fn handle_report(
         &mut self,
         from: Incarnation,
@@ -67,7 +68,7 @@ impl Backups {
     ) -> bool {
         let sessions: usize = report.updated.iter().map(|backup| backup.session.len()).sum();
         let clients = report.updated.len();
-        // Clients that are gone give memory back.
+        // A report that only removes clients frees memory.
         let has_capacity = report.updated.is_empty() || writes.has_capacity(0);
         let stored = has_capacity && self.store.handle_report(from, report);
         if stored {
@@ -80,7 +81,7 @@ impl Backups {
     }
 }
 
-/// Keeps the keeper informed.
+/// Keeps the backup node up to date.
 pub(in crate::gatewayworker) async fn report_to_backup(
     event_loop: EventLoopRef,
     local_node: Incarnation,
@@ -97,22 +98,22 @@ pub(in crate::gatewayworker) async fn report_to_backup(
             if accepted {
                 backoff = RETRY_BACKOFF;
             } else {
-                // Perhaps that node is gone, which membership will tell soon.
+                // That node may have failed, which membership will soon report.
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
             }
             continue;
         }
-        // Both are cancel-safe.
+        // Both arms are cancel-safe.
         tokio::select! {
             () = changed.notified() => sleep(BATCH_DELAY).await,
-            // Without a mesh the list never changes, and its sender is gone.
+            // On a standalone node the membership never changes, and the sender is dropped.
             Ok(()) = cluster.changed() => {}
         }
     }
 }
 
-/// Waits until the keeper knows of all that has happened to clients.
+/// Waits until the backup node knows of all changes to clients.
 pub(in crate::gatewayworker) async fn backup_synced(event_loop: &EventLoopRef) {
     let responded = event_loop.borrow().backup_reports.responded.clone();
     while !event_loop.borrow().backup_reports.reporter.is_synced() {
@@ -120,7 +121,7 @@ pub(in crate::gatewayworker) async fn backup_synced(event_loop: &EventLoopRef) {
     }
 }
 
-/// Brings a letter to another node, and returns its answer; `None` if there is none in time.
+/// Sends a request to another node, and returns its response; `None` on timeout or if it can't be sent.
 async fn request(
     event_loop: &EventLoopRef,
     to: Incarnation,
@@ -130,7 +131,7 @@ async fn request(
     timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()
 }
 
-/// Looks for dead nodes, and tells workers that their clients are gone.
+/// Detects dead nodes, and sends workers `onClose` for their clients.
 pub(in crate::gatewayworker) async fn watch_for_dead_nodes(
     event_loop: EventLoopRef,
     local_node: Incarnation,
@@ -149,7 +150,7 @@ pub(in crate::gatewayworker) async fn watch_for_dead_nodes(
                 BackupAction::RequestApproval(nodes, generation) => {
                     nodes.into_iter().for_each(|node| {
                         tasks::local::spawn_background(
-                            "news of the dead",
+                            "GatewayWorker close approval",
                             request_approval(event_loop.clone(), node, dead, generation),
                         );
                     })
@@ -157,7 +158,7 @@ pub(in crate::gatewayworker) async fn watch_for_dead_nodes(
                 BackupAction::SendCloseEvents(address, clients) => {
                     tracing::info!(node = %address, clients = clients.len(), "gatewayworker.node_died");
                     let task = send_close_events(event_loop.clone(), address, clients);
-                    tasks::local::spawn_background("news of the dead", task);
+                    tasks::local::spawn_background("GatewayWorker close events", task);
                 }
             }
         }
@@ -227,7 +228,7 @@ impl EventLoop {
         self.backup_reports.responded.notify_one();
     }
 
-    /// Reads a letter of another node, and answers it.
+    /// Handles an envelope from another node, and responds if it is a request.
     pub(in crate::gatewayworker) fn handle_envelope(&mut self, from: Incarnation, envelope: &[u8]) {
         self.writes.batching.record_input();
         let (request_id, accepted) = match Envelope::decode(envelope) {
@@ -245,7 +246,7 @@ impl EventLoop {
                 return tracing::info!(%from, %error, "gatewayworker.letter_refused");
             }
         };
-        // If the answer gets lost, the other node asks again.
+        // If the response is lost, the other node retries.
         let _sent = self.rpc.send(from, Envelope::Response { request_id, accepted }.encode());
     }
 }

@@ -1,4 +1,4 @@
-//! Joins clients of GatewayWorker with all others; see [`crate::gatewayworker::bridge`].
+//! Connects GatewayWorker clients with all other clients; see [`crate::gatewayworker::bridge`].
 use bytes::Bytes;
 
 use super::{EventLoop, EventLoopRef, run_turn};
@@ -12,10 +12,10 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{ConnectionAction, ConnectionSelector};
 
-/// Messages of the cores that are handled in one turn.
+/// Maximum number of messages from the state machines that are handled in one turn.
 const BATCH_LEN: usize = 256;
 
-/// Takes what the cores answer and deliver.
+/// Handles the replies and deliveries of the state machines.
 pub(in crate::gatewayworker) async fn receive_from_state_machines(
     event_loop: EventLoopRef,
     mut mailbox: ShardReceiver,
@@ -33,7 +33,7 @@ pub(in crate::gatewayworker) async fn receive_from_state_machines(
 }
 
 impl EventLoop {
-    /// Notes which nodes there are. `local_node`: this one.
+    /// Applies a change of cluster membership.
     pub(in crate::gatewayworker) fn set_cluster(
         &mut self,
         cluster: Cluster,
@@ -57,14 +57,14 @@ impl EventLoop {
         self.state_changed.notify_waiters();
     }
 
-    /// Tells the cores who got or lost a user or a group.
+    /// Sends the state machines the changes of users and groups.
     pub(super) fn sync_subscriptions(&mut self) {
         if let Some(bridge) = &mut self.bridge {
             bridge.apply_changes(&mut self.directory);
         }
     }
 
-    /// Asks the cores again for what they have refused.
+    /// Retries the subscriptions that the state machines have rejected.
     pub(in crate::gatewayworker) fn retry_subscriptions(&mut self) {
         if let Some(bridge) = &mut self.bridge {
             bridge.retry_rejected(&self.directory);
@@ -99,7 +99,7 @@ impl EventLoop {
                 self.execute_control_command(channel, *command_id, selection, action)
             }
             DeliveryBody::StreamLost => bridge.resubscribe(channel),
-            // These clients know no positions, tokens or members, and no channels but their groups.
+            // These clients have no positions, tokens or presence events, and no channels other than their groups.
             DeliveryBody::Publication { .. }
             | DeliveryBody::PositionAdvanced(_)
             | DeliveryBody::Join(_)
@@ -109,7 +109,7 @@ impl EventLoop {
         }
     }
 
-    /// Carries out an order of the server API at the clients of a user.
+    /// Executes a control command of the server API on the clients of a user.
     fn execute_control_command(
         &mut self,
         inbox: &Channel,
@@ -131,7 +131,7 @@ impl EventLoop {
                 };
                 clients.iter().filter_map(describe).collect()
             }
-            // They have no token, and only PHP decides on their groups.
+            // These clients have no token, and only PHP manages their groups.
             ConnectionAction::Unsubscribe(_)
             | ConnectionAction::Subscribe(_)
             | ConnectionAction::Refresh(_)

@@ -1,5 +1,5 @@
-//! Hears clients: takes their connections, tells workers here or at a sibling what they do, and ends them. `handshake` has
-//! their handshakes.
+//! Accepts and reads client connections, sends their events to workers here or at a peer gateway, and closes them.
+//! Their handshakes are in `handshake`.
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ use crate::gatewayworker::router::Route;
 use crate::gatewayworker::unauthenticated::UNAUTHENTICATED_MAX;
 use crate::tasks;
 
-/// The close codes of WebSocket (RFC 6455, section 7.4.1).
+/// WebSocket close codes (RFC 6455, section 7.4.1).
 const NORMAL: u16 = 1000;
 const GOING_AWAY: u16 = 1001;
 const TOO_BIG: u16 = 1009;
@@ -33,7 +33,7 @@ const TRY_AGAIN_LATER: u16 = 1013;
 
 type MessageDecoder = SizedDecoder<FRAME_BYTES_MAX>;
 
-/// Serves a client that has just connected, as soon as there is a worker for it.
+/// Serves a newly connected client as soon as a worker is available.
 pub(in crate::gatewayworker) fn serve(
     event_loop: &EventLoopRef,
     socket: TcpStream,
@@ -52,7 +52,7 @@ pub(in crate::gatewayworker) fn serve(
     }
 }
 
-/// Waits until something is so. The hall tells when that may have changed.
+/// Waits until a condition holds. It is checked again whenever the event loop signals a state change.
 pub(in crate::gatewayworker) async fn wait_until(
     event_loop: &EventLoopRef,
     condition: impl Fn(&EventLoop) -> bool,
@@ -67,7 +67,7 @@ pub(in crate::gatewayworker) async fn wait_until(
     }
 }
 
-/// Reads from a client until it is gone.
+/// Reads from a client until it disconnects.
 async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u32) {
     let mut decoder = MessageDecoder::default();
     let is_new = |client: &Client| !client.announced;
@@ -83,20 +83,20 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u32) {
             event_loop.handle_input(id, &mut decoder, Ok(&mut early_data))
         });
     }
-    // A task that is aborted ends only where it waits, and for a client that is gone nothing waits.
+    // An aborted task stops only when it yields, and nothing below yields once the client is removed.
     while event_loop.borrow().clients.by_id.contains_key(&id) {
         wait_until(&event_loop, |event_loop| !event_loop.has_backpressure(id)).await;
-        // An error means that the client is gone, which reading finds out.
-        // Unlike the socket's own method, this one lets other tasks have their turn.
+        // An error means that the connection is closed, which the read detects. Unlike the socket's own method, this
+        // one yields to other tasks.
         let _closed = Socket::readable(&*socket).await;
         run_turn(&event_loop, |event_loop| {
             event_loop.read_worker_of(id);
-            // Perhaps the worker has gone meanwhile.
+            // The worker may have disconnected in the meantime.
             if event_loop.has_backpressure(id) {
                 return;
             }
             let mut buffer = std::mem::take(&mut event_loop.read_buffer);
-            // Unlike the socket's own method, this one notices that nothing more is there.
+            // Unlike the socket's own method, this one detects that the socket is drained.
             let read = Socket::try_read(&*socket, &mut buffer).map(|length| &mut buffer[..length]);
             event_loop.handle_input(id, &mut decoder, read);
             event_loop.read_buffer = buffer;
@@ -104,13 +104,14 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u32) {
     }
 }
 
-/// Waits until no client is there.
+/// Waits until no client is connected.
 pub(in crate::gatewayworker) async fn all_clients_closed(event_loop: &EventLoopRef) {
     wait_until(event_loop, |event_loop| event_loop.clients.by_id.is_empty()).await;
 }
 
 impl EventLoop {
-    /// Gives a new client a number, and tells a worker if there is one. Returns `None` if the client is turned away.
+    /// Assigns an ID to a new client, and notifies a worker if one is available. Returns `None` if the client is
+    /// refused.
     fn add_client(&mut self, socket: &Rc<TcpStream>, from: SocketAddr) -> Option<u32> {
         if self.clients.is_draining {
             return None;
@@ -120,7 +121,7 @@ impl EventLoop {
         while let Some(evicted) = self.clients.unauthenticated.next_to_evict() {
             self.admission.record_refusal(Cause::Requests, || {
                 format!(
-                    "{UNAUTHENTICATED_MAX} clients are in their handshakes: one of the address with most of them was closed"
+                    "{UNAUTHENTICATED_MAX} client handshakes are in progress: closed the oldest one from the address with the most"
                 )
             });
             self.drop_client(evicted);
@@ -131,14 +132,14 @@ impl EventLoop {
         Some(id)
     }
 
-    /// Tells a worker of a new client. Without one, the client is turned away.
+    /// Sends `onConnect` to a worker. If there is no worker, the client is disconnected.
     fn send_connect_event(&mut self, id: u32) {
         if !self.clients.by_id.contains_key(&id) {
             return;
         }
         self.directory.add(id);
         if !self.send_event(id, ON_CONNECT, BodyFormat::Raw, b"") {
-            let reason = "no worker of GatewayWorker is connected that could serve clients";
+            let reason = "no worker of GatewayWorker is connected to serve clients";
             self.admission.record_refusal(Cause::NoWorker, || reason.to_owned());
             return self.drop_client(id);
         }
@@ -148,8 +149,8 @@ impl EventLoop {
         self.backup_reports.mark_dirty(id);
     }
 
-    /// Reads what a client's worker has sent. Otherwise the client's answer to it could reach the worker with a session
-    /// that is older than the one that the worker wrote meanwhile.
+    /// Reads the pending input from a client's worker. Otherwise the client's reply could reach the worker with an
+    /// older session than the one that the worker has written in the meantime.
     fn read_worker_of(&mut self, id: u32) {
         let client = self.clients.by_id.get(&id);
         let route = client.and_then(|client| {
@@ -160,7 +161,7 @@ impl EventLoop {
         }
     }
 
-    /// Handles what came from a client.
+    /// Handles the result of a read from a client.
     fn handle_input(&mut self, id: u32, decoder: &mut MessageDecoder, read: io::Result<&mut [u8]>) {
         let is_closing = self.clients.by_id.get(&id).is_none_or(Client::is_closing);
         let bytes = match read {
@@ -222,7 +223,7 @@ impl EventLoop {
         Flow::Stop
     }
 
-    /// Tells the worker of a client about an event. False if there is none that could take it.
+    /// Sends an event to a client's worker. Returns false if no worker can take it.
     pub(super) fn send_event(
         &mut self,
         id: u32,
@@ -238,7 +239,7 @@ impl EventLoop {
         self.send_event_via(route, id, event)
     }
 
-    /// False if the event can't be brought there.
+    /// Returns false if the event can't be sent over this route.
     pub(super) fn send_event_via(&mut self, route: Route, client: u32, event: Bytes) -> bool {
         match route {
             Route::Local(connection) => {
@@ -251,7 +252,7 @@ impl EventLoop {
         }
     }
 
-    /// Whether so much waits for a client's worker that the client must wait, too, or none is there just now.
+    /// Whether reading from a client must pause, because its worker's backlog is too large or no worker is available.
     pub(super) fn has_backpressure(&self, id: u32) -> bool {
         let Some(client) = self.clients.by_id.get(&id) else { return false };
         match self.php_connections.router.current_route(&client.worker, &self.peers) {
@@ -262,8 +263,8 @@ impl EventLoop {
         }
     }
 
-    /// Sends a client the last words, and ends its connection behind them. If the socket has room, the client is gone
-    /// when this returns.
+    /// Sends a client its last frame, and then closes the connection. If the socket accepts all output, the client is
+    /// removed before this returns.
     pub(super) fn close_client(&mut self, id: u32, last_frame: Option<Bytes>) {
         if let Some(last_frame) = last_frame {
             self.clients.send(id, last_frame, &mut self.writes);
@@ -277,7 +278,7 @@ impl EventLoop {
         self.flush(Endpoint::Client(id));
     }
 
-    /// Ends a client's connection at once, and tells its worker.
+    /// Closes a client's connection at once, and sends `onClose` to its worker.
     pub(super) fn drop_client(&mut self, id: u32) {
         let Some(mut client) = self.clients.remove(id, &mut self.writes) else { return };
         let session = self.directory.remove(id).unwrap_or_default();
@@ -304,7 +305,7 @@ impl EventLoop {
         }
     }
 
-    /// Closes some of the clients, because this node leaves. Returns how many haven't been told to go yet.
+    /// Closes up to `count` clients, because this node is draining. Returns how many are left to close.
     pub(in crate::gatewayworker) fn close_batch(&mut self, count: usize) -> usize {
         self.clients.is_draining = true;
         let remaining = self.clients.by_id.iter().filter(|(_, client)| !client.is_closing());
@@ -315,7 +316,7 @@ impl EventLoop {
         remaining.len().saturating_sub(count)
     }
 
-    /// Ends the connections of all clients at once.
+    /// Closes the connections of all clients at once.
     pub(in crate::gatewayworker) fn drop_all_clients(&mut self) {
         let clients: Vec<u32> = self.clients.by_id.keys().copied().collect();
         clients.into_iter().for_each(|client| self.drop_client(client));

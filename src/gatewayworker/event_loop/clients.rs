@@ -1,4 +1,4 @@
-//! Clients: their connections, and what is written to them.
+//! The connections of clients, and the output to them.
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -21,24 +21,24 @@ use crate::gatewayworker::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated
 use crate::gatewayworker::write_buffer::WriteBuffer;
 use crate::tasks;
 
-/// With more bytes waiting for a client, further messages to it are dropped.
+/// With a larger backlog, further messages to a client are dropped.
 pub const CLIENT_BACKLOG_MAX: usize = 1_024_000;
-/// The memory that an idle client takes.
+/// The memory that an idle client uses.
 const CLIENT_BYTES: usize = 2 * 1024;
-/// A part of a message that is shorter is always kept.
+/// A partial message up to this size is buffered even when memory is short.
 const PARTIAL_BYTES_ALLOWED: usize = 64 * 1024;
-/// How long a client may take to read its last words.
+/// How long a closing client may take to read its remaining output.
 pub(super) const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// All client connections of this frontend.
 #[derive(Default)]
 pub(super) struct Clients {
     pub(super) by_id: HashMap<u32, Client>,
-    /// Clients before the end of their handshakes.
+    /// Clients that haven't finished their handshake.
     pub(super) unauthenticated: Unauthenticated<u32>,
-    /// Held by each refused client that may still read why.
+    /// Counts the rejected clients that may still read the reason. Each holds a reference.
     rejected: Rc<()>,
-    /// Whether no more clients are let in.
+    /// Whether new clients are refused.
     pub(super) is_draining: bool,
 }
 
@@ -51,23 +51,23 @@ pub(super) struct Client {
     /// The worker that gets its events.
     pub(super) worker: Assignment,
     pub(super) state: ClientState,
-    /// Whether a worker knows of it.
+    /// Whether a worker has got `onConnect` for it.
     pub(super) announced: bool,
-    /// How often the node looked at all clients since this one sent a message; see [`super::idle_checks`].
+    /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
-    /// Bytes of a message that hasn't arrived in full.
+    /// The size of a partially received message.
     partial_bytes: usize,
-    /// Its place among the connections of this node.
+    /// Its admission permit.
     pub(super) permit: AdmissionPermit,
     pub(super) reader: Option<AbortHandle>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientState {
-    /// Before the end of the handshake.
+    /// The handshake isn't finished.
     Handshaking,
     Open,
-    /// It gets what waits for it, and then the end.
+    /// The backlog is being written, and then the connection is closed.
     Closing,
 }
 
@@ -85,12 +85,12 @@ impl Client {
         ClientOrigin { node_address: node, port, from: self.from, client: self.id }
     }
 
-    /// The memory that it takes beside its pipe.
+    /// The memory that it uses in addition to its write buffer.
     fn bytes(&self, session: &[u8]) -> usize {
         CLIENT_BYTES + session.len() + self.partial_bytes
     }
 
-    /// Notes how much of a message has come so far. Returns whether it may go on.
+    /// Accounts for the memory of a partially received message. Returns whether reading may continue.
     pub(super) fn account_partial<'a>(
         &mut self,
         partial_bytes: usize,
@@ -125,7 +125,7 @@ impl Clients {
         self.by_id.insert(id, client);
     }
 
-    /// Sends a frame to a client. One that reads too slowly misses it.
+    /// Queues a frame for a client. The frame is dropped if the client is a slow consumer.
     pub(super) fn send(&mut self, id: u32, frame: Bytes, writes: &mut PendingWrites) {
         let client = self.by_id.get_mut(&id).filter(|client| !client.is_closing());
         let Some(client) = client else { return };
@@ -137,12 +137,12 @@ impl Clients {
             || writes.push(Endpoint::Client(id), &mut client.output, frame).is_err()
         {
             writes.admission.record_refusal(Cause::Slow, || {
-                format!("a client reads too slowly: messages to it are dropped while {pending} bytes wait for it")
+                format!("a client reads too slowly: messages to it are dropped while its backlog has {pending} bytes")
             });
         }
     }
 
-    /// Writes to a client now. Returns whether its connection is over.
+    /// Writes a client's pending output. Returns whether its connection must be closed.
     pub(super) fn flush(&mut self, id: u32, session: &[u8], writes: &mut PendingWrites) -> bool {
         let Some(client) = self.by_id.get_mut(&id) else { return false };
         let overhead = client.bytes(session);
@@ -150,7 +150,7 @@ impl Clients {
         flushed.map_or(true, |is_empty| is_empty && client.is_closing())
     }
 
-    /// Removes a client, whose connection ends.
+    /// Removes a client, and closes its connection.
     pub(super) fn remove(&mut self, id: u32, writes: &mut PendingWrites) -> Option<Client> {
         let is_unauthenticated = self.unauthenticated.remove(id);
         let mut client = self.by_id.remove(&id)?;
@@ -158,7 +158,7 @@ impl Clients {
         if let Some(reader) = client.reader.take() {
             reader.abort();
         }
-        // Those who may stay have places, and so a limit of their own.
+        // Admitted clients hold permits, which already limit their number.
         let rejected = is_unauthenticated.then(|| self.rejected.clone());
         if client.is_closing()
             && (rejected.is_none() || Rc::strong_count(&self.rejected) <= UNAUTHENTICATED_MAX)
@@ -175,7 +175,8 @@ impl Clients {
     }
 }
 
-/// Lets a client read what was sent last. To close a socket with unread bytes would destroy it.
+/// Lets a client read the last output. Closing a socket with unread input would reset the connection and discard that
+/// output.
 async fn close_gracefully(socket: Rc<TcpStream>, permits: (AdmissionPermit, Option<Rc<()>>)) {
     socket.shutdown_write();
     let read = async {

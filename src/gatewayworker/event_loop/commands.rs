@@ -1,4 +1,4 @@
-//! Reads what PHP processes say, and does what they ask for.
+//! Reads from PHP processes, and executes their commands.
 use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ use crate::gatewayworker::request::ClientChange::{SetSession, UpdateSession};
 use crate::gatewayworker::request::{PhpMessage, PhpRequest};
 use crate::tasks;
 
-/// Most bytes that are read from one link before others have their turn.
+/// Maximum number of bytes read from one connection before other tasks get a turn.
 pub(super) const READ_BUDGET_BYTES: usize = 256 * 1024;
-/// More than the system keeps of what has come on a link.
+/// More than a socket's receive buffer holds.
 const READ_ALL_BYTES: usize = 2 * FRAME_BYTES_MAX;
 
-/// Serves a PHP process that has just connected.
+/// Serves a newly connected PHP process.
 pub(in crate::gatewayworker) fn serve(
     event_loop: &EventLoopRef,
     socket: TcpStream,
@@ -41,7 +41,7 @@ pub(in crate::gatewayworker) fn serve(
     }
 }
 
-/// Reads from a link until it has ended.
+/// Reads from a connection until EOF.
 async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
     while event_loop
         .borrow()
@@ -58,22 +58,22 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
             query_done.notified().await;
             continue;
         }
-        // An error means that the other side is gone, which reading finds out.
+        // An error means that the connection is closed, which the read detects.
         let _closed = socket.readable().await;
         let drained = run_turn(&event_loop, |event_loop| event_loop.read_in_order(id));
         if !drained {
             yield_now().await;
             continue;
         }
-        // The next wait is for new bytes.
+        // Clears the readiness flag, so that the next wait is for new bytes.
         let _would_block = socket
             .try_io(Interest::READABLE, || io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
     }
 }
 
 impl EventLoop {
-    /// Reads from a link. A GatewayClient makes a connection for each command: what came on earlier ones from its host
-    /// comes first.
+    /// Reads from a connection. A GatewayClient opens a connection for each command, so earlier connections from the
+    /// same host are read first.
     fn read_in_order(&mut self, id: u64) -> bool {
         let Some(connection) = self.php_connections.by_id.get(&id) else { return true };
         let from = connection.from;
@@ -85,8 +85,8 @@ impl EventLoop {
         self.read_connection(id, READ_BUDGET_BYTES)
     }
 
-    /// Reads what has come on a link, up to a question or about `limit` bytes, and does what it says. Returns whether
-    /// nothing more is there.
+    /// Reads and executes the input of a connection, up to a query or about `limit` bytes. Returns whether the socket
+    /// is drained.
     pub(super) fn read_connection(&mut self, id: u64, limit: usize) -> bool {
         let (mut budget, mut is_empty) = (limit, false);
         loop {
@@ -101,7 +101,7 @@ impl EventLoop {
             match connection.read(&mut self.read_buffer) {
                 Ok(length @ 1..) => {
                     budget = budget.saturating_sub(length);
-                    // A read that doesn't fill the buffer took all there was.
+                    // A read that doesn't fill the buffer has drained the socket.
                     is_empty = length < self.read_buffer.len();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
@@ -114,7 +114,7 @@ impl EventLoop {
         }
     }
 
-    /// Does what a link has said so far, up to a question.
+    /// Executes the buffered input of a connection, up to a query.
     pub(super) fn process_input(&mut self, id: u64) {
         while let Some(connection) = self.php_connections.by_id.get_mut(&id)
             && connection.pending_query.is_none()
@@ -137,8 +137,8 @@ impl EventLoop {
         }
     }
 
-    /// Answers the questions that wait. A question sees what its sender wrote before it on other connections, so those
-    /// are read first.
+    /// Answers the pending queries. A query must see the commands that its sender wrote earlier on other connections,
+    /// so those are read first.
     pub(super) fn process_queries(&mut self) {
         while !self.php_connections.with_query.is_empty() {
             let ids = std::mem::take(&mut self.php_connections.with_query);
@@ -158,7 +158,7 @@ impl EventLoop {
         }
     }
 
-    /// Carries out a frame. A question waits until [`EventLoop::process_queries`].
+    /// Executes a frame. A query is deferred until [`EventLoop::process_queries`].
     fn handle_frame(&mut self, id: u64, bytes: Bytes) {
         let Self { php_connections: connections, writes, .. } = self;
         writes.batching.record_input();
@@ -177,7 +177,7 @@ impl EventLoop {
         let is_hello =
             matches!(request, Ok(PhpRequest::WorkerHello(_) | PhpRequest::GatewayClientHello(_)));
         if !connection.authenticated && !is_hello {
-            let reason = || "a command before the secret key".to_owned();
+            let reason = || "received a command before the secret key".to_owned();
             return connections.refuse(id, PhpErrorKind::WrongSecret, reason, writes);
         }
         if connection.authenticated && request.is_ok() && !connections.admit(id, writes) {
@@ -208,7 +208,7 @@ impl EventLoop {
                 }
                 self.execute(&command);
             }
-            // The connection stays.
+            // The connection stays open.
             Err(error) => {
                 let from = connections.by_id.get(&id).map(|connection| connection.from.ip());
                 connections.errors.record(PhpErrorKind::InvalidCommand, from, || error.to_string());
@@ -219,7 +219,7 @@ impl EventLoop {
         }
     }
 
-    /// Does what a command says, as far as it concerns clients of this node.
+    /// Executes a command on the local clients.
     pub(super) fn execute(&mut self, command: &PhpRequest<'_>) {
         match command {
             PhpRequest::Send(subscribers, message) => {
@@ -256,7 +256,7 @@ impl EventLoop {
         }
     }
 
-    /// A message of PHP as clients get it.
+    /// Encodes a message from PHP as a WebSocket frame.
     fn encode_for_clients(&mut self, PhpMessage { format, body }: PhpMessage<'_>) -> Option<Bytes> {
         let body = match format {
             BodyFormat::Framed => return Some(Bytes::copy_from_slice(body)),
@@ -264,7 +264,8 @@ impl EventLoop {
             BodyFormat::Serialized => match to_json(body) {
                 Some(json) => Cow::Owned(json),
                 None => {
-                    let reason = "a message is neither text nor an array that JSON can say";
+                    let reason =
+                        "a message is neither a string nor an array that can be encoded as JSON";
                     self.php_connections
                         .errors
                         .record(PhpErrorKind::InvalidMessage, None, || reason.to_owned());
@@ -275,7 +276,7 @@ impl EventLoop {
         Some(self.settings.encode_frame(&body))
     }
 
-    /// Sends each worker a sign of life, so that nothing in between takes the connection for dead.
+    /// Sends each worker a heartbeat, so that no firewall or proxy drops the idle connection.
     pub(in crate::gatewayworker) fn ping_workers(&mut self) {
         let unspecified = "0.0.0.0:0".parse().expect("an address");
         let origin = ClientOrigin {

@@ -1,4 +1,4 @@
-//! Shortcuts to siblings; see [`crate::peers::DirectLink`]. Where there is one, words take it.
+//! Direct links to peer gateways; see [`crate::peers::DirectLink`]. Packets use a direct link where one exists.
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
 use std::rc::Rc;
@@ -18,21 +18,22 @@ use crate::peers::{DirectLink, DirectLinkCodec};
 use crate::protocol::ids::Incarnation;
 use crate::tasks;
 
-/// See the module.
+/// The open direct links of this node.
 #[derive(Default)]
 pub(super) struct DirectLinks {
     pub(super) by_node: BTreeMap<Incarnation, DirectLinkEndpoint>,
-    /// Siblings whose letters go another way than before. Those that they haven't confirmed must be written again.
+    /// Peer gateways whose packets take a different route than before. Their unacknowledged messages must be
+    /// retransmitted.
     pub(super) rerouted: Vec<Incarnation>,
 }
 
-/// This node's end of a shortcut.
+/// This node's endpoint of a direct link.
 pub(super) struct DirectLinkEndpoint {
     pub(super) output: WriteBuffer,
     cipher: DirectLinkCodec,
 }
 
-/// Begins to use a shortcut.
+/// Starts using a direct link.
 pub(in crate::gatewayworker) fn serve(event_loop: &EventLoopRef, direct_link: DirectLink) {
     let DirectLink { node, socket, codec: cipher } = direct_link;
     let socket = match TcpStream::from_std(socket) {
@@ -41,7 +42,7 @@ pub(in crate::gatewayworker) fn serve(event_loop: &EventLoopRef, direct_link: Di
     };
     let endpoint = DirectLinkEndpoint { output: WriteBuffer::new(socket.clone()), cipher };
     run_turn(event_loop, |event_loop| {
-        // Another one may have just gone, or isn't known yet. It tries again.
+        // The other node may have just left, or may not be known yet. It retries.
         if event_loop.peers.contains(node) {
             event_loop.direct_links.close(node, &mut event_loop.writes);
             event_loop.direct_links.by_node.insert(node, endpoint);
@@ -51,7 +52,7 @@ pub(in crate::gatewayworker) fn serve(event_loop: &EventLoopRef, direct_link: Di
     tasks::local::spawn_isolated(read_loop(event_loop.clone(), node, socket));
 }
 
-/// Reads from a shortcut until it has ended.
+/// Reads from a direct link until it is closed.
 async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<TcpStream>) {
     while let Some(drained) =
         run_turn(&event_loop, |event_loop| event_loop.read_direct_link(node, &socket))
@@ -60,16 +61,16 @@ async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<TcpSt
             yield_now().await;
             continue;
         }
-        // The next wait is for new bytes.
+        // Clears the readiness flag, so that the next wait is for new bytes.
         let _would_block = socket
             .try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
-        // An error means that the other side is gone, which reading finds out.
+        // An error means that the connection is closed, which the read detects.
         let _closed = socket.readable().await;
     }
 }
 
 impl DirectLinkEndpoint {
-    /// Reads once. Returns the letters that have come, and whether nothing more is there.
+    /// Reads once. Returns the received envelopes, and whether the socket is drained.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<(Vec<Bytes>, bool)> {
         let read = match (&*SockRef::from(&*self.output.socket)).read(buffer) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -89,7 +90,7 @@ impl DirectLinkEndpoint {
 }
 
 impl DirectLinks {
-    /// Ends the one to a node. All that went over it and wasn't confirmed goes by link then.
+    /// Closes the direct link to a node. Its unacknowledged messages are then retransmitted over the regular link.
     pub(super) fn close(&mut self, node: Incarnation, writes: &mut PendingWrites) {
         if let Some(mut endpoint) = self.by_node.remove(&node) {
             endpoint.output.shutdown();
@@ -99,21 +100,21 @@ impl DirectLinks {
         }
     }
 
-    /// Ends those over which nothing gets through. Perhaps the network lets only the link through now.
+    /// Closes the direct links that make no progress. The network may still let the regular link through.
     pub(super) fn close_stalled(
         &mut self,
         peers: &PeerGateways,
         now: Instant,
         writes: &mut PendingWrites,
     ) {
-        // Nothing has been sent yet over a shortcut that was opened just now.
+        // Nothing has been sent yet over a direct link that was just opened.
         let is_stalled =
             |node: &Incarnation| !self.rerouted.contains(node) && peers.is_stalled(*node, now);
         let stalled: Vec<Incarnation> = self.by_node.keys().copied().filter(is_stalled).collect();
         stalled.into_iter().for_each(|node| self.close(node, writes));
     }
 
-    /// Brings a letter to a sibling. It may get lost. False if there is no shortcut to it.
+    /// Sends an envelope to a peer gateway. It may be lost. Returns false if there is no direct link to that node.
     pub(super) fn send(
         &mut self,
         to: Incarnation,
@@ -131,7 +132,7 @@ impl DirectLinks {
         true
     }
 
-    /// Writes to a sibling now.
+    /// Writes the pending output for a peer gateway.
     pub(super) fn flush(&mut self, to: Incarnation, writes: &mut PendingWrites) {
         if let Some(endpoint) = self.by_node.get_mut(&to)
             && writes.flush(Endpoint::Peer(to), &mut endpoint.output, 0).is_err()
@@ -142,8 +143,8 @@ impl DirectLinks {
 }
 
 impl EventLoop {
-    /// Reads a part of what has come from a node. Returns whether nothing more is there, and `None` if this socket isn't
-    /// used any more.
+    /// Reads once from a node's direct link. Returns whether the socket is drained, or `None` if this socket isn't in
+    /// use any more.
     fn read_direct_link(&mut self, node: Incarnation, socket: &Rc<TcpStream>) -> Option<bool> {
         let endpoint = self.direct_links.by_node.get_mut(&node);
         match endpoint

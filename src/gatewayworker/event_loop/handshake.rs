@@ -1,4 +1,4 @@
-//! Handshakes of clients: whether they may come in, and the answer to them.
+//! Runs the handshake of a client: decides whether it is admitted, and sends the response.
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,8 @@ use crate::gatewayworker::connect_hook::ConnectHookCall;
 use crate::gatewayworker::frame::{BodyFormat, ON_WEBSOCKET_CONNECT};
 use crate::gatewayworker::handshake::{self, Handshake, REQUEST_BYTES_MAX};
 
-/// Reads a client's request and answers it. Returns what came behind the request; `None` if the client isn't let in.
+/// Reads a client's request and responds. Returns the bytes that followed the request; `None` if the client isn't
+/// admitted.
 pub(super) async fn perform_handshake(
     event_loop: &EventLoopRef,
     socket: &TcpStream,
@@ -24,7 +25,7 @@ pub(super) async fn perform_handshake(
     let hook_call = event_loop.borrow_mut().call_connect_hook(id, &handshake);
     if let Some(hook_call) = hook_call {
         let decision = match hook_call {
-            // Both are cancel-safe.
+            // Both arms are cancel-safe.
             Ok(hook_call) => tokio::select! {
                 decision = hook_call.decision() => decision,
                 () = wait_for_disconnect(socket) => {
@@ -45,7 +46,7 @@ pub(super) async fn perform_handshake(
         .then_some(early_data)
 }
 
-/// Reads a client's request. `None` if the client is gone, or has been turned away.
+/// Reads a client's request. Returns `None` if the client has disconnected or was rejected.
 async fn read_request(
     event_loop: &EventLoopRef,
     socket: &TcpStream,
@@ -53,7 +54,7 @@ async fn read_request(
 ) -> Option<(Vec<u8>, Handshake)> {
     let mut request = Vec::new();
     loop {
-        // An error means that the client is gone, which reading finds out.
+        // An error means that the connection is closed, which the read detects.
         let _closed = socket.readable().await;
         request.reserve(REQUEST_BYTES_MAX / 8);
         match socket.try_read_buf(&mut request) {
@@ -75,7 +76,7 @@ async fn read_request(
     }
 }
 
-/// Returns when the client has gone. If it has sent more behind its request, nobody can tell.
+/// Completes when the client disconnects. That can't be detected if it has sent more data after its request.
 async fn wait_for_disconnect(socket: &TcpStream) {
     if let Ok(1..) = socket.peek(&mut [0]).await {
         pending().await
@@ -83,7 +84,7 @@ async fn wait_for_disconnect(socket: &TcpStream) {
 }
 
 impl EventLoop {
-    /// Reads the request of a client, and takes a place for it. `None` if more must come.
+    /// Parses a client's request, and acquires an admission permit for it. Returns `None` if the request is incomplete.
     fn check_request(
         &mut self,
         id: u32,
@@ -110,7 +111,7 @@ impl EventLoop {
         }))
     }
 
-    /// Asks the operator's backend about a client; `None` if there is none to ask.
+    /// Calls the backend's connect hook for a client; `None` if no hook is configured.
     fn call_connect_hook(
         &mut self,
         id: u32,
@@ -118,17 +119,17 @@ impl EventLoop {
     ) -> Option<Result<ConnectHookCall, AdmissionError>> {
         let hook_call =
             ConnectHookCall::start(&self.admission, (self.settings.node_address, id), handshake)?;
-        // It has said who it is, and has no part in how long the answer takes.
+        // The client has sent its request, so the backend's latency doesn't count against its handshake timeout.
         self.clients.unauthenticated.remove(id);
         Some(hook_call)
     }
 
-    /// Lets a client in. False if it is gone, or no worker can be told.
+    /// Admits a client. Returns false if it has disconnected, or if no worker can be notified.
     fn complete_handshake(&mut self, id: u32, handshake: Handshake) -> bool {
         let Some(client) = self.clients.by_id.get_mut(&id) else { return false };
         client.from = handshake.from;
         self.backup_reports.mark_dirty(id);
-        // The worker hears of the handshake before the client does.
+        // The worker learns of the handshake before the client does.
         if !self.send_event(
             id,
             ON_WEBSOCKET_CONNECT,
@@ -143,10 +144,10 @@ impl EventLoop {
         true
     }
 
-    /// Tells a client why it may not come in. It gets nothing else.
+    /// Sends a client the reason for its rejection, and nothing else.
     fn reject_client(&mut self, id: u32, rejection: &AdmissionError) {
         if let Some(client) = self.clients.by_id.get_mut(&id) {
-            // Otherwise the messages of workers so far would follow the answer.
+            // Otherwise the messages that workers have already sent would follow the response.
             client.output.clear();
             self.send_http_response(id, ClientState::Closing, rejection.to_http_response());
         }

@@ -1,4 +1,4 @@
-//! Talks with siblings; see [`crate::gatewayworker::peer_gateways`].
+//! Exchanges messages with peer gateways; see [`crate::gatewayworker::peer_gateways`].
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -12,10 +12,10 @@ use crate::gatewayworker::peer_gateways::{PeerEvent, PeerMessage, PeerPacket, bl
 use crate::gatewayworker::request::PhpRequest;
 use crate::protocol::ids::Incarnation;
 
-/// The close code for clients that must connect again to get another id.
+/// The close code for clients that must reconnect to get another ID.
 const SERVICE_RESTART: u16 = 1012;
 
-/// Waits until this node has found the others, and its siblings have told what they have.
+/// Waits until this node has joined the cluster and has received the state of its peer gateways.
 pub(in crate::gatewayworker) async fn peers_synced(event_loop: &EventLoopRef) {
     wait_until(event_loop, |event_loop| event_loop.joined && event_loop.peers.are_synced()).await;
 }
@@ -27,7 +27,7 @@ impl EventLoop {
         self.state_changed.notify_waiters();
     }
 
-    /// Does what a sibling tells.
+    /// Handles a packet from a peer gateway.
     pub(super) fn handle_peer_packet(&mut self, from: Incarnation, messages: PeerPacket) {
         let PeerEvent { messages, lost_blocks, was_reset } =
             self.peers.handle_packet(from, messages, Instant::now());
@@ -37,7 +37,7 @@ impl EventLoop {
         for message in messages {
             match message {
                 PeerMessage::Command(frame) => {
-                    // The sibling has read it, and logged if it couldn't.
+                    // The peer gateway has already parsed it, and logged any error.
                     if let Ok(frame) = Frame::parse(&frame)
                         && let Ok(command) = PhpRequest::parse(&frame)
                     {
@@ -52,7 +52,7 @@ impl EventLoop {
                     self.finish_query_if_complete(id);
                 }
                 PeerMessage::Event { client, frame } => self.handle_peer_event(from, client, frame),
-                // These are about the sibling itself.
+                // These describe the peer gateway itself, and are already applied.
                 PeerMessage::Blocks { .. }
                 | PeerMessage::Names { .. }
                 | PeerMessage::Workers(_) => {}
@@ -61,22 +61,22 @@ impl EventLoop {
         if !lost_blocks.is_empty() {
             self.close_clients_in_blocks(&lost_blocks);
         }
-        // Clients may wait for workers of the sibling.
+        // Clients may be waiting for the workers of this peer gateway.
         self.state_changed.notify_waiters();
     }
 
-    /// Brings an event of a sibling's client to a worker here.
+    /// Sends an event of a peer gateway's client to a local worker.
     pub(super) fn handle_peer_event(&mut self, origin: Incarnation, client: u32, event: Bytes) {
         let is_last = is_close_event(&event);
         match self.php_connections.router.route_peer_event(origin, client, is_last) {
             Some(connection) => _ = self.php_connections.send(connection, event, &mut self.writes),
             None if is_last => self.outage.buffer_peer_close(client, event, &mut self.writes),
-            // As if the worker had gone a moment later.
+            // The effect is the same as if the worker had disconnected a moment later.
             None => tracing::debug!(of = %origin, client, "gatewayworker.event_dropped"),
         }
     }
 
-    /// Closes the clients whose ids clients of another node have, too. Their browsers connect again.
+    /// Closes the clients whose IDs conflict with those of another node. Their browsers reconnect.
     fn close_clients_in_blocks(&mut self, blocks: &[u16]) {
         let is_conflicting = |id: &u32| blocks.contains(&block_of(*id));
         let clients: Vec<u32> = self.clients.by_id.keys().copied().filter(is_conflicting).collect();
@@ -86,7 +86,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells siblings what they must know, as far as it is due. To be called now and then, too: something may have got lost.
+    /// Sends the packets that are due to peer gateways. Also call it periodically, to retransmit lost packets.
     pub(super) fn send_to_peers(&mut self) {
         if self.peers.is_empty() {
             return;
@@ -104,7 +104,7 @@ impl EventLoop {
         {
             let envelope = Envelope::Packet(packet).encode();
             if !direct_links.send(to, &envelope, writes) {
-                // Words that don't leave are written again, like those that get lost.
+                // A packet that can't be sent is retransmitted like a lost one.
                 self.rpc.send(to, envelope);
             }
         }

@@ -1,4 +1,5 @@
-//! The connection with one PHP process. The first byte tells whether it speaks in frames or in lines, as to the Register.
+//! The connection to one PHP process. The first byte shows whether it sends binary frames or the JSON lines of the
+//! Register protocol.
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -13,27 +14,27 @@ use crate::gatewayworker::register::LINE_BYTES_MAX;
 use crate::gatewayworker::router::WorkerName;
 use crate::gatewayworker::write_buffer::WriteBuffer;
 
-/// With more bytes waiting for a worker, its clients aren't read.
+/// With a larger backlog for a worker, its clients aren't read.
 pub(super) const WORKER_BACKLOG_MAX: usize = 4 * 1024 * 1024;
-/// Longest frame of a process that hasn't told the secret key yet.
+/// Maximum frame size before a process has presented the secret key.
 const HELLO_BYTES_MAX: usize = LINE_BYTES_MAX;
 
-/// See the module.
+/// The state of a connection from a worker, a GatewayClient or a PHP gateway.
 pub(super) struct PhpConnection {
     pub(super) from: SocketAddr,
     pub(super) output: WriteBuffer,
     input: BytesMut,
-    /// Whether it has told the secret key, or there is none.
+    /// Whether it has presented the secret key, or none is configured.
     pub(super) authenticated: bool,
-    /// Set if this is the lasting connection of a worker.
+    /// Set if this is the persistent connection of a worker.
     pub(super) worker: Option<WorkerName>,
-    /// Whether it wants to know the addresses of gateways.
+    /// Whether it has subscribed to the list of gateway addresses.
     pub(super) wants_addresses: bool,
-    /// A question that must be answered before anything else is read.
+    /// A query that must be answered before anything else is read.
     pub(super) pending_query: Option<Bytes>,
-    /// Tells that it is answered.
+    /// Notified when that query is answered.
     pub(super) query_done: Rc<Notify>,
-    /// Whether nothing more comes.
+    /// Whether the input has ended.
     pub(super) eof: bool,
     pub(super) reader: Option<AbortHandle>,
 }
@@ -54,18 +55,18 @@ impl PhpConnection {
         }
     }
 
-    /// Whether it ends when everything is written.
+    /// Whether it can be closed once all output is written.
     pub(super) fn is_finished(&self) -> bool {
         self.eof && self.pending_query.is_none()
     }
 
-    /// Whether much waits for it.
+    /// Whether its backlog has reached the limit.
     pub(super) fn is_congested(&self) -> bool {
         self.output.bytes() >= WORKER_BACKLOG_MAX
     }
 
-    /// Reads once from the system, because the runtime hears of new bytes only between turns. Returns how many bytes have
-    /// come; 0 at the end.
+    /// Reads once, directly from the OS, because the runtime learns of new bytes only between turns. Returns the number
+    /// of bytes read; 0 at EOF.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = (&*SockRef::from(&*self.output.socket)).read(buffer)?;
         self.input.extend_from_slice(&buffer[..length]);
@@ -80,17 +81,17 @@ impl PhpConnection {
             return match newline {
                 Some(newline) => Ok(Some(self.input.split_to(newline + 1).freeze())),
                 None if self.input.len() < LINE_BYTES_MAX => Ok(None),
-                None => Err(format!("a line of more than {LINE_BYTES_MAX} bytes")),
+                None => Err(format!("a line is longer than {LINE_BYTES_MAX} bytes")),
             };
         }
-        // No frame is long enough to begin with another byte.
+        // The size limit of frames makes the first byte of every length prefix 0.
         if *first != 0 {
-            return Err("neither a frame of GatewayWorker nor a line to its Register".to_owned());
+            return Err("expected a GatewayWorker frame or a JSON line for the Register".to_owned());
         }
         let length = Frame::length(&self.input).map_err(|error| error.to_string())?;
         let Some(length) = length else { return Ok(None) };
         if !self.authenticated && length > HELLO_BYTES_MAX {
-            return Err("a long frame before the secret key".to_owned());
+            return Err("received a large frame before the secret key".to_owned());
         }
         if self.input.len() < length {
             self.input.reserve(length - self.input.len());

@@ -1,5 +1,5 @@
-//! Links: the connections with PHP processes. Workers, GatewayClients, and gateways in PHP all connect to one address, and
-//! say there who they are.
+//! The connections to PHP processes. Workers, GatewayClients and PHP gateways all connect to one address, and identify
+//! themselves there.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
@@ -24,33 +24,33 @@ use crate::gatewayworker::router::{Route, WorkerName, WorkerRouter};
 use crate::gatewayworker::unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::gatewayworker::write_buffer::WriteBuffer;
 
-/// Most connections with PHP processes that have said who they are.
+/// Maximum number of authenticated connections from PHP processes.
 pub const PHP_CONNECTIONS_MAX: usize = 4096;
-/// With fewer bytes waiting for a worker, it has time for `onClose` of many clients that are gone.
+/// A worker with a smaller backlog counts as idle, and can take bulk `onClose` events.
 const IDLE_BACKLOG_BYTES: usize = 64 * 1024;
 
-/// See the module.
+/// All connections from PHP processes.
 #[derive(Default)]
 pub(super) struct PhpConnections {
-    /// The secret key that PHP processes must know; empty = none.
+    /// The secret key that PHP processes must present; empty = none.
     secret: String,
-    /// In the order in which they came.
+    /// IDs are assigned in connection order.
     pub(super) by_id: BTreeMap<u64, PhpConnection>,
     next_id: u64,
-    /// Links before they have shown the secret key.
+    /// Connections that haven't presented the secret key yet.
     unauthenticated: Unauthenticated<u64>,
-    /// Tells on which links something has come.
+    /// Finds the readable connections.
     readiness: Readiness,
-    /// Links that read too slowly.
+    /// Connections whose backlog has reached the limit.
     congested: BTreeSet<u64>,
-    /// Links whose next frame is a question.
+    /// Connections whose next frame is a query.
     pub(super) with_query: Vec<u64>,
-    /// Chooses among the workers.
+    /// Assigns clients to workers.
     pub(super) router: WorkerRouter,
     pub(super) addresses: GatewayAddresses,
-    /// Mistakes of PHP processes.
+    /// Logs errors of PHP processes.
     pub(super) errors: ErrorLog,
-    /// See [`super::EventLoop`].
+    /// Shared with [`super::EventLoop`], which lists when it is notified.
     pub(super) state_changed: Rc<Notify>,
 }
 
@@ -63,7 +63,7 @@ impl PhpConnections {
         Self { secret, addresses, state_changed, ..Self::default() }
     }
 
-    /// Adds a new connection. Perhaps another one loses its place.
+    /// Adds a new connection. This may evict another unauthenticated one.
     pub(super) fn add(
         &mut self,
         socket: &Rc<TcpStream>,
@@ -80,7 +80,7 @@ impl PhpConnections {
         while let Some(evicted) = self.unauthenticated.next_to_evict() {
             let reason = || {
                 format!(
-                    "{UNAUTHENTICATED_MAX} connections haven't said who they are, most of them from this host"
+                    "{UNAUTHENTICATED_MAX} connections are unauthenticated, and this host has the most of them"
                 )
             };
             self.refuse(evicted, PhpErrorKind::ConnectionLimit, reason, writes);
@@ -88,20 +88,20 @@ impl PhpConnections {
         id
     }
 
-    /// A link has shown that it is one of PHP. False if there are too many of these.
+    /// Marks a connection as authenticated. Closes it and returns false if that exceeds the connection limit.
     pub(super) fn admit(&mut self, id: u64, writes: &mut PendingWrites) -> bool {
         let is_new = self.unauthenticated.remove(id);
         let within_limit =
             !is_new || self.by_id.len() - self.unauthenticated.count() <= PHP_CONNECTIONS_MAX;
         if !within_limit {
             let reason =
-                || format!("{PHP_CONNECTIONS_MAX} PHP processes are connected, which is the most");
+                || format!("{PHP_CONNECTIONS_MAX} PHP processes are connected, which is the limit");
             self.refuse(id, PhpErrorKind::ConnectionLimit, reason, writes);
         }
         within_limit
     }
 
-    /// Hears the first frame of a worker or GatewayClient.
+    /// Handles the first frame of a worker or GatewayClient.
     pub(super) fn handle_hello(
         &mut self,
         id: u64,
@@ -129,11 +129,11 @@ impl PhpConnections {
             let reason = || format!("another worker named {worker} has connected");
             self.refuse(replaced, PhpErrorKind::DuplicateWorker, reason, writes);
         }
-        // Clients may wait for the first one.
+        // Clients may be waiting for the first worker.
         self.state_changed.notify_waiters();
     }
 
-    /// Carries out a line to the Register.
+    /// Handles a line of the Register protocol.
     pub(super) fn handle_register_line(
         &mut self,
         id: u64,
@@ -173,21 +173,23 @@ impl PhpConnections {
         }
     }
 
-    /// Tells the addresses of all gateways to those who want to know them.
+    /// Sends the addresses of all gateways to the connections that have subscribed to them.
     pub(super) fn broadcast_addresses(&mut self, writes: &mut PendingWrites) {
         let line = Bytes::from(self.addresses.broadcast_line());
         self.send_to_matching(|connection| connection.wants_addresses, &line, writes);
     }
 
-    /// Ends the links that didn't say in time who they are.
+    /// Closes the connections that didn't authenticate in time.
     pub(super) fn expire_unauthenticated(&mut self, now: Instant, writes: &mut PendingWrites) {
         while let Some(expired) = self.unauthenticated.next_expired(now) {
-            let reason = || format!("it didn't say within {} s who it is", AUTH_TIMEOUT.as_secs());
+            let reason = || {
+                format!("the connection didn't identify itself within {} s", AUTH_TIMEOUT.as_secs())
+            };
             self.refuse(expired, PhpErrorKind::AuthTimeout, reason, writes);
         }
     }
 
-    /// The links with one host, of those with these numbers, that may have something to read.
+    /// The connections from one host, with IDs in this range, that may be readable.
     pub(super) fn readable_from_host(
         &mut self,
         from: SocketAddr,
@@ -202,7 +204,7 @@ impl PhpConnections {
         connections
     }
 
-    /// Brings a frame to a PHP process. One that reads nothing for long is given up.
+    /// Queues a frame for a PHP process. If its backlog overflows, the connection is closed and this returns false.
     pub(super) fn send(&mut self, to: u64, frame: Bytes, writes: &mut PendingWrites) -> bool {
         let Some(connection) = self.by_id.get_mut(&to) else { return false };
         if writes.push(Endpoint::Php(to), &mut connection.output, frame).is_err() {
@@ -216,7 +218,7 @@ impl PhpConnections {
         true
     }
 
-    /// Brings a frame to some of them.
+    /// Queues a frame for each connection that matches `filter`.
     pub(super) fn send_to_matching(
         &mut self,
         filter: impl Fn(&PhpConnection) -> bool,
@@ -229,7 +231,7 @@ impl PhpConnections {
         }
     }
 
-    /// Answers a question.
+    /// Sends the response to a query.
     pub(super) fn reply(&mut self, id: u64, value: &[u8], writes: &mut PendingWrites) {
         let mut response = BytesMut::with_capacity(4 + value.len());
         response.put_u32(value.len() as u32);
@@ -237,7 +239,7 @@ impl PhpConnections {
         self.send(id, response.freeze(), writes);
     }
 
-    /// Writes to a link now.
+    /// Writes a connection's pending output.
     pub(super) fn flush(&mut self, id: u64, writes: &mut PendingWrites) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
         let flushed = writes.flush(Endpoint::Php(id), &mut connection.output, 0);
@@ -248,18 +250,18 @@ impl PhpConnections {
         }
     }
 
-    /// Nothing more comes on a link. It ends when everything is written.
+    /// Handles the end of a connection's input. The connection is closed once all output is written.
     pub(super) fn handle_eof(&mut self, id: u64, writes: &mut PendingWrites) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
         self.readiness.deregister(&connection.output.socket);
         if let Some(worker) = &connection.worker {
-            // It gets no more events.
+            // The worker gets no more events.
             self.router.remove_worker(worker, id);
         }
         writes.schedule(Endpoint::Php(id), &mut connection.output);
     }
 
-    /// Ends a link because of what it said.
+    /// Logs an error, and closes the connection that caused it.
     pub(super) fn refuse(
         &mut self,
         id: u64,
@@ -273,7 +275,7 @@ impl PhpConnections {
         self.close(id, writes);
     }
 
-    /// Ends a link at once.
+    /// Closes a connection at once.
     pub(super) fn close(&mut self, id: u64, writes: &mut PendingWrites) {
         self.unauthenticated.remove(id);
         self.congested.remove(&id);
@@ -281,7 +283,7 @@ impl PhpConnections {
         self.readiness.deregister(&connection.output.socket);
         writes.account(&mut connection.output.accounted_bytes, 0);
         if let Some(worker) = &connection.worker {
-            // Clients that waited for it get another one.
+            // Clients that were waiting for this worker get another one.
             self.state_changed.notify_waiters();
             self.router.remove_worker(worker, id);
             tracing::info!(%worker, "gatewayworker.worker_left");
@@ -296,7 +298,8 @@ impl PhpConnections {
         }
     }
 
-    /// A worker, or a sibling with workers, for which hardly anything waits. Each `rotation` gives another one.
+    /// A route to a worker, or to a peer gateway with workers, whose backlog is almost empty. `rotation` selects among
+    /// such workers round-robin.
     pub(super) fn idle_route(&self, rotation: usize, peers: &PeerGateways) -> Option<Route> {
         let pending = |connection: &u64| {
             self.by_id.get(connection).map_or(0, |connection| connection.output.bytes())
@@ -313,7 +316,7 @@ impl PhpConnections {
         })
     }
 
-    /// Whether so much waits for the workers there that their clients must wait, too.
+    /// Whether the backlog on a route is so large that reading from its clients must pause.
     pub(super) fn is_congested(&self, route: Route, peers: &PeerGateways) -> bool {
         match route {
             Route::Local(connection) => {
@@ -323,11 +326,11 @@ impl PhpConnections {
         }
     }
 
-    /// How this node's workers are, for siblings. `leave`: whether this node does.
+    /// The status of the local workers, for peer gateways. `is_draining` says whether this node is draining.
     pub(super) fn worker_status(&mut self, is_draining: bool) -> WorkerStatus {
         let available = self.router.least_loaded().is_some();
         if !available {
-            // The siblings choose others.
+            // The peer gateways route their clients elsewhere.
             self.router.remove_peer_clients(|_| true);
         }
         let is_worker =

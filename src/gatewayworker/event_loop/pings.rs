@@ -1,22 +1,23 @@
-//! Pings of the application. The node looks at all clients at equal intervals. To those that have been silent for some
-//! looks, it sends a message, which the application's code in the browser answers; others, it closes.
+//! Application-level pings. The node checks all clients at a fixed interval. A client that has been idle for some
+//! checks gets a message, which the application's browser code answers. A client that stays idle for too long is
+//! closed.
 use std::time::Duration;
 
 use super::EventLoop;
 use crate::gateway::Cause;
 
-/// How silent clients are treated. The names are those of GatewayWorker.
+/// Pings and timeouts for idle clients. Each field corresponds to a GatewayWorker option.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Pings {
-    /// `pingInterval`; zero = clients may be silent for ever.
+    /// `pingInterval`; zero = clients may be idle forever.
     pub interval: Duration,
-    /// `pingNotResponseLimit`: how many intervals a client may be silent; 0 = for ever.
+    /// `pingNotResponseLimit`: for how many intervals a client may be idle; 0 = forever.
     pub unanswered_max: u32,
     /// `pingData`: the message; empty = none.
     pub message: String,
 }
 
-/// The treatment of clients that have been silent for a while.
+/// What an idle check does with a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IdleAction {
     Wait,
@@ -25,13 +26,13 @@ enum IdleAction {
 }
 
 impl Pings {
-    /// Time between two looks; `None` if nobody is looked at.
+    /// The interval between idle checks; `None` if they are off.
     pub(in crate::gatewayworker) fn check_interval(&self) -> Option<Duration> {
         let checks_per_interval = if self.unanswered_max > 0 { 2 } else { 1 };
         (!self.interval.is_zero()).then(|| self.interval / checks_per_interval)
     }
 
-    /// `looks`: how many there were since the client's last message.
+    /// `idle_checks` counts the checks since the client's last message.
     fn action(&self, idle_checks: u32) -> IdleAction {
         let limited = self.unanswered_max > 0;
         if limited && idle_checks >= self.unanswered_max.saturating_mul(2).saturating_add(2) {
@@ -45,7 +46,7 @@ impl Pings {
 }
 
 impl EventLoop {
-    /// Looks at all clients, unless no worker is there: what they say waits then.
+    /// Checks all clients, unless no worker is available: their messages aren't read then.
     pub(in crate::gatewayworker) fn check_idle_clients(&mut self) {
         if !self.has_workers() {
             return;
@@ -61,7 +62,7 @@ impl EventLoop {
                 IdleAction::Wait => {}
                 IdleAction::Ping => self.clients.send(id, frame.clone(), &mut self.writes),
                 IdleAction::Close => {
-                    let reason = "a client was silent for longer than `gatewayworker.pings_unanswered_max` allows";
+                    let reason = "a client was idle for longer than `gatewayworker.pings_unanswered_max` allows";
                     self.admission.record_refusal(Cause::Silent, || reason.to_owned());
                     self.drop_client(id);
                 }

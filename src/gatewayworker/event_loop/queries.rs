@@ -1,4 +1,4 @@
-//! Answers questions of PHP processes. Siblings add what they know to the answer.
+//! Answers queries from PHP processes by scatter-gather: the peer gateways add their partial results.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -11,33 +11,31 @@ use crate::gatewayworker::peer_gateways::PeerMessage;
 use crate::gatewayworker::request::{PhpQuery, PhpRequest};
 use crate::protocol::ids::Incarnation;
 
-/// With more bytes waiting for a sibling, its questions wait, too. Otherwise a few long answers would be too much for
-/// the line to it, and commands would be lost with them.
+/// With a larger backlog for a peer gateway, its queries are deferred. Otherwise a few large responses would overflow
+/// the channel to it, and commands would be lost with them.
 const DEFER_THRESHOLD_BYTES: usize = 8 << 20;
 
-/// The questions that wait.
+/// The queries that aren't answered yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingQueries {
-    /// For siblings, by their numbers.
+    /// Local queries that wait for peer gateways, by query ID.
     pending: BTreeMap<u64, PendingQuery>,
-    /// The last of these numbers.
     last_id: u64,
-    /// Those of siblings for which much waits already.
+    /// Queries from peer gateways whose backlog is too large.
     pub(super) deferred: Vec<PeerQuery>,
 }
 
-/// A question that waits for siblings.
+/// A local query that waits for peer gateways.
 #[derive(Debug)]
 struct PendingQuery {
     connection: u64,
     frame: Bytes,
-    /// The findings of this node.
     local_result: PhpResponse,
-    /// The siblings that are asked, and what has come from each.
+    /// The peer gateways that were queried, and what each has returned so far.
     responses: BTreeMap<Incarnation, PeerResponse>,
 }
 
-/// A question of a sibling.
+/// A query from a peer gateway.
 #[derive(Debug)]
 pub(super) struct PeerQuery {
     pub(super) peer: Incarnation,
@@ -52,14 +50,14 @@ struct PeerResponse {
 }
 
 impl PendingQueries {
-    /// Adds one that siblings are asked, and returns its number.
+    /// Adds a query, and returns its ID.
     fn add(&mut self, pending: PendingQuery) -> u64 {
         self.last_id += 1;
         self.pending.insert(self.last_id, pending);
         self.last_id
     }
 
-    /// Adds a piece of a sibling's answer.
+    /// Adds a chunk of a peer gateway's response.
     pub(super) fn add_chunk(
         &mut self,
         id: u64,
@@ -77,14 +75,14 @@ impl PendingQueries {
         response.is_complete |= is_last;
     }
 
-    /// Removes a question that all siblings have answered.
+    /// Removes a query if all peer gateways have responded.
     fn take_completed(&mut self, id: u64) -> Option<PendingQuery> {
         let is_complete =
             self.pending.get(&id)?.responses.values().all(|response| response.is_complete);
         if is_complete { self.pending.remove(&id) } else { None }
     }
 
-    /// Waits no more for a sibling. Returns the questions that it was asked.
+    /// Stops waiting for a peer gateway. Returns the IDs of the queries that were sent to it.
     fn remove_peer(&mut self, peer: Incarnation) -> Vec<u64> {
         let was_queried = |(id, pending): (&u64, &mut PendingQuery)| {
             pending.responses.remove(&peer).is_some().then_some(*id)
@@ -93,7 +91,7 @@ impl PendingQueries {
     }
 }
 
-/// Calls `handle` with a frame's question, if it is one.
+/// Calls `handle` with the query in a frame; `None` if the frame isn't a query.
 fn with_query<T>(frame: &[u8], handle: impl FnOnce(&PhpQuery<'_>) -> T) -> Option<T> {
     match PhpRequest::parse(&Frame::parse(frame).ok()?) {
         Ok(PhpRequest::Query(query)) => Some(handle(&query)),
@@ -102,7 +100,7 @@ fn with_query<T>(frame: &[u8], handle: impl FnOnce(&PhpQuery<'_>) -> T) -> Optio
 }
 
 impl EventLoop {
-    /// Answers the question of a link, as soon as all siblings that it concerns have.
+    /// Starts a connection's pending query. It is answered once all affected peer gateways have responded.
     pub(super) fn start_query(&mut self, connection: u64) {
         let frame = self
             .php_connections
@@ -115,7 +113,7 @@ impl EventLoop {
         });
         let Some((peers, result)) = queried else { return };
         let queried = peers.iter().map(|node| (*node, PeerResponse::default())).collect();
-        // After an answer, a worker may count on it that all siblings know of it.
+        // After a response, a worker may assume that all peer gateways know of it.
         self.peers.set_workers(self.php_connections.worker_status(self.is_draining));
         let id = self.queries.add(PendingQuery {
             connection,
@@ -142,7 +140,10 @@ impl EventLoop {
         match with_query(&frame, |query| result.serialize_for_php(query)).flatten() {
             Some(response) => self.php_connections.reply(id, &response, &mut self.writes),
             None => {
-                let reason = || "the answer to its question is too long: ask for less".to_owned();
+                let reason = || {
+                    "the response to its query is too large: query fewer clients or fields"
+                        .to_owned()
+                };
                 self.php_connections.refuse(
                     id,
                     PhpErrorKind::ResponseTooLarge,
@@ -151,25 +152,25 @@ impl EventLoop {
                 );
             }
         }
-        // What came behind the question has waited for the answer.
+        // The input that followed the query has waited for the response.
         self.process_input(id);
     }
 
-    /// Waits no more for a sibling, because it has gone.
+    /// Stops waiting for a peer gateway that is gone, and finishes the queries that are then complete.
     pub(super) fn finish_queries_without(&mut self, peer: Incarnation) {
         for id in self.queries.remove_peer(peer) {
             self.finish_query_if_complete(id);
         }
     }
 
-    /// Answers a sibling, now or later.
+    /// Responds to a peer gateway's query, or defers it.
     pub(super) fn handle_peer_query(&mut self, query: PeerQuery) {
         let PeerQuery { peer, id, ref frame } = query;
         self.writes.batching.record_query();
         if self.peers.backlog_bytes(peer) > DEFER_THRESHOLD_BYTES {
             return self.queries.deferred.push(query);
         }
-        // Behind the answer, PHP may send a message to a user or group that it names.
+        // After the response, PHP may send a message to a user or group that the response names.
         self.peers.sync_names(&mut self.directory);
         let result = with_query(frame, |query| self.directory.query(query));
         let chunks =

@@ -1,24 +1,24 @@
-//! Tells on which links something has come, however many others there are. The system is asked, because the runtime hears
-//! of new bytes only between turns.
+//! Finds the readable PHP connections, at a cost that doesn't depend on the number of idle ones. It polls the OS
+//! directly, because the runtime learns of new bytes only between turns.
 use tokio::net::TcpStream;
 
-/// See the module.
+/// The set of PHP connections to poll for readability.
 #[derive(Default)]
 pub(super) struct Readiness(system::Poller);
 
 impl Readiness {
-    /// Watches the socket of a link.
+    /// Starts polling the socket of a connection.
     pub(super) fn register(&mut self, connection: u64, socket: &TcpStream) {
         self.0.add(connection, socket);
     }
 
-    /// Watches the socket of a link no more. One that has ended would be news for ever.
+    /// Stops polling the socket of a connection. A closed socket would otherwise be readable forever.
     pub(super) fn deregister(&self, socket: &TcpStream) {
         self.0.remove(socket);
     }
 
-    /// The links that have something to read, in the order in which they connected. `None` if the system can't tell: then
-    /// it may be any. `limit`: how many links there are.
+    /// The readable connections, in the order in which they connected. `None` if the OS can't tell, so that any may be
+    /// readable. `limit` is the total number of connections.
     pub(super) fn readable(&mut self, limit: usize) -> Option<Vec<u64>> {
         let mut connections = self.0.ready(limit)?;
         connections.sort_unstable();
@@ -36,7 +36,7 @@ mod system {
     use tokio::net::TcpStream;
 
     pub(super) struct Poller {
-        /// `None` if the system has refused something.
+        /// `None` if a system call has failed.
         epoll: Option<OwnedFd>,
         events: Vec<Event>,
     }
@@ -57,7 +57,7 @@ mod system {
 
         pub(super) fn remove(&self, socket: &TcpStream) {
             if let Some(epoll) = &self.epoll {
-                // An error means that it isn't watched any more.
+                // An error means that the socket is already deregistered.
                 let _closed = epoll::delete(epoll, socket);
             }
         }
@@ -73,7 +73,7 @@ mod system {
     }
 }
 
-/// Other systems are for development: there, all links are read.
+/// Other operating systems are only for development. There, all connections are read.
 #[cfg(not(target_os = "linux"))]
 mod system {
     use tokio::net::TcpStream;
@@ -118,7 +118,7 @@ mod tests {
             remote.write_all(b"x").expect("written");
         }
         connections[1].1 = None;
-        assert_eq!(readiness.readable(4), Some(vec![1, 3]), "an end is news, too");
+        assert_eq!(readiness.readable(4), Some(vec![1, 3]), "EOF counts as readable");
         readiness.deregister(&connections[1].0);
         assert_eq!(readiness.readable(4), Some(vec![3]));
     }

@@ -1,6 +1,6 @@
-//! The time in which no worker is connected, here or at a sibling, for example because all restart. Clients wait for a
-//! while, and `onClose` is kept. When the first worker is back, this node waits a moment for the others: otherwise the
-//! first would get all clients.
+//! A worker outage: no worker is connected, here or at a peer gateway, for example because all are restarting. Clients
+//! wait for a while, and `onClose` events are buffered. When the first worker is back, this node waits briefly for the
+//! others; otherwise the first worker would get all clients.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,36 +13,36 @@ use crate::gatewayworker::backup::ClientBackup;
 
 /// How long a client waits for a worker.
 pub(super) const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between the first worker that comes and the first event for it.
+/// Delay between the first worker's return and the first event for it.
 const RECONNECT_GRACE: Duration = Duration::from_millis(250);
-/// Workers that take their time for `onClose` hold up living clients for so long.
+/// How long workers that are slow to handle buffered `onClose` events may delay connected clients.
 const CLOSE_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes that may be kept for workers.
+/// Maximum size of the buffered events.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// The state of a worker outage.
 #[derive(Debug, Default)]
 pub(super) struct WorkerOutage {
-    /// Since when; `None` if there are workers.
+    /// When the outage began; `None` if there is none.
     since: Option<Instant>,
-    /// When the first one came back.
+    /// When the first worker came back.
     recovered_at: Option<Instant>,
-    /// Clients of this node that are gone, and of which no worker has heard.
+    /// Local clients that have disconnected, and for which no worker has got `onClose`.
     pub(super) closed_clients: BTreeMap<u32, ClientBackup>,
-    /// `onClose` for clients of siblings.
+    /// `onClose` events for clients of peer gateways.
     peer_close_events: Vec<(u32, Bytes)>,
-    /// The memory that these take.
+    /// The memory that both buffers use.
     bytes: usize,
 }
 
 impl WorkerOutage {
-    /// Whether workers have been away, and not all of them are back.
+    /// Whether an outage has begun and its recovery isn't finished.
     pub(super) fn is_active(&self) -> bool {
         self.since.is_some()
     }
 
-    /// Keeps a client's `onClose` until there is a worker for it. The keeper goes on knowing the client, and sees to it
-    /// if this node dies. False if there is no room.
+    /// Buffers a client's `onClose` until a worker is available. The backup node still has the client, and sends the
+    /// event if this node dies. Returns false if the buffer is full.
     pub(super) fn buffer_closed_client(
         &mut self,
         backup: ClientBackup,
@@ -56,7 +56,7 @@ impl WorkerOutage {
         reserved
     }
 
-    /// The same for a client of a sibling.
+    /// Buffers `onClose` for a client of a peer gateway.
     pub(super) fn buffer_peer_close(
         &mut self,
         client: u32,
@@ -81,27 +81,27 @@ impl WorkerOutage {
 }
 
 impl EventLoop {
-    /// Whether events can be brought to workers now.
+    /// Whether events can be sent to workers.
     pub(super) fn has_workers(&self) -> bool {
         !self.outage.is_active() && self.php_connections.router.any_route(&self.peers).is_some()
     }
 
-    /// Whether workers are away, and clients wait for them.
+    /// Whether clients are waiting for workers to come back.
     pub(super) fn is_waiting_for_workers(&self) -> bool {
         match &self.outage {
             WorkerOutage { recovered_at: Some(_), .. } => true,
             WorkerOutage { since: Some(since), .. } => since.elapsed() < WORKER_TIMEOUT,
-            // Perhaps they have just gone.
+            // The last worker may have just disconnected.
             WorkerOutage { since: None, .. } => {
                 self.php_connections.router.any_route(&self.peers).is_none()
             }
         }
     }
 
-    /// Notices that workers have gone or come. To be called every now and then.
+    /// Detects the start and the end of an outage. Call it periodically.
     pub(in crate::gatewayworker) fn check_workers(&mut self) {
         if self.clients.is_draining && self.clients.by_id.is_empty() {
-            // The keeper sees to the rest, and would tell workers a second time.
+            // The backup node handles the remaining clients, so workers would get `onClose` twice.
             return;
         }
         let now = Instant::now();
@@ -110,7 +110,7 @@ impl EventLoop {
         if !available {
             *recovered = None;
             if now - *since.get_or_insert(now) >= WORKER_TIMEOUT {
-                // Clients wait no more.
+                // Clients stop waiting.
                 self.state_changed.notify_waiters();
             }
             return;
@@ -122,7 +122,7 @@ impl EventLoop {
         if recovered < RECONNECT_GRACE {
             return;
         }
-        // Before the same people come back, unless it takes long.
+        // Sends `onClose` before the same users reconnect, unless that takes too long.
         self.send_buffered_close_events();
         if self.outage.bytes == 0 || recovered >= CLOSE_EVENTS_TIMEOUT {
             (self.outage.since, self.outage.recovered_at) = (None, None);
@@ -130,7 +130,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells workers that have time of clients that are gone.
+    /// Sends the buffered `onClose` events to workers that have spare capacity.
     pub(in crate::gatewayworker) fn send_buffered_close_events(&mut self) {
         while self.outage.bytes > 0 {
             let rotation = self.outage.closed_clients.len() + self.outage.peer_close_events.len();

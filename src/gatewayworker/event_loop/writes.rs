@@ -1,5 +1,5 @@
-//! The sockets to write to after a turn, and the memory that messages take until then. The node has one limit for
-//! everything that waits for its clients. Messages to PHP processes, and those that haven't arrived in full, count, too.
+//! Tracks the sockets to flush after a turn, and the memory of their pending output. The node has one limit for the
+//! backlogs of all its clients. Messages to PHP processes and partially received messages count towards it, too.
 use std::io;
 use std::rc::Rc;
 
@@ -14,22 +14,22 @@ use crate::gatewayworker::batching::BatchingPolicy;
 use crate::gatewayworker::write_buffer::WriteBuffer;
 use crate::memory::{MemoryBudget, MemoryTracker};
 
-/// See the module.
+/// The flush schedule and the memory accounting of the event loop.
 pub(super) struct PendingWrites {
-    /// Sockets to write to.
+    /// The sockets to flush.
     pub(super) scheduled: Vec<Endpoint>,
-    /// About how many bytes wait for that.
+    /// Approximately how many bytes wait for that flush.
     pub(super) scheduled_bytes: usize,
-    /// Sockets without room for more. A task must wait for each.
+    /// Sockets that aren't writable. A task must wait for each.
     pub(super) blocked: Vec<(Endpoint, Rc<TcpStream>)>,
-    /// Tells that there may be something to write.
+    /// Notified when there may be something to write.
     pub(super) flush_needed: Rc<Notify>,
-    /// Hears of all that comes.
+    /// Counts all input, to decide whether to linger.
     pub(super) batching: BatchingPolicy,
     memory: MemoryBudget,
-    /// The memory of clients, of PHP processes, and of the clients of other nodes.
+    /// Tracks the memory of clients, of PHP connections, and of the backups of other nodes' clients.
     tracker: MemoryTracker,
-    /// Logs and counts what clients don't get.
+    /// Logs and counts the messages that are dropped.
     pub(super) admission: AdmissionControl,
 }
 
@@ -47,7 +47,7 @@ impl PendingWrites {
         }
     }
 
-    /// Adds bytes to a pipe, which is written to its socket after the turns.
+    /// Appends bytes to a write buffer, and schedules it for the next flush.
     pub(super) fn push(
         &mut self,
         endpoint: Endpoint,
@@ -61,15 +61,15 @@ impl PendingWrites {
         Ok(())
     }
 
-    /// Notes that a pipe must be written to its socket after the turns.
+    /// Schedules a write buffer for the next flush.
     pub(super) fn schedule(&mut self, endpoint: Endpoint, buffer: &mut WriteBuffer) {
         if buffer.try_schedule() {
             self.scheduled.push(endpoint);
         }
     }
 
-    /// Writes to a socket now. `overhead`: the memory that its connection takes beside the pipe. Returns whether nothing waits
-    /// any more; an error means that the other side is gone.
+    /// Writes a buffer to its socket. `overhead` is the memory that the connection uses in addition to the buffer.
+    /// Returns whether the buffer is empty; an error means that the connection is closed.
     pub(super) fn flush(
         &mut self,
         endpoint: Endpoint,
@@ -86,19 +86,19 @@ impl PendingWrites {
         flushed
     }
 
-    /// Notes the memory that something takes now. `counted`: what it was last seen to take.
+    /// Updates the accounted memory of an object from `accounted` to `current`.
     pub(super) fn account(&mut self, accounted: &mut usize, current: usize) {
         let before = std::mem::replace(accounted, current);
         self.tracker.add(current);
         self.tracker.sub(before);
     }
 
-    /// Whether so many more bytes may wait for somebody.
+    /// Whether this many more bytes fit within the memory limit. A refusal is logged and counted.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         let has_capacity = self.memory.has_unsent_capacity(bytes);
         if !has_capacity {
             self.admission.record_refusal(Cause::Memory, || {
-                "too much waits for clients and workers of GatewayWorker, or for the rest of their messages".to_owned()
+                "the backlogs and partially received messages of GatewayWorker clients and workers exceed the memory limit".to_owned()
             });
         }
         has_capacity

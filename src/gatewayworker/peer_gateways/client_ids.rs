@@ -1,26 +1,26 @@
-//! Numbers for clients. Nodes at one address must not give two clients the same one, so each node takes whole blocks of
-//! numbers that no other uses. It draws them at random: nodes that don't see each other then hardly ever take the same
-//! block, and an id of long ago names nobody.
+//! Allocates client IDs. Nodes that share an address must not give two clients the same ID, so each node takes whole
+//! blocks of IDs that no other node uses. Blocks are chosen at random: partitioned nodes then rarely take the same
+//! block, and a stale ID refers to no client.
 use std::collections::BTreeMap;
 
-/// The block of a number.
+/// The block that an ID belongs to.
 pub(in crate::gatewayworker) fn block_of(id: u32) -> u16 {
     (id >> 16) as u16
 }
 
-/// See the module.
+/// Allocates client IDs from the blocks that this node owns.
 #[derive(Debug, Default)]
 pub(super) struct IdAllocator {
-    /// The block from which new clients get numbers, and how many it has given.
+    /// The block from which new IDs are allocated, and how many it has supplied.
     current: Option<(u16, u32)>,
-    /// The block that comes next. Others hear of it long before a client has a number of it.
+    /// The next block. Peers learn of it long before a client gets an ID from it.
     reserved: Option<u16>,
-    /// How many clients have numbers of each block.
+    /// The number of clients in each block.
     blocks: BTreeMap<u16, u32>,
 }
 
 impl IdAllocator {
-    /// For tests: begins with this block, and goes on with the next one.
+    /// For tests: starts with this block, and continues with the next one.
     #[cfg(test)]
     pub(super) fn starting_at(block: u16) -> Self {
         let blocks = [block, block + 1].map(|block| (block, 0)).into();
@@ -36,7 +36,7 @@ impl IdAllocator {
         self.blocks.keys().copied().collect()
     }
 
-    /// The number of a new client.
+    /// Allocates the ID of a new client.
     pub(super) fn allocate(&mut self, is_taken: impl Fn(u16) -> bool) -> u32 {
         let (block, allocated) = self.current.unwrap_or_else(|| {
             let block = self.reserved.take().unwrap_or_else(|| self.random_free_block(is_taken));
@@ -48,7 +48,7 @@ impl IdAllocator {
         u32::from(block) << 16 | allocated
     }
 
-    /// Draws the block that comes next, if that isn't done. Returns what others must hear of.
+    /// Reserves the next block, unless one is reserved. Returns the block to advertise to peers.
     pub(super) fn reserve_block(&mut self, is_taken: impl Fn(u16) -> bool) -> Option<u16> {
         if self.reserved.is_some() {
             return None;
@@ -62,12 +62,12 @@ impl IdAllocator {
     fn random_free_block(&self, is_taken: impl Fn(u16) -> bool) -> u16 {
         let first = rand::random::<u16>();
         let mut candidates = (0..=u16::MAX).map(|step| first.wrapping_add(step));
-        // PHP takes the number 0 for none.
+        // PHP treats the ID 0 as no client.
         let free = candidates.find(|block| *block != 0 && !self.owns(*block) && !is_taken(*block));
         free.unwrap_or(first)
     }
 
-    /// A client has gone. Returns whether this node uses its block no more.
+    /// Releases an ID. Returns whether this also released its block.
     pub(super) fn release(&mut self, id: u32) -> bool {
         let block = block_of(id);
         let Some(clients) = self.blocks.get_mut(&block) else { return false };
@@ -79,7 +79,7 @@ impl IdAllocator {
         is_unused
     }
 
-    /// Gives no more numbers of a block. Returns whether clients have some of it.
+    /// Stops allocating from a block. Returns whether clients still have IDs from it.
     pub(super) fn retire_block(&mut self, block: u16) -> bool {
         self.current.take_if(|(current, _)| *current == block);
         self.reserved.take_if(|reserved| *reserved == block);
@@ -104,12 +104,15 @@ mod tests {
             let id = allocator.allocate(is_taken);
             assert!(id > 0 && block_of(id).is_multiple_of(1_000) && seen.insert(id));
             if let Some(block) = allocator.reserve_block(is_taken) {
-                assert!(seen.iter().all(|id| block_of(*id) != block), "it comes later");
+                assert!(
+                    seen.iter().all(|id| block_of(*id) != block),
+                    "the reserved block is unused"
+                );
             }
         }
-        assert_eq!(allocator.blocks().len(), 5, "one of them is spare");
+        assert_eq!(allocator.blocks().len(), 5, "one of them is reserved");
         let released = seen.iter().filter(|id| allocator.release(**id));
-        assert_eq!(released.count(), 3, "one block is open");
+        assert_eq!(released.count(), 3, "the current block is kept");
         assert_eq!(allocator.blocks().len(), 2);
     }
 }

@@ -1,4 +1,4 @@
-//! The words by which nodes at one address talk to each other.
+//! The messages that peer gateways exchange over their reliable channels.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -6,35 +6,35 @@ use super::Tag;
 use crate::gatewayworker::directory::PhpResponse;
 use crate::reliable_channel::ChannelMessage;
 
-/// See the module.
+/// A message to a peer gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::gatewayworker) enum PeerMessage {
-    /// The sender begins to use blocks of numbers for its clients, or uses them no more.
+    /// The sender has acquired or released blocks of client IDs.
     Blocks { acquired: Vec<u16>, released: Vec<u16> },
-    /// Users and groups that have clients at the sender now, or have none there any more.
+    /// Users and groups that got their first client at the sender, or lost their last one.
     Names { added: Vec<Tag>, removed: Vec<Tag> },
-    /// The workers at the sender.
+    /// The status of the sender's workers.
     Workers(WorkerStatus),
-    /// A frame of PHP: a command for the receiver's clients.
+    /// A frame from PHP: a command for the receiver's clients.
     Command(Bytes),
-    /// A frame of PHP: a question about the receiver's clients.
+    /// A frame from PHP: a query about the receiver's clients.
     #[serde(rename = "Question")]
     Query { id: u64, frame: Bytes },
-    /// A piece of the answer.
+    /// A chunk of the response to a query.
     #[serde(rename = "Answer")]
     Response { id: u64, result: PhpResponse, is_last: bool },
     /// An event of one of the sender's clients, for a worker at the receiver.
     Event { client: u32, frame: Bytes },
 }
 
-/// The workers at a node.
+/// The status of a node's workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::gatewayworker) struct WorkerStatus {
-    /// Whether there is one.
+    /// Whether at least one is connected.
     pub(in crate::gatewayworker) available: bool,
-    /// Whether much waits for one of them.
+    /// Whether the backlog of one of them has reached the limit.
     pub(in crate::gatewayworker) congested: bool,
-    /// Whether the node leaves, and they with it.
+    /// Whether the node is draining, so that its workers will go away.
     pub(in crate::gatewayworker) is_draining: bool,
 }
 

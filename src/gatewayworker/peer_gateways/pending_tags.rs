@@ -1,20 +1,20 @@
-//! The users and groups that a sibling's clients get by commands on their way. The sibling will tell of them. Until
-//! then, messages behind such a command must reach it, too.
+//! The users and groups that a peer's clients will get from commands in flight. The peer will advertise them. Until
+//! then, messages that follow such a command must reach that peer, too.
 use std::collections::{HashMap, VecDeque};
 
 use super::Tag;
 
-/// See the module.
+/// The tags of the bind and join commands that a peer hasn't processed yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingTags {
-    /// The commands by their numbers, in their order.
+    /// The commands with their sequence numbers, in order.
     commands: VecDeque<(u64, Tag)>,
-    /// How many of them there are for each tag.
+    /// The number of such commands for each tag.
     tags: HashMap<Tag, usize>,
 }
 
 impl PendingTags {
-    /// Notes a command. Its number is higher than those before it.
+    /// Records a command. Its sequence number must be higher than all earlier ones.
     pub(super) fn add(&mut self, command: u64, tag: Tag) {
         self.commands.push_back((command, tag));
         *self.tags.entry(tag).or_default() += 1;
@@ -24,7 +24,7 @@ impl PendingTags {
         self.tags.contains_key(tag)
     }
 
-    /// The sibling has told of all commands before this number.
+    /// Removes the commands before this sequence number, whose effects the peer has advertised.
     pub(super) fn remove_before(&mut self, seq: u64) {
         while let Some((_, tag)) = self.commands.pop_front_if(|(command, _)| *command < seq) {
             if let Some(commands) = self.tags.get_mut(&tag) {

@@ -1,11 +1,11 @@
-//! Which siblings a request concerns.
+//! Determines which peer gateways a request must be sent to.
 use smallvec::SmallVec;
 
 use super::{NodeList, PeerGateways, Tag, block_of, deduplicated};
 use crate::gatewayworker::request::{PhpQuery, PhpRequest, Recipients, SelectFilter};
 
 impl PeerGateways {
-    /// The siblings that a command concerns.
+    /// The peers whose clients a command affects.
     pub(in crate::gatewayworker) fn command_targets(&self, request: &PhpRequest<'_>) -> NodeList {
         match request {
             PhpRequest::WorkerHello(_)
@@ -25,7 +25,7 @@ impl PeerGateways {
         }
     }
 
-    /// The siblings that add something to an answer.
+    /// The peers that contribute to the response to a query.
     pub(in crate::gatewayworker) fn query_targets(&self, query: &PhpQuery<'_>) -> NodeList {
         match query {
             PhpQuery::Sessions | PhpQuery::Groups | PhpQuery::CountOfGroup(b"") => self.all(),
@@ -59,7 +59,7 @@ impl PeerGateways {
     }
 
     fn with_tags(&self, tags: impl Iterator<Item = Tag>) -> NodeList {
-        // Then no name needs to be hashed.
+        // Without peers, no name needs to be hashed.
         if self.peers.is_empty() {
             return NodeList::new();
         }

@@ -1,5 +1,5 @@
-//! Three nodes at one address, whose letters are late or get lost. Wherever PHP asks for something, it reaches every node
-//! that it concerns.
+//! Three nodes at one address, whose packets are delayed or lost. A request from PHP at any node reaches every node
+//! that it affects.
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -18,11 +18,11 @@ fn node(index: usize) -> Incarnation {
 struct Node {
     peers: PeerGateways,
     directory: Directory,
-    /// The clients here, in the order in which they came.
+    /// The local clients, in connection order.
     clients: Vec<u32>,
 }
 
-/// A letter on its way: from and to whom.
+/// The packets in flight, each with its sender and receiver.
 type InFlight = Vec<(usize, usize, PeerPacket)>;
 
 struct Cluster {
@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// PHP beside a node asks for something.
+    /// A PHP process sends a request to a node.
     fn submit(&mut self, node_index: usize, frame: Vec<u8>) {
         let frame = Bytes::from(frame);
         let parsed = Frame::parse(&frame).expect("a frame");
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// The end of a turn.
+    /// Sends the packets that are due at the end of a turn.
     fn flush(&mut self, node_index: usize) {
         let Node { peers, directory, .. } = &mut self.nodes[node_index];
         peers.sync_names(directory);
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    /// The nodes to which a message for a group goes, and those that have members.
+    /// The nodes to which a group message is forwarded, and the nodes that have members.
     fn targets_and_members(&self, node_index: usize, group: &str) -> [BTreeSet<usize>; 2] {
         let ext = format!(r#"{{"group":["{group}"]}}"#);
         let frame = php_frame(22, 0, 1, ext.as_bytes(), b"");
@@ -129,7 +129,7 @@ proptest! {
     #[test]
     fn group_messages_reach_the_nodes_with_members(steps in vec((0..COUNT, 0..COUNT, 0..9_u8, any::<prop::sample::Index>()), 0..150)) {
         let mut cluster = Cluster::new();
-        // Otherwise nodes don't know each other's clients.
+        // Otherwise the nodes don't know each other's blocks of client IDs.
         (0..COUNT).for_each(|node_index| cluster.connect(node_index));
         cluster.run_until_stable();
         for (node_index, other, step, index) in steps {
@@ -140,7 +140,7 @@ proptest! {
                 (1, _) if cluster.nodes[node_index].clients.len() > 1 => cluster.disconnect(node_index),
                 (2 | 3, Some(client)) => {
                     cluster.submit(node_index, php_frame(JOIN, client, 1, group.as_bytes(), b""));
-                    // Even before the other node has heard of it.
+                    // This holds even before the other node has received the command.
                     prop_assert!(node_index == other || cluster.targets_and_members(node_index, group)[0].contains(&other));
                 }
                 (4, Some(client)) => cluster.submit(node_index, php_frame(LEAVE, client, 1, group.as_bytes(), b"")),

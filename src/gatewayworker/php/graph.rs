@@ -1,47 +1,47 @@
-//! Reads a serialized value far enough to find its arrays. What else is in it stays as it was written.
+//! Parses a serialized PHP value far enough to find its arrays. Everything else stays in serialized form.
 //!
-//! PHP numbers the values in the order in which they are written, from 1; keys don't count. `r:N;` is the same
-//! object as value N, and counts as a value itself. `R:N;` is a reference to value N, and doesn't count.
+//! PHP numbers values in serialization order, starting at 1; keys don't count. `r:N;` is the same object as value N,
+//! and counts as a value itself. `R:N;` is a reference to value N, and doesn't count.
 use thiserror::Error;
 
 use crate::php::PhpCursor;
 
-/// Deepest nesting.
+/// Maximum nesting depth.
 pub(super) const DEPTH_MAX: usize = 128;
 
-/// The text isn't a serialized value that this node can read.
+/// The input isn't a serialized value that this node can parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
-    "not a value of PHP's `serialize`, or nested deeper than {DEPTH_MAX}: wrong at byte {offset}"
+    "not a serialized PHP value, or nested deeper than {DEPTH_MAX} levels: error at byte {offset}"
 )]
 pub(in crate::gatewayworker) struct ParseError {
     offset: usize,
 }
 
-/// A value and all values in it.
+/// A value and all values nested in it.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::gatewayworker) struct Graph<'a> {
-    /// Value N is at N - 1.
+    /// Value N is at index N - 1.
     pub(super) values: Vec<GraphValue<'a>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GraphValue<'a> {
-    /// A value that contains no others, as it is written.
+    /// A value that contains no others, in serialized form.
     Scalar(&'a [u8]),
     /// An array, or an object if it has a class.
     Compound { class: Option<&'a [u8]>, entries: Entries<'a> },
-    /// The object with this number.
+    /// The same object as the value with this number.
     ObjectRef(usize),
 }
 
-/// Keys, as they are written, and where their values are.
+/// Serialized keys, each with the location of its value.
 pub(super) type Entries<'a> = Vec<(&'a [u8], ValueRef)>;
 
-/// Where the value of an entry is.
+/// The location of an entry's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueRef {
-    /// Here; its number.
+    /// The value is serialized in place, and has this number.
     Inline(usize),
     /// A reference to the value with this number.
     Reference(usize),
@@ -95,7 +95,7 @@ impl<'a> Parser<'a> {
         if kind == b'R' {
             return Some(ValueRef::Reference(self.cursor.back_reference()?));
         }
-        // Takes the number before the values in it do.
+        // Reserves the value's number before its nested values get theirs.
         let number = self.values.len() + 1;
         self.values.push(GraphValue::Scalar(b""));
         let value = match kind {
@@ -119,7 +119,7 @@ impl<'a> Parser<'a> {
         Some(ValueRef::Inline(number))
     }
 
-    /// `COUNT:{KEY VALUE …}`
+    /// Parses `COUNT:{KEY VALUE …}`.
     fn entries(&mut self, depth: usize) -> Option<Entries<'a>> {
         let count = self.cursor.entry_count()?;
         if depth >= DEPTH_MAX {

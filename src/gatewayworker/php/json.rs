@@ -1,24 +1,25 @@
-//! Turns a serialized value into JSON. PHP code may send an array as a message, and clients get it so.
+//! Converts a serialized PHP value to JSON. PHP code may send an array as a message, which clients get as JSON.
 use std::borrow::Cow;
 
 use super::graph::{DEPTH_MAX, Entries, Graph, GraphValue, ValueRef};
 use crate::gatewayworker::frame::FRAME_BYTES_MAX;
 
-/// Longest JSON: no message is longer. An object that is there again and again could make more of a short text.
+/// Maximum size of the JSON, the same as for any message. Repeated objects could otherwise expand a small input beyond
+/// it.
 const BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// The value as JSON; `None` if it can't be read, has a reference or a text that isn't UTF-8, or never ends. Of objects,
-/// it has the public properties and the class, as in GatewayWorker.
+/// Converts a value to JSON. Returns `None` if it is malformed or cyclic, or contains a reference or a string that
+/// isn't UTF-8. Objects are encoded with their class name and public properties, as in GatewayWorker.
 pub(in crate::gatewayworker) fn to_json(serialized: &[u8]) -> Option<Vec<u8>> {
     convert(serialized, |text| std::str::from_utf8(text).ok().map(Cow::Borrowed))
 }
 
-/// The same, with � in place of bytes that aren't UTF-8.
+/// Like the strict conversion, but replaces invalid UTF-8 with �.
 pub(in crate::gatewayworker) fn to_json_lossy(serialized: &[u8]) -> Option<Vec<u8>> {
     convert(serialized, |text| Some(String::from_utf8_lossy(text)))
 }
 
-/// Reads a text.
+/// Decodes the bytes of a PHP string.
 type DecodeString = fn(&[u8]) -> Option<Cow<'_, str>>;
 
 fn convert(serialized: &[u8], decode_string: DecodeString) -> Option<Vec<u8>> {
@@ -77,7 +78,7 @@ impl<'a> JsonWriter<'a> {
         self.string(class_name(class)?)?;
         for (key, value_ref) in entries {
             let key = self.key_name(key)?;
-            // PHP marks the names of all that aren't public so.
+            // PHP prefixes the names of non-public properties with NUL.
             if !key.starts_with('\0') {
                 self.json.push(b',');
                 self.key(&key)?;
@@ -124,7 +125,7 @@ impl<'a> JsonWriter<'a> {
         Some(())
     }
 
-    /// The name of an entry.
+    /// An entry's key as a string.
     fn key_name<'b>(&self, key: &'b [u8]) -> Option<Cow<'b, str>> {
         match string_of(key) {
             Some(text) => (self.decode_string)(text),
@@ -133,7 +134,7 @@ impl<'a> JsonWriter<'a> {
     }
 }
 
-/// The text in `s:LENGTH:"TEXT";`
+/// The string in `s:LENGTH:"STRING";`
 fn string_of(scalar: &[u8]) -> Option<&[u8]> {
     let open = scalar.strip_prefix(b"s:")?.iter().position(|byte| *byte == b'"')?;
     scalar.get(open + 3..)?.strip_suffix(b"\";")
@@ -177,7 +178,7 @@ mod tests {
         let twice = r#"a:2:{i:0;O:1:"A":1:{s:1:"b";i:1;}i:1;r:2;}"#;
         let object = r#"{"__PHP_Incomplete_Class_Name":"A","b":1}"#;
         assert_eq!(json_string(twice), Some(format!("[{object},{object}]")));
-        assert_eq!(json_string(r#"O:1:"A":1:{s:1:"b";r:1;}"#), None, "it never ends");
+        assert_eq!(json_string(r#"O:1:"A":1:{s:1:"b";r:1;}"#), None, "it is cyclic");
     }
 
     #[test]

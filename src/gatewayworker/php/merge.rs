@@ -1,11 +1,11 @@
-//! Unites two serialized arrays as PHP's `array_replace_recursive` does: the entries of the second replace those of
-//! the first, and where both have an array, its entries do so. References and repeated objects stay what they are.
+//! Merges two serialized arrays like PHP's `array_replace_recursive`: the entries of the second replace those of the
+//! first, and nested arrays are merged recursively. References and repeated objects are preserved.
 use std::collections::HashMap;
 
 use super::graph::{Graph, GraphValue, ParseError, ValueRef};
 use crate::php::PhpWriter;
 
-/// `base` with the entries of `new`. A value that isn't an array is replaced as a whole.
+/// Merges the entries of `new` into `base`. A value that isn't an array is replaced as a whole.
 pub(in crate::gatewayworker) fn merge(base: &[u8], new: &[u8]) -> Result<Vec<u8>, ParseError> {
     let graphs = [Graph::parse(base)?, Graph::parse(new)?];
     let mut merger =
@@ -14,27 +14,27 @@ pub(in crate::gatewayworker) fn merge(base: &[u8], new: &[u8]) -> Result<Vec<u8>
     Ok(merger.writer.finish())
 }
 
-/// A value: which graph has it, and where.
+/// A value to copy: the index of its graph, and its location there.
 type Source = (usize, ValueRef);
 
 struct Merger<'a> {
     graphs: &'a [Graph<'a>; 2],
     writer: PhpWriter,
-    /// The numbers of the values that are written, by graph and number there.
+    /// Maps the graph and number of each written value to its number in the output.
     written: HashMap<(usize, usize), usize>,
-    /// How many values are written.
+    /// How many values have been written.
     count: usize,
 }
 
 impl Merger<'_> {
-    /// Writes what two values become.
+    /// Writes the merge of two values.
     fn merge(&mut self, base: ValueRef, new: ValueRef) {
         let [graph, newer] = self.graphs;
         let (Some((old, before)), Some((number, after))) = (graph.array(base), newer.array(new))
         else {
             return self.copy((1, new));
         };
-        // An array to which several references lead is united once.
+        // An array with several references to it is merged only once.
         if self.written.contains_key(&(0, old)) || self.written.contains_key(&(1, number)) {
             return self.copy((1, new));
         }
@@ -57,7 +57,7 @@ impl Merger<'_> {
         self.writer.raw(b"}");
     }
 
-    /// Writes a value of one graph.
+    /// Copies a value from one of the graphs.
     fn copy(&mut self, (graph, value_ref): Source) {
         let (number, reference_tag) = match value_ref {
             ValueRef::Inline(number) => match self.graphs[graph].value(number) {
@@ -76,7 +76,7 @@ impl Merger<'_> {
         self.written.insert((graph, number), self.count);
         match self.graphs[graph].value(number) {
             GraphValue::Scalar(text) => self.writer.raw(text),
-            // A value that is the same as one that is itself the same as another; PHP writes none.
+            // An object reference to another object reference. PHP never writes one.
             GraphValue::ObjectRef(_) => self.writer.null(),
             GraphValue::Compound { class, entries } => {
                 self.writer.raw(class.unwrap_or(b"a"));
@@ -118,7 +118,7 @@ mod tests {
         let new = r#"a:2:{s:1:"a";a:2:{i:0;i:1;i:1;i:2;}s:1:"q";i:7;}"#;
         let expected = r#"a:4:{s:1:"a";a:2:{i:0;i:1;i:1;i:2;}s:1:"o";O:8:"stdClass":0:{}s:1:"p";r:5;s:1:"q";i:7;}"#;
         assert_eq!(merged(base, new), expected);
-        // The first of two equal objects is replaced: the second must be written in full.
+        // The first of two occurrences of an object is replaced, so the second must be written in full.
         let new = r#"a:1:{s:1:"o";i:0;}"#;
         let expected = r#"a:3:{s:1:"a";i:1;s:1:"o";i:0;s:1:"p";O:8:"stdClass":0:{}}"#;
         assert_eq!(merged(base, new), expected);

@@ -1,4 +1,4 @@
-//! Golden frames: what PHP sends for each command and question.
+//! Golden frames: what PHP sends for each command and query.
 use super::*;
 use crate::gatewayworker::frame::php_frame;
 
@@ -114,7 +114,7 @@ fn request_errors_say_what_is_wrong() {
     let read = |command, ext: &[u8]| {
         let frame = php_frame(command, 7, 1, ext, b"");
         let frame = Frame::parse(&frame).expect("a frame");
-        PhpRequest::parse(&frame).expect_err("a misfit")
+        PhpRequest::parse(&frame).expect_err("an invalid request")
     };
     assert_eq!(read(99, b""), RequestError::UnknownCommand(99));
     let select = read(25, b"{");

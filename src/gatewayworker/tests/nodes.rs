@@ -1,4 +1,4 @@
-//! Several nodes that write to each other.
+//! Tests with several nodes that exchange envelopes.
 use super::*;
 
 #[test]
@@ -18,18 +18,18 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
         [PhpProcess::worker(&victim), PhpProcess::worker(&survivor)];
     let (_browser, client) = connect_client(&victim, &mut victim_worker);
     victim_worker.send(204, client, "a:0:{}", "");
-    // The report that tells the session, and the keeper's answer.
+    // Waits for the report with the session, and for the backup node's response.
     let has_session =
         |backup: &backup::ClientBackup| backup.id == client && !backup.session.is_empty();
     let expected = loop {
-        let envelope = victim.envelopes.blocking_recv().expect("a letter");
+        let envelope = victim.envelopes.blocking_recv().expect("an envelope");
         if let envelope::Envelope::Report { request_id, report } = envelope
             && report.updated.iter().any(has_session)
         {
             break envelope::Envelope::Response { request_id, accepted: true };
         }
     };
-    while survivor.envelopes.blocking_recv().expect("a letter") != expected {}
+    while survivor.envelopes.blocking_recv().expect("an envelope") != expected {}
     let dead = Cluster {
         nodes: [nodes[1]].into(),
         dead: [LOCAL_NODE].into(),
@@ -45,7 +45,7 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
     assert!(event.ends_with(b"a:0:{}"));
 }
 
-/// The address of all nodes that PHP takes for one gateway.
+/// The address of all nodes that PHP sees as one gateway.
 const SHARED_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1236);
 
 fn at_one_address<const COUNT: usize>(nodes: [u128; COUNT]) -> Cluster {
@@ -92,7 +92,7 @@ fn workers_of_a_draining_node_get_no_clients_of_peers() {
     let mut cluster = at_one_address([1, 2, 3]);
     cluster.nodes.entry(Incarnation(1)).and_modify(|node| node.is_draining = true);
     fixtures.iter().for_each(|fixture| _ = fixture.cluster.send_replace(cluster.clone()));
-    // After the answer, the third node knows the workers.
+    // After the response, the third node knows the workers.
     while PhpProcess::caller(&fixtures[2]).query(24, 0, "") != "i:0;" {}
     let _browsers: Vec<_> = (0..4).map(|_| connect_client(&fixtures[2], &mut staying)).collect();
     assert!(!draining.has_input(), "an event for a worker that will be gone");
@@ -104,10 +104,10 @@ fn a_reconnected_worker_gets_as_many_clients_as_others() {
     let (mut local, mut remote) =
         (PhpProcess::worker(&fixtures[0]), PhpProcess::worker(&fixtures[1]));
     let (mut ann, client) = connect_client(&fixtures[0], &mut local);
-    // The answer shows that the nodes know each other's workers.
+    // The response shows that the nodes know each other's workers.
     while PhpProcess::caller(&fixtures[1]).query(24, 0, "") != "i:1;" {}
     drop(local);
-    // Its answer shows that the node has noticed.
+    // The response shows that the node has noticed the disconnect.
     assert_eq!(PhpProcess::caller(&fixtures[0]).query(11, client, ""), "i:1;");
     ann.send(Message::text("again")).expect("sent");
     assert_eq!(remote.next_event(), (3, client, String::new(), "again".to_owned()));
@@ -115,7 +115,7 @@ fn a_reconnected_worker_gets_as_many_clients_as_others() {
     assert_eq!(remote.next_event().0, 4);
     let mut reconnected =
         ["Test:0", "Test:1"].map(|name| PhpProcess::worker_named(name, &fixtures[0]));
-    // Nobody has a client any more, and then the first one comes first.
+    // No worker has a client any more, so the first one by name gets the next client.
     connect_client(&fixtures[0], &mut reconnected[0]);
 }
 
@@ -123,7 +123,7 @@ fn a_reconnected_worker_gets_as_many_clients_as_others() {
 fn nodes_at_one_address_are_one_gateway() {
     let fixtures = peer_gateways([1, 2, 3]);
     let mut workers = [0, 1].map(|index| PhpProcess::worker(&fixtures[index]));
-    // The third node has no worker. Another one's gets the events of its clients.
+    // The third node has no worker, so a worker of another node gets the events of its clients.
     let (mut ann, first) = connect_client(&fixtures[0], &mut workers[0]);
     let wait_for_count = |index: usize, clients: &str| {
         while PhpProcess::caller(&fixtures[index]).query(24, 0, "") != clients {}
@@ -131,7 +131,7 @@ fn nodes_at_one_address_are_one_gateway() {
     wait_for_count(2, "i:1;");
     let mut bob = browser(&fixtures[2]);
     let (assigned, second) = loop {
-        // Either of them, and only one.
+        // Exactly one of the two workers gets them.
         if let Some(assigned) = workers.iter().position(PhpProcess::has_input) {
             let (connect, client, ..) = workers[assigned].next_event();
             assert_eq!((connect, workers[assigned].next_event().0), (1, 205));
@@ -156,7 +156,7 @@ fn nodes_at_one_address_are_one_gateway() {
     let mut local_caller = PhpProcess::caller(&fixtures[assigned]);
     assert_eq!(local_caller.query(15, 0, "bob"), format!("a:1:{{i:0;i:{second};}}"));
     assert_eq!(querier.query(24, 0, ""), "i:2;");
-    // Without the third node, the others answer alone.
+    // Without the third node, the others answer on their own.
     fixtures[..2]
         .iter()
         .for_each(|fixture| _ = fixture.cluster.send_replace(at_one_address([1, 2])));
@@ -175,7 +175,7 @@ fn large_responses_arrive_complete_and_oversized_ones_close_the_connection() {
             let (browser, client) = connect_client(&fixtures[0], &mut worker);
             worker.send(204, client, &session, "");
             browsers.push(browser);
-            // A frame as long as this may come in parts, and a question between them.
+            // A frame this large may arrive in parts, and a query may overtake it.
             while PhpProcess::caller(&fixtures[0]).query(203, client, "") != session {}
         }
         while PhpProcess::caller(&fixtures[1]).query(24, 0, "") != format!("i:{count};") {}

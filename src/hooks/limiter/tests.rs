@@ -1,4 +1,4 @@
-//! Backends that are quick and slow, by a clock that takes no time.
+//! Tests the limiter against simulated fast and slow backends, on a paused clock.
 use std::collections::BTreeSet;
 
 use tokio::sync::Mutex as Worker;
@@ -10,11 +10,11 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A backend with so many workers. Its answers take these times in turn.
+/// A backend with a fixed number of workers. Its responses cycle through these latencies.
 #[derive(Clone)]
 struct FakeBackend {
     latencies: Arc<[Duration]>,
-    /// Whether a free worker takes the next question. Else it takes any.
+    /// Whether a free worker takes the oldest request, or else a random one.
     in_order: bool,
     state: Arc<Mutex<BackendState>>,
 }
@@ -33,12 +33,12 @@ impl FakeBackend {
         Self { latencies: latencies.into(), in_order, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Works on a question, even if nobody waits for the answer any more.
+    /// Handles a request, even if the caller has timed out.
     async fn respond(self) {
         let (start_tx, start_rx) = oneshot::channel();
         self.state.lock().expect("no panic").waiting.push(start_tx);
         self.schedule();
-        start_rx.await.expect("each has its turn");
+        start_rx.await.expect("every request gets a worker");
         let responses = {
             let state = &mut *self.state.lock().expect("no panic");
             state.responses += 1;
@@ -55,11 +55,11 @@ impl FakeBackend {
             state.free_workers -= 1;
             state.rng = state.rng * 16_807 % 2_147_483_647;
             let index = if self.in_order { 0 } else { state.rng % state.waiting.len() };
-            state.waiting.remove(index).send(()).expect("it waits");
+            state.waiting.remove(index).send(()).expect("the request is waiting");
         }
     }
 
-    /// So many nodes ask it `count` questions at once. Returns how many were late, and how long all took.
+    /// Sends `count` requests at once from this many nodes. Returns the number of timeouts and the total time.
     async fn burst(self, nodes: usize, count: usize) -> (usize, Duration) {
         let nodes: Vec<_> = (0..nodes).map(|_| new_limiter()).collect();
         self.burst_from(&nodes, count).await
@@ -122,7 +122,7 @@ async fn fast_responses_among_slow_ones_do_not_reduce_throughput() {
 #[tokio::test(start_paused = true)]
 async fn throughput_recovers_soon_after_a_backend_restarts() {
     let (limiter, ms) = (new_limiter(), Duration::from_millis);
-    // It refuses connections, and then some questions while it starts.
+    // The backend refuses connections, and then some requests while it starts.
     for (count, is_up) in [(15, false), (50, true)] {
         for _ in 0..count {
             let (permit, sent_at) = (limiter.acquire("a").await, Instant::now());
@@ -149,7 +149,7 @@ async fn timeouts_halve_the_window_but_an_outlier_does_not() {
     let sent_at = Instant::now();
     tokio::time::advance(TIMEOUT).await;
     (0..4).for_each(|_| window.record_failure(sent_at));
-    assert_eq!(window.size, INITIAL_SIZE / 2, "they were under way together");
+    assert_eq!(window.size, INITIAL_SIZE / 2, "they were in flight together");
     let outlier = Instant::now();
     tokio::time::advance(TIMEOUT / 2).await;
     let other = Instant::now();
@@ -161,7 +161,7 @@ async fn timeouts_halve_the_window_but_an_outlier_does_not() {
         tokio::time::advance(TIMEOUT).await;
         window.record_failure(Instant::now());
     }
-    assert_eq!(window.size, 1, "one can always try");
+    assert_eq!(window.size, 1, "one request is always allowed");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,39 +1,40 @@
-//! How many questions a backend gets at the same time. It knows nothing of those that wait.
+//! The AIMD window: how many concurrent requests a backend gets. It doesn't manage the queue.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Questions that a backend gets at once before it has answered any. A server with one process and a short queue for
-/// connections takes as many.
+/// The window size before the first response. Even a single-process server with a short listen backlog accepts this
+/// many requests.
 pub(super) const INITIAL_SIZE: usize = 4;
-/// Answers that the usual time is made of, and how many of them are enough to widen the window beyond [`INITIAL_SIZE`].
+/// The number of responses that the baseline latency averages, and the number that is needed before the window grows
+/// beyond [`INITIAL_SIZE`].
 const SAMPLES: u32 = 8;
 const SAMPLES_MIN: u32 = 4;
-/// For each hard question, so many others must be answered.
+/// An outlier is a request that fails while later ones are fast. One outlier is tolerated per this many responses.
 const RESPONSES_PER_OUTLIER: u32 = 16;
-/// Hard questions that may come in a row.
+/// Maximum number of consecutive outliers that are tolerated.
 const OUTLIERS_MAX: u32 = 4;
-/// After this time without a wider window, though others wait, the usual time is measured anew.
+/// If requests are queued and the window hasn't grown for this long, the baseline latency is measured again.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many questions may be under way.
+/// The adaptive limit of in-flight requests.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) size: usize,
     size_max: usize,
     fast_threshold: Duration,
-    /// How long an answer takes while few questions are under way, and the number of answers that say so.
+    /// The mean latency while few requests are in flight, and the number of samples in it.
     baseline: Duration,
     samples: u32,
-    /// When the last answer came, and the usual time between two.
+    /// When the last response arrived, and the mean interval between responses.
     last_response: Option<Instant>,
     mean_interval: Duration,
-    /// When the latest question was sent that had a quick answer.
+    /// The send time of the newest request that got a fast response.
     last_fast_sent_at: Option<Instant>,
-    /// Answers that no hard question has used up.
+    /// The number of responses that outliers haven't used up.
     outlier_budget: u32,
     halved_at: Option<Instant>,
-    /// When the window was last as wide as it had to be, or became wider.
+    /// When the window last grew or was large enough.
     sized_at: Instant,
 }
 
@@ -54,12 +55,13 @@ impl Window {
         }
     }
 
-    /// Widens the window if others wait and answers are quick: for any backend, or for this one. Questions that queue up
-    /// in a backend make its answers slower, long before they are late. So the usual time is that of answers while few
-    /// questions are under way. It is a mean: single quick answers say nothing of the others.
+    /// Grows the window if requests are queued and responses are fast, by the fixed threshold or by this backend's
+    /// baseline. Queueing inside a backend raises its latency long before requests time out, so the baseline is
+    /// measured while few requests are in flight. It is a mean, because a single fast response says nothing about the
+    /// others.
     ///
-    /// A backend may answer its questions in any order, and some never. So all that are under way count, too: together
-    /// they take as long as so many answers do.
+    /// A backend may respond in any order, and to some requests never. So the estimated time to complete all in-flight
+    /// requests must be short, too.
     pub(super) fn record_success(&mut self, sent_at: Instant, in_flight: usize, has_waiters: bool) {
         let (latency, now) = (sent_at.elapsed(), Instant::now());
         let drain_time = self.estimate_drain_time(sent_at, now, in_flight);
@@ -84,7 +86,7 @@ impl Window {
         }
     }
 
-    /// How long the backend takes for as many answers as there are questions under way.
+    /// Estimates how long the backend needs for as many responses as there are requests in flight.
     fn estimate_drain_time(
         &mut self,
         sent_at: Instant,
@@ -103,9 +105,9 @@ impl Window {
         self.mean_interval.saturating_mul(count)
     }
 
-    /// Halves the window once for all questions that were under way together. If a later question had a quick answer,
-    /// only this one was hard, unless there are many of these. The usual time is halved, too: it may have been that of a
-    /// queue, and is soon measured again.
+    /// Halves the window, once for all requests that were in flight together. If a later request got a fast response,
+    /// this one is an outlier and is ignored, unless outliers are frequent. The baseline is halved, too: it may have
+    /// included queueing, and is soon measured again.
     pub(super) fn record_failure(&mut self, sent_at: Instant) {
         if self.halved_at.is_some_and(|halved_at| halved_at > sent_at) {
             return;

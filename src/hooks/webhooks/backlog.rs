@@ -1,7 +1,9 @@
-//! The events that a backend hasn't taken yet. It gets them in portions of a size that it takes in time. One that it
-//! doesn't take even alone is put aside, and the others go on. It sends nothing itself.
+//! The events that a backend hasn't accepted yet. They are sent in chunks, sized so that the backend responds in time.
+//! An event that is refused even on its own is retried separately, so it doesn't block the others. This module does no
+//! I/O.
 //!
-//! The cores repeat a batch that isn't confirmed in time. What the backend has already taken of it isn't told again.
+//! The state machines resend a batch that isn't acknowledged in time. Events that the backend has already accepted
+//! aren't sent again.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,27 +15,28 @@ use super::local_events::LOCAL_SLOT;
 use crate::ownership::webhooks::REDELIVERY_MS;
 use crate::protocol::ids::Slot;
 
-/// Batches that wait here. The cores repeat others.
+/// Maximum number of batches in a backlog. The state machines resend the others later.
 pub const BATCHES_MAX: usize = 64;
-/// Events in the first request.
+/// The number of events in the first request.
 const INITIAL_CHUNK_SIZE: usize = 64;
-/// Most events in a request, and the bytes after which none is added. PHP takes 8 MB by default.
+/// Maximum number of events in a request, and the size at which no more are added. PHP accepts 8 MB by default.
 const EVENTS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 2 << 20;
-/// How often an event is refused alone before it is left out. Only tries count while the backend is well: it has taken
-/// other events of this kind since the first try, and something since it last refused others.
+/// How often an event is refused on its own before it is dropped. An attempt counts only while the backend is healthy:
+/// it has accepted other events of this kind since the first attempt, and has accepted something since it last refused
+/// other events.
 const REFUSALS_MAX: u32 = 5;
-/// The pause before the second try. Each further one is longer by as much.
+/// The delay before the second attempt. The backoff is linear: each further delay grows by this amount.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-/// Events that are remembered because their batches may be repeated.
+/// Maximum number of delivered events that are remembered because their batches may be resent.
 const DELIVERED_MAX: usize = 1 << 16;
-/// The kind that tells of events that are left out.
+/// The kind of event that reports dropped events.
 pub(super) const DROPPED: &str = "dropped";
-/// The end of their ids. The cores have another one for their own.
+/// The ID suffix of the `dropped` events that are created here. The state machines use another suffix for theirs.
 const REFUSED_SUFFIX: &str = "-refused";
 
-/// An event as the backend gets it.
+/// An event, encoded for a backend.
 #[derive(Debug, Clone)]
 pub(super) struct EncodedEvent {
     pub(super) id: Arc<str>,
@@ -42,39 +45,39 @@ pub(super) struct EncodedEvent {
     pub(super) json: String,
 }
 
-/// Events that go out together.
+/// The events of one request.
 #[derive(Debug)]
 pub(super) struct Chunk {
     events: Vec<(Slot, Arc<str>)>,
     pub(super) body: Bytes,
 }
 
-/// A batch that the cores can forget.
+/// A completed batch, which the state machines can discard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CompletedBatch {
     pub(super) slot: Slot,
     pub(super) number: u64,
 }
 
-/// See the module.
+/// The pending events of one backend.
 #[derive(Debug)]
 pub(super) struct Backlog {
     batches: BTreeMap<Slot, PendingBatch>,
-    /// The slots of the batches. The first has the next turn.
+    /// The slots of the batches in round-robin order. The first is served next.
     order: VecDeque<Slot>,
     retries: BTreeMap<Arc<str>, Retry>,
-    /// Whether the last portion was one of these. Then the others go first.
+    /// Whether the last chunk was a retry. If so, new events go first.
     last_was_retry: bool,
-    /// Whether the backend has taken something since it last refused others.
+    /// Whether the backend has accepted something since it last refused events that weren't retries.
     is_healthy: bool,
-    /// The events that the backend has taken of batches that may come again.
+    /// The IDs of the delivered events of batches that may be resent.
     delivered: BTreeMap<Slot, BTreeSet<Arc<str>>>,
-    /// How many events of each kind were taken. [`DROPPED`] has all.
+    /// The number of accepted events by kind. The entry for [`DROPPED`] counts all kinds.
     accepted: BTreeMap<&'static str, u64>,
-    /// Events in a portion.
+    /// The current number of events per chunk.
     chunk_size: usize,
     timeout: Duration,
-    /// Whether the backend is told of events that are left out.
+    /// Whether the backend is notified of dropped events.
     reports_dropped: bool,
 }
 
@@ -85,20 +88,20 @@ struct PendingBatch {
     events: VecDeque<EncodedEvent>,
 }
 
-/// An event that the backend hasn't taken alone.
+/// The retry state of an event that the backend refused on its own.
 #[derive(Debug)]
 struct Retry {
     slot: Slot,
     attempts: u32,
-    /// The tries that count.
+    /// The attempts that count toward [`REFUSALS_MAX`].
     refusals: u32,
     due_at: Instant,
-    /// How many events of its kind had been taken before.
+    /// How many events of its kind had been accepted before its first attempt.
     accepted_before: u64,
 }
 
 impl Backlog {
-    /// `timeout`: how long the backend may take for a portion.
+    /// `timeout` is the time that the backend has for one chunk.
     pub(super) fn new(timeout: Duration, reports_dropped: bool) -> Self {
         let (batches, order, retries) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let (delivered, accepted) = (BTreeMap::new(), BTreeMap::new());
@@ -117,8 +120,8 @@ impl Backlog {
         }
     }
 
-    /// Takes a batch, which may be one that was here before, with more events. Returns it if nothing of it is left to
-    /// tell.
+    /// Adds a batch, which may be a resent one with more events. Returns it as completed if nothing in it is left to
+    /// send.
     pub(super) fn insert(
         &mut self,
         slot: Slot,
@@ -132,7 +135,7 @@ impl Backlog {
         let incoming: BTreeSet<&str> = events.iter().map(|event| &*event.id).collect();
         let delivered = self.delivered.entry(slot).or_default();
         delivered.retain(|id| incoming.contains(&**id));
-        // The cores don't know what was left out here.
+        // Keep the `dropped` events that were created here: the state machines don't know them.
         let previous = self.batches.remove(&slot).map(|batch| batch.events).unwrap_or_default();
         let is_local = |event: &EncodedEvent| event.id.ends_with(REFUSED_SUFFIX);
         let mut pending: VecDeque<EncodedEvent> = previous.into_iter().filter(is_local).collect();
@@ -151,7 +154,7 @@ impl Backlog {
         None
     }
 
-    /// The events that are to go out now. Those that were put aside take turns with the others.
+    /// The chunk to send now. Retries alternate with new events.
     pub(super) fn next_chunk(&mut self) -> Option<Chunk> {
         let chunk = match self.last_was_retry {
             true => self.next_new().or_else(|| self.next_retry()),
@@ -161,7 +164,7 @@ impl Backlog {
         Some(chunk)
     }
 
-    /// The event that was put aside and has been due for the longest time.
+    /// The retry that is most overdue.
     fn next_retry(&self) -> Option<Chunk> {
         let now = Instant::now();
         let due = self.retries.iter().filter(|(_, retry)| retry.due_at <= now);
@@ -187,17 +190,17 @@ impl Backlog {
             slots += 1;
         }
         let chunk = (!events.is_empty()).then(|| build_chunk(&events));
-        // A slot with more events than fit lets the others go first, too.
+        // A slot with more events than fit moves to the back, too.
         self.order.rotate_left((slots + 1).min(self.order.len()));
         chunk
     }
 
-    /// When the next event that was put aside is due; `None` if there is none.
+    /// When the next retry is due; `None` if there is none.
     pub(super) fn next_retry_at(&self) -> Option<Instant> {
         self.retries.values().map(|retry| retry.due_at).min()
     }
 
-    /// Notes that the backend has taken a portion within this time. Returns the batches that are over.
+    /// Records that the backend accepted a chunk within this time. Returns the completed batches.
     pub(super) fn record_accepted(
         &mut self,
         chunk: &Chunk,
@@ -223,8 +226,8 @@ impl Backlog {
         completed
     }
 
-    /// Notes that it hasn't, though it is there. Returns an event that is left out from now on. If `complete` then returns
-    /// its batch, that is over.
+    /// Records that the backend was reachable but refused a chunk. Returns the event that is dropped as a result, if
+    /// any. The caller then calls `complete`, because its batch may be complete.
     pub(super) fn record_refused(&mut self, chunk: &Chunk) -> Option<(Slot, EncodedEvent)> {
         self.is_healthy &= chunk.events.iter().any(|(_, id)| self.retries.contains_key(id));
         let [(slot, id)] = &chunk.events[..] else {
@@ -259,13 +262,13 @@ impl Backlog {
         Some((*slot, event))
     }
 
-    /// Ends the batch of a slot if all of it was told.
+    /// Removes and returns the batch of a slot if no event is left in it.
     pub(super) fn complete(&mut self, slot: Slot) -> Option<CompletedBatch> {
         let batch = self.batches.get(&slot).filter(|batch| batch.events.is_empty())?;
         let PendingBatch { number, received_at, .. } = *batch;
         self.batches.remove(&slot);
         self.order.retain(|it| *it != slot);
-        // Then the cores have surely not repeated it yet.
+        // The state machines can't have resent the batch yet.
         if received_at.elapsed() < Duration::from_millis(REDELIVERY_MS / 2) {
             self.delivered.remove(&slot);
         } else if self.delivered.values().map(BTreeSet::len).sum::<usize>() > DELIVERED_MAX {
@@ -274,7 +277,7 @@ impl Backlog {
         Some(CompletedBatch { slot, number })
     }
 
-    /// Notes that an event needn't be told any more. Returns its kind.
+    /// Marks an event as delivered and removes it. Returns its kind.
     fn mark_delivered(&mut self, slot: Slot, id: &Arc<str>) -> Option<&'static str> {
         self.retries.remove(id);
         self.delivered.entry(slot).or_default().insert(id.clone());
@@ -284,7 +287,7 @@ impl Backlog {
     }
 }
 
-/// Tells that an event is left out.
+/// The event that reports a dropped event.
 fn dropped_event(id: &str, time_ms: u64) -> EncodedEvent {
     let id = format!("{id}{REFUSED_SUFFIX}");
     let json = serde_json::json!({ "id": id, "time_ms": time_ms, "type": DROPPED, "count": 1 });
@@ -314,8 +317,8 @@ mod tests {
         ids.map(event).collect()
     }
 
-    /// A backend that takes as long for each event, and never the events that are `poison`. `takes` says whether it takes
-    /// any.
+    /// A backend that needs a fixed time per event and always refuses the `poison` events. If `is_up` is false, it
+    /// refuses everything.
     struct FakeBackend {
         latency: Duration,
         poison: &'static [&'static str],
@@ -324,13 +327,13 @@ mod tests {
     }
 
     impl FakeBackend {
-        /// Gets what is due. Returns the batches that are over.
+        /// Receives the next chunk that is due. Returns the completed batches.
         async fn receive(&mut self, backlog: &mut Backlog) -> Vec<CompletedBatch> {
             let Some(chunk) = backlog.next_chunk() else {
-                sleep_until(backlog.next_retry_at().expect("something waits")).await;
+                sleep_until(backlog.next_retry_at().expect("a pending retry")).await;
                 return Vec::new();
             };
-            let count = u32::try_from(chunk.events.len()).expect("few");
+            let count = u32::try_from(chunk.events.len()).expect("a small count");
             let elapsed = self.latency * count;
             advance(elapsed.min(TIMEOUT)).await;
             let ids: Vec<String> = chunk.events.iter().map(|(_, id)| id.to_string()).collect();
@@ -393,9 +396,9 @@ mod tests {
         assert_eq!(
             backend.delivered.last().map(String::as_str),
             Some("70-refused"),
-            "it is told so"
+            "the drop is reported"
         );
-        assert!(started.elapsed() > 9 * RETRY_DELAY, "it had time");
+        assert!(started.elapsed() > 9 * RETRY_DELAY, "it was retried with backoff");
     }
 
     #[tokio::test(start_paused = true)]
@@ -411,7 +414,7 @@ mod tests {
         backlog.insert(Slot(2), 2, events(100..110));
         backend.receive(&mut backlog).await;
         backend.receive(&mut backlog).await;
-        assert!(!backend.delivered.is_empty(), "they take turns");
+        assert!(!backend.delivered.is_empty(), "retries alternate with new events");
     }
 
     #[tokio::test(start_paused = true)]
@@ -462,7 +465,7 @@ mod tests {
         assert_eq!(
             resent,
             Some(CompletedBatch { slot: Slot(1), number: 3 }),
-            "the cores missed it"
+            "the acknowledgement was lost"
         );
         assert_eq!(backlog.insert(Slot(1), 4, events(210..220)), None);
     }

@@ -1,5 +1,5 @@
-//! Gives each backend its part of what the cores tell, and tells the cores once all backends have taken their parts. If a
-//! batch comes again, because one backend takes long, the others aren't told it again.
+//! Fans the state machines' events out to the backends, and acknowledges a batch once every backend has accepted its
+//! part. If a batch is resent because one backend is slow, the other backends don't get it again.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,15 +16,15 @@ use crate::protocol::backend::{BackendEvent, EventBatch, EventKind};
 use crate::protocol::ids::Slot;
 use crate::protocol::time::WallClock;
 
-/// The way to one backend.
+/// The dispatcher's handle to the sender of one backend.
 #[derive(Debug)]
 pub(super) struct SenderHandle {
     batches: mpsc::Sender<WebhookBatch>,
     format: Arc<dyn WebhookFormat>,
     backend: Arc<Backend>,
-    /// The name of its reports, if it gets any.
+    /// The name of the backend's queue of local events, if it receives any.
     local_queue: Option<Arc<str>>,
-    /// Whether it hasn't taken the last reports yet.
+    /// Whether a batch of local events is still unacknowledged.
     is_local_batch_pending: bool,
 }
 
@@ -39,11 +39,11 @@ impl SenderHandle {
     }
 }
 
-/// A batch of the cores that not all backends have taken.
+/// A batch from the state machines that some backend hasn't accepted yet.
 #[derive(Debug, Default)]
 struct PendingBatch {
     number: u64,
-    /// By the number of the backend.
+    /// Keyed by the index of the sender.
     parts: BTreeMap<usize, BatchPart>,
 }
 
@@ -54,10 +54,10 @@ struct BatchPart {
     acked: BTreeSet<Arc<str>>,
 }
 
-/// The cores have ended.
+/// The state machines have stopped.
 struct Stopped;
 
-/// See the module.
+/// Routes batches to the senders and collects their acknowledgements.
 pub(super) struct Dispatcher {
     batches: mpsc::Receiver<EventBatch>,
     senders: Vec<SenderHandle>,
@@ -80,7 +80,7 @@ impl Dispatcher {
         Self { batches, senders, ack_rx, pending: BTreeMap::new(), local_events, core, wall_clock }
     }
 
-    /// Runs until the cores end.
+    /// Runs until the state machines stop.
     pub(super) async fn run(mut self) {
         while self.step().await.is_ok() {
             self.senders
@@ -97,7 +97,7 @@ impl Dispatcher {
         }
     }
 
-    /// Hands each backend the events that it wants and hasn't taken yet.
+    /// Passes each sender the events that its backend wants and hasn't accepted yet.
     async fn fan_out(
         &mut self,
         EventBatch { slot, number, events }: EventBatch,
@@ -114,7 +114,7 @@ impl Dispatcher {
             part.acked = acked.into_iter().map(|event| event.id).collect();
             part.unacked = events.iter().map(|event| event.id.clone()).collect();
             if !events.is_empty() {
-                // If there is no room, the cores repeat the batch.
+                // If the channel is full, the state machines resend the batch.
                 let _full = handle.batches.try_send(WebhookBatch { slot, number, events });
             }
             pending.parts.insert(sender, part);
@@ -122,7 +122,7 @@ impl Dispatcher {
         self.ack_if_complete(slot).await
     }
 
-    /// Notes that a backend has taken a batch.
+    /// Handles a sender's acknowledgement of a batch.
     async fn handle_ack(
         &mut self,
         sender: usize,
@@ -135,7 +135,7 @@ impl Dispatcher {
                 .for_each(|handle| handle.is_local_batch_pending = false);
             return Ok(());
         }
-        // An earlier number is that of a batch that has come again since. The desk tells of that one, too.
+        // An older number belongs to a batch that has been resent since. The sender acknowledges the new one, too.
         let pending = self.pending.get_mut(&slot).filter(|pending| pending.number == number);
         let Some(part) = pending.and_then(|pending| pending.parts.get_mut(&sender)) else {
             return Ok(());
@@ -144,7 +144,7 @@ impl Dispatcher {
         self.ack_if_complete(slot).await
     }
 
-    /// Tells the cores if all backends have taken a batch.
+    /// Acknowledges a batch to the state machines if all backends have accepted it.
     async fn ack_if_complete(&mut self, slot: Slot) -> Result<(), Stopped> {
         let is_complete =
             |pending: &&PendingBatch| pending.parts.values().all(|part| part.unacked.is_empty());
@@ -159,7 +159,7 @@ impl Dispatcher {
 }
 
 impl SenderHandle {
-    /// Sends the reports that wait, if the backend has taken the last ones.
+    /// Sends the queued local events, if the backend has accepted the previous ones.
     fn flush_local_events(&mut self, local_events: &LocalEvents) {
         let Some(name) = self.local_queue.as_ref().filter(|_| !self.is_local_batch_pending) else {
             return;
@@ -169,7 +169,7 @@ impl SenderHandle {
             return;
         };
         if dropped > 0 {
-            let reason = "events are left out: too many wait for the backend at this node";
+            let reason = "events were dropped: this node's queue for the backend is full";
             self.backend.log_ignored(reason);
         }
         self.is_local_batch_pending = true;
@@ -177,14 +177,14 @@ impl SenderHandle {
     }
 }
 
-/// An event of the cores in the form for a backend.
+/// Encodes an event from the state machines in a backend's format.
 fn encode(event: &BackendEvent, now_ms: u64, format: &dyn WebhookFormat) -> Option<EncodedEvent> {
     let time_ms = now_ms.saturating_sub(event.ago_ms);
     let json = format.encode_event(event, time_ms)?;
     Some(EncodedEvent { id: event.id.as_str().into(), kind: kind_name(&event.kind), time_ms, json })
 }
 
-/// The kind as backends read it.
+/// The name of an event's kind, as backends see it.
 fn kind_name(kind: &EventKind) -> &'static str {
     match kind {
         EventKind::Online { .. } => "online",

@@ -1,5 +1,5 @@
-//! Events that only this node knows, such as those that clients send each other. They wait here until their backend has
-//! taken the ones before. If the node dies, they are lost.
+//! Events that only this node knows, such as Pusher's client events. They are queued here until their backend has
+//! accepted the previous ones. They are lost if the node dies.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
@@ -9,24 +9,24 @@ use super::backlog::EncodedEvent;
 use crate::protocol::ids::Slot;
 use crate::tasks::lock;
 
-/// Stands for the slot of reports, which have none.
+/// The pseudo slot of local events, which don't belong to any slot.
 pub(super) const LOCAL_SLOT: Slot = Slot(u16::MAX);
-/// Reports for one backend, and their bytes. Above it, the oldest are dropped, as those of a slot are.
+/// Maximum number and total size of the events in one queue. Beyond that the oldest are dropped, as for a slot.
 const EVENTS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 1 << 20;
-/// Reports that a backend gets at once.
+/// Maximum number of events in a batch.
 const BATCH_MAX: usize = 256;
 
-/// An event in the form of its backend.
+/// A local event, encoded in its backend's format.
 #[derive(Debug)]
 pub struct LocalEvent {
-    /// The kind, for the log.
+    /// The kind of event, for the log.
     pub kind: &'static str,
-    /// The event.
+    /// The event as JSON.
     pub json: String,
 }
 
-/// See the module. A clone has the same ones.
+/// The named queues of local events, one per backend. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct LocalEvents(Arc<Shared>);
 
@@ -40,17 +40,17 @@ struct Shared {
 struct Queue {
     events: VecDeque<LocalEvent>,
     bytes: usize,
-    /// Reports that came before the first of the queue.
+    /// The sequence number of the first event in the queue.
     first_sequence: u64,
     dropped: u64,
 }
 
-/// Reports that go out together.
+/// Local events that are sent together.
 #[derive(Debug)]
 pub(super) struct LocalBatch {
     pub(super) number: u64,
     pub(super) events: Vec<EncodedEvent>,
-    /// How many were dropped before them.
+    /// How many events were dropped before this batch.
     pub(super) dropped: u64,
 }
 
@@ -64,7 +64,7 @@ impl Queue {
 }
 
 impl LocalEvents {
-    /// Adds a report for the backend that gets those of this name.
+    /// Appends an event to the queue with this name.
     pub fn push(&self, name: &Arc<str>, event: LocalEvent) {
         let mut queues = lock(&self.0.queues);
         let queue = queues.entry(name.clone()).or_default();
@@ -78,12 +78,12 @@ impl LocalEvents {
         self.0.notify.notify_one();
     }
 
-    /// Waits until some may have come.
+    /// Waits until new events may be available.
     pub(super) async fn notified(&self) {
         self.0.notify.notified().await;
     }
 
-    /// Takes the next ones out; `None` if there are none.
+    /// Removes the next batch from a queue; `None` if the queue is empty.
     pub(super) fn take_batch(&self, name: &str) -> Option<LocalBatch> {
         let mut queues = lock(&self.0.queues);
         let queue = queues.get_mut(name).filter(|queue| !queue.events.is_empty())?;
@@ -109,17 +109,17 @@ mod tests {
             events.push(&name, LocalEvent { kind: "client_event", json: number.to_string() });
         }
         assert!(events.take_batch("other").is_none());
-        let batch = events.take_batch("shop").expect("reports");
+        let batch = events.take_batch("shop").expect("a batch");
         assert_eq!(
             (batch.dropped, batch.events.len(), &*batch.events[0].json),
             (3, BATCH_MAX, "3")
         );
-        let next = events.take_batch("shop").expect("reports");
+        let next = events.take_batch("shop").expect("a batch");
         assert_eq!((next.dropped, next.number), (0, 3 + BATCH_MAX as u64));
         for _ in 0..3 {
             events
                 .push(&name, LocalEvent { kind: "client_event", json: "x".repeat(BYTES_MAX / 2) });
         }
-        assert_eq!(events.take_batch("shop").expect("reports").events.len(), 2, "by bytes");
+        assert_eq!(events.take_batch("shop").expect("a batch").events.len(), 2, "limited by size");
     }
 }

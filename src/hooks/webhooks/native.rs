@@ -1,4 +1,4 @@
-//! The form of events that Orbweb's own hooks have.
+//! Orbweb's own JSON format for webhook events.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::protocol::ids::Position;
 use crate::protocol::message::Message;
 use crate::protocol::payload::BINARY_MARKER;
 
-/// See the module. It has the events that the backend wants.
+/// Encodes events in Orbweb's own format. The field selects the events that the backend wants.
 #[derive(Debug)]
 pub struct NativeFormat(pub EventFilter);
 
@@ -20,9 +20,9 @@ impl WebhookFormat for NativeFormat {
     fn encode_event(&self, event: &BackendEvent, time_ms: u64) -> Option<String> {
         let BackendEvent { id, kind, .. } = event;
         let item = || EventJson { id, time_ms, kind: kind.clone().into() };
-        self.0.matches(kind).then(|| {
-            serde_json::to_string(&item()).expect("texts and numbers can always be written")
-        })
+        self.0
+            .matches(kind)
+            .then(|| serde_json::to_string(&item()).expect("strings and numbers always serialize"))
     }
 
     fn reports_dropped(&self) -> bool {
@@ -53,7 +53,7 @@ enum EventPayload {
     Dropped { count: u64 },
 }
 
-/// A publication, with the names that the server API has for its parts.
+/// A publication, with the field names of the server API.
 #[derive(Serialize)]
 struct PublishedMessage {
     channel: String,
@@ -73,7 +73,7 @@ struct PublishedMessage {
 
 impl PublishedMessage {
     fn new(channel: &Channel, position: Position, message: &Message) -> Self {
-        // A payload is JSON as it is carried. If other bytes were published, that is a text with their base64.
+        // Payloads are stored as JSON. A binary payload is stored as a string with its base64 encoding.
         let json = serde_json::from_slice::<Box<RawValue>>(&message.data).ok();
         let is_json = !message.data.starts_with(BINARY_MARKER);
         let info = message.info.as_ref();
@@ -131,7 +131,7 @@ mod tests {
             let channel = Channel::parse("chat:a").expect("a name");
             let position = Position { epoch: StreamEpoch::NONE, offset: 3 };
             let kind = EventPayload::from(EventKind::Published { channel, position, message });
-            let mut json = serde_json::to_value(kind).expect("texts and numbers");
+            let mut json = serde_json::to_value(kind).expect("strings and numbers");
             assert!(json.as_object_mut().and_then(|it| it.remove("epoch")).is_some());
             json
         };
@@ -145,7 +145,7 @@ mod tests {
                 "user": "bob", "client": "0000000000000000000000000000000a", "data": {"text": "hi"},
             })
         );
-        let bytes = Payload::Bytes(b"\x08\x01").to_internal().expect("short");
+        let bytes = Payload::Bytes(b"\x08\x01").to_internal().expect("a short payload");
         let encoded = json(bytes, None);
         assert_eq!((encoded.get("data"), &encoded["b64data"]), (None, &"CAE=".into()));
     }

@@ -1,4 +1,4 @@
-//! Sends one backend what it hasn't taken yet.
+//! The task that posts events to one backend, with retries and backoff.
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::hooks::{Backend, HookError};
 use crate::protocol::ids::Slot;
 use crate::protocol::time::WallClock;
 
-/// The pause after a request that failed. While the backend is away, it doubles up to the longest one.
+/// The delay after a failed request. While the backend is unavailable, it doubles up to the maximum.
 const BACKOFF: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The events of a slot for one backend. The next ones come when these are taken.
+/// The events of a slot for one backend. The next batch follows when this one is acknowledged.
 #[derive(Debug)]
 pub(super) struct WebhookBatch {
     pub(super) slot: Slot,
@@ -24,18 +24,18 @@ pub(super) struct WebhookBatch {
     pub(super) events: Vec<EncodedEvent>,
 }
 
-/// A batch that a backend has taken.
+/// Acknowledges that a backend has accepted a batch.
 #[derive(Debug)]
 pub(super) struct BatchAck {
-    /// The number of the desk.
+    /// The index of the sender.
     pub(super) sender: usize,
     pub(super) batch: CompletedBatch,
 }
 
-/// The distributor has ended.
+/// The dispatcher has stopped.
 struct Stopped;
 
-/// See the module.
+/// Sends the backlog of one backend, one request at a time.
 pub(super) struct WebhookSender {
     index: usize,
     batches: mpsc::Receiver<WebhookBatch>,
@@ -59,7 +59,7 @@ impl WebhookSender {
         Self { index, batches, backlog, backend, format, ack_tx, wall_clock }
     }
 
-    /// Runs until the distributor ends.
+    /// Runs until the dispatcher stops.
     pub(super) async fn run(self) {
         let _stopped = self.send_loop().await;
     }
@@ -77,7 +77,8 @@ impl WebhookSender {
             let (backend, started) = (self.backend.clone(), Instant::now());
             let (body, headers) = self.format.build_request(&chunk.body, now_ms(self.wall_clock));
             let mut result = pin!(backend.post_webhook(&body, headers));
-            // The cores repeat batches that take long, and learn at once of those that are over.
+            // Keep receiving during the request: the state machines resend slow batches, and completed ones are
+            // acknowledged at once.
             let result = loop {
                 tokio::select! {
                     result = &mut result => break result,
@@ -137,12 +138,13 @@ impl WebhookSender {
     }
 }
 
-/// The line for the log. It is the same for all events of a kind, because the log has each cause once a minute.
+/// The log message for a dropped event. It is the same for all events of a kind, because each distinct message is
+/// logged once a minute.
 fn drop_message(event: &EncodedEvent, error: &HookError) -> String {
-    format!("an event of type {} is left out: {error}", event.kind)
+    format!("an event of type {} was dropped: {error}", event.kind)
 }
 
-/// Whether the backend takes nothing now, whatever it is told.
+/// Whether the backend currently accepts nothing, whatever the request contains.
 fn is_unavailable(error: &HookError) -> bool {
     matches!(error, HookError::Unreachable(_) | HookError::Status(429 | 502 | 503))
 }

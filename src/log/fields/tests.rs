@@ -1,4 +1,4 @@
-//! Words from outside in the log.
+//! Tests of untrusted input in the log.
 use std::fs::{File, read_to_string};
 
 use super::*;
@@ -6,9 +6,9 @@ use crate::sanitize::SanitizingWriter;
 
 #[test]
 fn untrusted_input_cannot_forge_a_log_line() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("log");
-    let writer = File::create(&log).expect("a writable folder");
+    let writer = File::create(&log).expect("a writable directory");
     let subscriber = tracing_subscriber::fmt().fmt_fields(LogFields).with_ansi(false);
     let subscriber = subscriber.with_writer(writer).without_time().finish();
     tracing::subscriber::with_default(subscriber, || {
@@ -26,9 +26,9 @@ fn untrusted_input_cannot_forge_a_log_line() {
 
 #[test]
 fn a_json_line_is_valid_json_without_control_characters() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log");
-    let file = File::create(&path).expect("a writable folder");
+    let file = File::create(&path).expect("a writable directory");
     let writer = move || SanitizingWriter::new(file.try_clone().expect("an open file"));
     let subscriber = tracing_subscriber::fmt().json().flatten_event(true).with_writer(writer);
     let input = "a\nb\u{9b}2J\u{7f}\u{202e} \"ü\" \\";

@@ -1,20 +1,20 @@
-//! Sentences about this node's own work: its slots, whether it serves, and its memory.
+//! Events about the local node: its slots, its serving state and its memory.
 use super::NewEvent;
 use crate::delivery::event::StateMachineStatus;
 use crate::ownership::serving::Serving;
 use crate::protocol::ids::NodeName;
 
-/// The node's work as it was told last.
+/// Tracks the state of the local node as it was last reported.
 #[derive(Debug, Default)]
 pub(super) struct LocalNodeReporter {
     owned: u32,
-    /// The slots at the last look. They are told when they stay the same.
+    /// The number of owned slots at the last sample. A change is reported once the number is stable.
     owned_before: u32,
     serving: Option<Serving>,
-    /// Whether it served at the last look. For a moment after a node has come or gone, that doesn't count.
+    /// The serving state at the last sample. A brief change after a node joins or leaves is ignored.
     serving_before: Serving,
     low_memory: bool,
-    /// Makes each sentence an event of its own.
+    /// Makes each event key unique.
     sequence: u64,
 }
 
@@ -34,11 +34,11 @@ impl LocalNodeReporter {
             self.owned = owned;
             let change = match owned > before {
                 true => format!("{node} took over {} slots and owns {owned}.", owned - before),
-                false => format!("{node} gave up {} slots and owns {owned}.", before - owned),
+                false => format!("{node} released {} slots and owns {owned}.", before - owned),
             };
             events.push(NewEvent::info(self.next_key("slots", node), change));
         }
-        // A node that has just started hasn't looked around yet, and that it then serves is no news.
+        // A node that has just started hasn't seen its peers yet. That it then starts to serve isn't an event.
         let should_report = match self.serving {
             None => !matches!(serving, Serving::No | Serving::Full),
             Some(reported) => reported != serving,
@@ -50,13 +50,14 @@ impl LocalNodeReporter {
         if settled && should_report {
             let (key, name) = (self.next_key("serving", node), node.as_str());
             events.push(match serving {
-                Serving::Full => NewEvent::info(key, format!("{name} serves with all copies.")),
-                Serving::Standalone => {
-                    NewEvent::info(key, format!("{name} serves alone, so there are no copies."))
-                }
+                Serving::Full => NewEvent::info(key, format!("{name} serves with all replicas.")),
+                Serving::Standalone => NewEvent::info(
+                    key,
+                    format!("{name} serves alone, so its data isn't replicated."),
+                ),
                 Serving::Degraded => NewEvent::warning(
                     key,
-                    format!("{name} serves with fewer copies: start the missing nodes."),
+                    format!("{name} serves with too few replicas: start the missing nodes."),
                 ),
                 Serving::No => NewEvent::warning(
                     key,
@@ -70,7 +71,7 @@ impl LocalNodeReporter {
             events.push(match low_memory {
                 true => NewEvent::warning(
                     key,
-                    format!("{node} is short of memory and refuses to keep more."),
+                    format!("{node} is low on memory and refuses to store more data."),
                 ),
                 false => NewEvent::info(key, format!("{node} has enough memory again.")),
             });
@@ -105,9 +106,9 @@ mod tests {
         assert_eq!(observe(15, 0, Serving::Full, false), []);
         let took = "n1 took over 15 slots and owns 15.".to_owned();
         assert_eq!(observe(15, 0, Serving::Full, false), [(took, false)]);
-        let low_memory = "n1 is short of memory and refuses to keep more.".to_owned();
+        let low_memory = "n1 is low on memory and refuses to store more data.".to_owned();
         assert_eq!(observe(15, 0, Serving::No, true), [(low_memory, true)]);
-        assert_eq!(observe(15, 0, Serving::Full, true), [], "it went on after a moment");
+        assert_eq!(observe(15, 0, Serving::Full, true), [], "the interruption was brief");
         assert_eq!(observe(15, 0, Serving::No, true), []);
         let refuses = "n1 refuses clients: it sees too few nodes.".to_owned();
         assert_eq!(observe(15, 0, Serving::No, true), [(refuses, true)]);

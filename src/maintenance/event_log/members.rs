@@ -1,4 +1,4 @@
-//! Sentences about members that come and go.
+//! Events about members that join, leave or fail.
 use std::collections::BTreeMap;
 
 use super::NewEvent;
@@ -6,16 +6,16 @@ use super::missing::MissingNodes;
 use crate::membership::{MemberState, Snapshot};
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 
-/// The members at one moment.
+/// The incarnation and state of each member at one point in time.
 pub(super) type MemberStates = BTreeMap<NodeName, (Incarnation, MemberState)>;
 
-/// The members of a snapshot.
+/// Extracts the member states from a snapshot.
 pub(super) fn member_states(snapshot: &Snapshot) -> MemberStates {
     let members = snapshot.members.iter();
     members.map(|it| (it.id.name.clone(), (it.id.incarnation, it.metadata.state))).collect()
 }
 
-/// The members as they were last.
+/// Tracks the member states of the last snapshot.
 #[derive(Debug, Default)]
 pub(super) struct MemberTracker {
     states: MemberStates,
@@ -23,9 +23,10 @@ pub(super) struct MemberTracker {
 }
 
 impl MemberTracker {
-    /// Compares the members with those before. `dead` names processes that are known to have ended.
+    /// Compares the members with the previous ones, and returns the events. `dead` lists the processes that are known
+    /// to have exited.
     ///
-    /// A node that isn't `up` yet only learns who is there, and that is no news.
+    /// A node that isn't `up` yet is only discovering the others, so it reports no events about them.
     pub(super) fn observe(
         &mut self,
         me: &NodeName,
@@ -53,7 +54,7 @@ impl MemberTracker {
         events
     }
 
-    /// The nodes that are gone without having said that they leave.
+    /// Returns the nodes that disappeared without announcing a drain.
     pub(super) fn missing(&self) -> &[NodeName] {
         self.missing.names()
     }
@@ -68,10 +69,11 @@ fn removal_event(
     let key = format!("gone {incarnation}");
     match (state, died) {
         (MemberState::Leaving, _) => NewEvent::info(key, format!("{name} has left the cluster.")),
-        (_, true) => NewEvent::warning(key, format!("{name} died: its process has ended.")),
-        (_, false) => {
-            NewEvent::warning(key, format!("{name} is gone: the others hear nothing from it."))
-        }
+        (_, true) => NewEvent::warning(key, format!("{name} died: its process has exited.")),
+        (_, false) => NewEvent::warning(
+            key,
+            format!("{name} is unreachable: the other nodes receive nothing from it."),
+        ),
     }
 }
 
@@ -80,12 +82,16 @@ fn state_event(name: &NodeName, incarnation: Incarnation, state: MemberState) ->
     NewEvent::info(
         key,
         match state {
-            MemberState::Recovering => format!("{name} starts with data of its last stop."),
+            MemberState::Recovering => {
+                format!("{name} is recovering the data of its previous run.")
+            }
             MemberState::Joining => {
-                format!("{name} joins the cluster and copies what it will own.")
+                format!("{name} is joining the cluster and replicating the slots that it will own.")
             }
             MemberState::Up => format!("{name} is up."),
-            MemberState::Leaving => format!("{name} leaves the cluster and hands its slots over."),
+            MemberState::Leaving => {
+                format!("{name} is leaving the cluster and handing over its slots.")
+            }
         },
     )
 }
@@ -116,9 +122,9 @@ mod tests {
     #[test]
     fn joins_drains_and_failures_are_reported() {
         let mut tracker = MemberTracker::default();
-        // A node that starts finds the others, which isn't news.
+        // A starting node discovers the others, which isn't an event.
         let first = observe_texts(&mut tracker, &[("a", 1, Joining), ("b", 2, Up)], &[]);
-        assert_eq!(first, ["a joins the cluster and copies what it will own."]);
+        assert_eq!(first, ["a is joining the cluster and replicating the slots that it will own."]);
         assert_eq!(
             observe_texts(&mut tracker, &[("a", 1, Up), ("b", 2, Up), ("c", 3, Up)], &[]),
             ["a is up."]
@@ -127,8 +133,8 @@ mod tests {
         assert_eq!(
             observe_texts(&mut tracker, &joins, &[]),
             [
-                "b leaves the cluster and hands its slots over.",
-                "d joins the cluster and copies what it will own."
+                "b is leaving the cluster and handing over its slots.",
+                "d is joining the cluster and replicating the slots that it will own."
             ]
         );
         let left = observe_texts(&mut tracker, &[("a", 1, Up)], &[3]);
@@ -136,8 +142,8 @@ mod tests {
             left,
             [
                 "b has left the cluster.",
-                "c died: its process has ended.",
-                "d is gone: the others hear nothing from it."
+                "c died: its process has exited.",
+                "d is unreachable: the other nodes receive nothing from it."
             ]
         );
     }
@@ -148,6 +154,6 @@ mod tests {
         observe_texts(&mut tracker, &[("a", 1, Up), ("b", 2, Up)], &[]);
         let again = observe_texts(&mut tracker, &[("a", 1, Up), ("b", 9, Joining)], &[2]);
         assert_eq!(again.len(), 2, "{again:?}");
-        assert!(again[0].starts_with("b died") && again[1].starts_with("b joins"));
+        assert!(again[0].starts_with("b died") && again[1].starts_with("b is joining"));
     }
 }

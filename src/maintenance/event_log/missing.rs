@@ -1,29 +1,29 @@
-//! The nodes that are gone without having said that they leave. Prometheus may know nothing of them: where it asks a
-//! platform for its targets, a node that isn't there is none.
+//! Tracks the nodes that disappeared without announcing a drain. Prometheus may not notice them: with service
+//! discovery, a node that is gone also disappears from the targets.
 use std::collections::BTreeSet;
 
 use super::members::MemberStates;
 use crate::membership::MemberState;
 use crate::protocol::ids::NodeName;
 
-/// Maximum number of names that are remembered. Nodes with a new name at each start would otherwise need ever more.
+/// Maximum number of remembered names. Nodes that get a new name at each start would otherwise grow the set forever.
 const KNOWN_MAX: usize = 4_096;
 
-/// See the module.
+/// The nodes that were `up` and then disappeared without a drain.
 #[derive(Debug, Default)]
 pub(super) struct MissingNodes {
     /// Nodes that were `up` at some time.
     known: BTreeSet<NodeName>,
-    /// The longest missing first.
+    /// The missing nodes, in the order in which they disappeared.
     names: Vec<NodeName>,
 }
 
 impl MissingNodes {
-    /// Compares the members with those `before`. A missing node counts until it is `up` again, or until a node that
-    /// nobody knew takes its place.
+    /// Compares the members with those `before`. A node stays missing until it is `up` again, or until a previously
+    /// unknown node replaces it.
     pub(super) fn observe(&mut self, before: &MemberStates, now: &MemberStates) {
         for (name, _) in before.iter().filter(|(_, (_, state))| *state == MemberState::Up) {
-            // One that starts again isn't back yet: it may fail each time.
+            // A restarting node isn't back yet, because it may be in a crash loop.
             let is_gone = now.get(name).is_none_or(|(_, state)| *state < MemberState::Up);
             if is_gone && !self.names.contains(name) {
                 self.names.push(name.clone());
@@ -41,7 +41,7 @@ impl MissingNodes {
         }
     }
 
-    /// Their names, the longest missing first.
+    /// Returns the missing nodes, in the order in which they disappeared.
     pub(super) fn names(&self) -> &[NodeName] {
         &self.names
     }
@@ -52,8 +52,8 @@ mod tests {
     use super::*;
     use crate::protocol::ids::Incarnation;
 
-    /// The missing nodes after a story. In each of its moments, a letter is a node that is `up`; one that joins has a
-    /// `+` behind it, and one that leaves a `-`.
+    /// Returns the missing nodes after a timeline. In each step, a letter is a node that is `up`. The suffix `+` marks
+    /// a joining node, and `-` a leaving one.
     fn missing(timeline: &[&str]) -> String {
         let (mut missing, mut before) = (MissingNodes::default(), MemberStates::new());
         for step in timeline {
@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(missing(&["abc", "ab"]), "c");
         assert_eq!(missing(&["abc", "ab", "abc+", "ab"]), "c", "it fails at each start");
         assert_eq!(missing(&["abc", "ab", "abc+", "abc"]), "");
-        assert_eq!(missing(&["abc", "abc+"]), "c", "nobody noticed that it was away");
+        assert_eq!(missing(&["abc", "abc+"]), "c", "the restart was too quick to be noticed");
     }
 
     #[test]

@@ -1,27 +1,27 @@
-//! Sentences about clients that were refused, and the counts of the last minutes.
+//! Events about refused clients, and the refusal counts of the last minutes.
 use std::collections::{BTreeMap, VecDeque};
 
 use super::NewEvent;
 use crate::protocol::ids::NodeName;
 
-/// Looks, which are a second apart, before the same cause is told again.
+/// Minimum number of ticks between two events for the same cause. A tick is one second.
 const REPORT_INTERVAL_TICKS: u64 = 60;
-/// Looks between two counts that are kept.
+/// The number of ticks between two stored samples.
 const SAMPLE_INTERVAL_TICKS: u64 = 60;
-/// Counts that are kept.
+/// The number of stored samples.
 const SAMPLES_MAX: usize = 10;
 
-/// The number of refusals that was told of each cause.
+/// Tracks how many refusals were reported for each cause.
 #[derive(Debug, Default)]
 pub(super) struct RefusalReporter {
     tick: u64,
-    /// By cause, the count and the look of the last sentence.
+    /// The count and the tick of the last event, by cause.
     causes: BTreeMap<&'static str, (u64, u64)>,
 }
 
 impl RefusalReporter {
-    /// A sentence for each cause of which there is more, at most one a minute. `describe`: what was wrong, and the last
-    /// detail.
+    /// Returns an event for each cause with new refusals, at most one per minute. `describe` returns the description of a
+    /// cause and its latest detail.
     pub(super) fn observe(
         &mut self,
         node: &NodeName,
@@ -55,7 +55,7 @@ impl RefusalReporter {
     }
 }
 
-/// Refusals by cause at some moments of the last ten minutes.
+/// Samples of the refusal counts by cause, over the last ten minutes.
 #[derive(Clone, Debug, Default)]
 pub struct RecentRefusals {
     ticks: u64,
@@ -73,7 +73,7 @@ impl RecentRefusals {
         self.ticks += 1;
     }
 
-    /// How many of `count` refusals came in the last minutes.
+    /// Returns how many of the `count` refusals happened in the last minutes.
     pub fn recent_count(&self, cause: &str, count: u64) -> u64 {
         let first = self.samples.front();
         let before = first.and_then(|all| all.iter().find(|(name, _)| *name == cause));

@@ -1,4 +1,4 @@
-//! A disk that doesn't return from a write.
+//! Tests of persistence with a hanging disk, without a mesh, and with a disk that can't be written.
 use std::fs::{File, read_to_string};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use crate::ownership::presence::SessionTimeouts;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::time::Millis;
 
-/// Does everything after a minute.
+/// Delays all disk work by a minute.
 #[derive(Debug)]
 struct HangingStorage;
 
@@ -38,9 +38,9 @@ impl Storage for HangingStorage {
 
 #[tokio::test(start_paused = true)]
 async fn a_hung_write_is_reported_until_it_completes() {
-    let dir = tempdir().expect("a folder for tests");
+    let dir = tempdir().expect("a temporary directory");
     let log = dir.path().join("log");
-    let writer = File::create(&log).expect("there is room");
+    let writer = File::create(&log).expect("the file can be created");
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
     let _guard = crate::log_capture::start(subscriber);
     let config = Config {
@@ -56,7 +56,8 @@ async fn a_hung_write_is_reported_until_it_completes() {
         Arc::default(),
         (Arc::default(), Arc::default()),
     );
-    let (persistence, loaded) = opened.expect("a folder of our own").expect("it is configured");
+    let (persistence, loaded) =
+        opened.expect("an unused directory").expect("`data_dir` is configured");
     let persistence = Arc::new(persistence);
     let shared = persistence.clone();
     let writing = tokio::spawn(async move {
@@ -64,30 +65,31 @@ async fn a_hung_write_is_reported_until_it_completes() {
         shared.write(loaded.log, records, 1, Members::default()).await.is_some()
     });
 
-    // The engine hears of it.
+    // The engine is notified of the hang.
     let sessions = SessionTimeouts::default();
     let settings = Settings { slots: config.slots, copies: config.copies, sessions };
     let mut machine = StateMachine::new(Incarnation(1), settings, 1);
     machine.disk().require_sync();
     let started_at = Instant::now();
-    let call = calls.recv().await.expect("the task lives");
+    let call = calls.recv().await.expect("the task is running");
     assert_eq!(started_at.elapsed(), HANG_THRESHOLD);
     call(&mut machine, Millis(0));
     assert_eq!(machine.usage().headroom, Headroom::DiskFailed, "nothing new can be acknowledged");
-    let log_contains = |text: &str| read_to_string(&log).expect("it is there").contains(text);
+    let log_contains =
+        |text: &str| read_to_string(&log).expect("the log file exists").contains(text);
     assert!(log_contains("data.hangs") && !log_contains("data.written_again"));
     assert!(
         persistence.health.blocking_error().is_some_and(|reason| reason.contains("`data_dir`"))
     );
 
-    assert!(writing.await.expect("it doesn't panic"), "it is done after all");
+    assert!(writing.await.expect("it doesn't panic"), "the write completes eventually");
     assert!(log_contains("data.written_again"));
     assert_eq!(persistence.health.blocking_error(), None);
 }
 
 #[tokio::test]
 async fn a_node_without_a_mesh_ignores_the_members_in_its_data_directory() {
-    let dir = tempdir().expect("a folder for tests");
+    let dir = tempdir().expect("a temporary directory");
     let config = Config { data_dir: Some(dir.path().join("data")), ..Config::default() };
     let open = || {
         let (engine_sender, _mailbox) = EngineSender::channel();
@@ -97,7 +99,7 @@ async fn a_node_without_a_mesh_ignores_the_members_in_its_data_directory() {
             Arc::default(),
             (Arc::default(), Arc::default()),
         );
-        opened.expect("a folder of our own").expect("it is configured")
+        opened.expect("an unused directory").expect("`data_dir` is configured")
     };
     let (persistence, loaded) = open();
     let present: Vec<NodeName> = ["a", "b", "c"].map(|name| name.parse().expect("a name")).into();
@@ -113,7 +115,7 @@ async fn a_node_without_a_mesh_ignores_the_members_in_its_data_directory() {
     assert_eq!(loaded.on_disk.members, Members::default());
 }
 
-/// Knows of one other node, which serves or not.
+/// A node context with one other node, whose serving state the test controls.
 struct FakePeer(AtomicBool);
 
 #[async_trait]
@@ -138,7 +140,7 @@ impl NodeContext for FakePeer {
     }
 
     async fn locate(&self, _key: &str) -> KeyPlacement {
-        unreachable!("nobody asks")
+        unreachable!("the test never calls this")
     }
 
     fn metrics(&self) -> Arc<Registry> {

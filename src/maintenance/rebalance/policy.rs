@@ -1,77 +1,78 @@
-//! The rule by which a node moves clients to other nodes. It goes by looks at equal intervals, reads no clock
-//! and does nothing by itself.
+//! The policy by which a node moves clients to other nodes. It is called at a fixed interval (a tick), reads no clock
+//! and does no I/O.
 //!
-//! A node with far more clients than the average moves some, waits a look for them to arrive somewhere, and
-//! compares: if most of them came back to it, as they do when they know only this node or when a balancer sends
-//! each client to the same node, it gives up for a while.
+//! A node with far more clients than the average moves some, waits one tick for them to reconnect, and compares. If
+//! most came back, it backs off. That happens when clients know only this node, or when the load balancer uses sticky
+//! sessions.
 use crate::api::{NodeReport, NodeState, ServingState};
 
-/// A node moves nobody unless it has so many clients more than the average.
+/// A node moves no clients unless it has this many more than the average.
 pub(super) const SURPLUS_MIN: u64 = 25;
-/// A node begins to move clients when it has more than the average by one part in so many, and goes on until it
-/// has more by only one part in `STOP_DIVISOR`. The distance keeps nodes from moving clients to and fro.
+/// A node starts to move clients when it exceeds the average by 1/`START_DIVISOR`, and stops at 1/`STOP_DIVISOR`. This
+/// hysteresis keeps nodes from moving clients back and forth.
 const START_DIVISOR: u64 = 4;
 const STOP_DIVISOR: u64 = 10;
-/// The view must have been the same in so many looks: after a restart, clients and nodes are still on their way.
+/// The view must be unchanged for this many ticks, because clients and nodes are still reconnecting after a restart.
 const STABLE_TICKS: u32 = 3;
-/// A node moves one in so many of its clients from one look to the next.
+/// A node moves one in this many of its clients per step.
 const BATCH_DIVISOR: u64 = 10;
-/// The first time, it moves only one in so many, but at least `PROBE_MIN`, to see whether that has an effect.
+/// The first step is a probe for whether moving has an effect. It moves one in this many clients, but at least
+/// `PROBE_MIN`.
 const PROBE_DIVISOR: u64 = 50;
 const PROBE_MIN: u64 = 20;
-/// Moving has an effect if the surplus gets smaller by at least one client for so many moved. A balancer that
-/// knows nothing of the nodes' clients sends back up to half of them.
+/// Moving has an effect if the surplus shrinks by at least one for this many moved clients. A load balancer that
+/// ignores connection counts sends up to half of them back.
 const EFFECT_DIVISOR: i64 = 4;
-/// Looks without moving after it had no effect; twice as many after each further time.
+/// The backoff in ticks after a move without effect. It doubles with each further one.
 const BACKOFF_TICKS_MIN: u32 = 60;
 const BACKOFF_TICKS_MAX: u32 = 960;
 
-/// The clients of a cluster in which every node serves.
+/// The distribution of clients in a cluster in which every node serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Distribution {
     /// Hash of the view, on which all nodes agree.
     view: u64,
     nodes: u64,
     local: u64,
-    /// The clients of all nodes, this one included.
+    /// The number of clients on all nodes, including this one.
     total: u64,
-    /// Whether no node has more clients than this one. Only that node moves any: if several did, none could see
-    /// whether its own moves have an effect.
+    /// Whether no node has more clients than this one. Only the most loaded node moves clients: if several did, none
+    /// could measure the effect of its own moves.
     is_most_loaded: bool,
-    /// The clients that this node has moved since its start.
+    /// The number of clients that this node has moved since startup.
     moved: u64,
 }
 
-/// The work until the next look.
+/// What to do until the next tick.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RebalanceAction {
-    /// Move nobody.
+    /// Move no clients.
     Idle,
-    /// Move so many clients, because this node has `surplus` more than the average.
+    /// Move this many clients, because this node has `surplus` more than the average.
     Move { clients: u64, surplus: i64 },
-    /// Move nobody for `pause` looks: most of the clients that were moved came back.
+    /// Move no clients for `pause` ticks, because most of the moved clients came back.
     BackOff { moved: u64, backoff_ticks: u32 },
 }
 
-/// See the module.
+/// Decides at each tick how many clients this node moves.
 #[derive(Debug, Default)]
 pub(super) struct RebalancePolicy {
     view: u64,
-    /// Looks since the view changed or a node didn't serve.
+    /// Ticks since the view last changed or a node last didn't serve.
     stable_ticks: u32,
-    /// Looks for which to rest.
+    /// The remaining ticks to stay idle.
     idle_ticks: u32,
-    /// The surplus and the number of moved clients before the last move, whose effect isn't known yet.
+    /// The surplus and the number of moved clients before the last move, while its effect is unknown.
     last_move: Option<(i64, u64)>,
-    /// Whether clients that this node moves go to others.
+    /// Whether moved clients reconnect to other nodes.
     has_effect: bool,
-    /// The last pause; 0 if there was none.
+    /// The last backoff in ticks, or 0 if there was none.
     backoff: u32,
 }
 
 impl Distribution {
-    /// Reads the reports of all nodes, this one's first. `None` if there are no others, or if one of them joins,
-    /// leaves, doesn't serve or doesn't answer.
+    /// Builds the distribution from the reports of all nodes, with this node's first. Returns `None` if there are no
+    /// other nodes, or if one is joining, leaving, not serving or unresponsive.
     pub(super) fn from_reports(reports: &[NodeReport], moved: u64) -> Option<Self> {
         let (local, others) = reports.split_first()?;
         let serves = |report: &NodeReport| {
@@ -102,15 +103,15 @@ impl Distribution {
 }
 
 impl RebalancePolicy {
-    /// Decides what to do until the next look. `None`: not all nodes serve, or there is another reason to move
-    /// nobody.
+    /// Decides what to do until the next tick. Pass `None` if not all nodes serve, or if no clients should be moved for
+    /// another reason.
     pub(super) fn observe(&mut self, distribution: Option<Distribution>) -> RebalanceAction {
         let Some(distribution) = distribution else {
             (self.stable_ticks, self.last_move) = (0, None);
             return RebalanceAction::Idle;
         };
         if distribution.view != self.view {
-            // Earlier moves say nothing of these nodes.
+            // The results of earlier moves don't apply to the new view.
             *self = Self { view: distribution.view, ..Self::default() };
         }
         self.stable_ticks = self.stable_ticks.saturating_add(1);
@@ -124,7 +125,7 @@ impl RebalancePolicy {
         self.evaluate_last_move(distribution).unwrap_or_else(|| self.next_action(distribution))
     }
 
-    /// Gives up if the last move had no effect.
+    /// Backs off if the last move had no effect.
     fn evaluate_last_move(&mut self, distribution: Distribution) -> Option<RebalanceAction> {
         let (surplus, moved_before) = self.last_move.take()?;
         let moved = distribution.moved.saturating_sub(moved_before);
@@ -155,7 +156,7 @@ impl RebalancePolicy {
             true => (distribution.local / BATCH_DIVISOR).max(1).min(distribution.local - threshold),
             false => (distribution.local / PROBE_DIVISOR).max(PROBE_MIN),
         };
-        // One look for moving, and one for arriving.
+        // One tick to move the clients, and one for them to reconnect.
         self.idle_ticks = 1;
         self.last_move = Some((distribution.surplus(), distribution.moved));
         RebalanceAction::Move { clients, surplus: distribution.surplus() }

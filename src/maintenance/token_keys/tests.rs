@@ -1,4 +1,4 @@
-//! Keys from a server of the test, which answers each request with the next answer, and then with the last.
+//! Tests with a local JWKS server, which returns scripted responses in order and then repeats the last one.
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::mpsc::{Receiver, channel};
@@ -9,7 +9,7 @@ use super::*;
 use crate::config::token_key::Algorithm;
 use crate::gateway::token::SigningKey;
 
-/// The public halves of two keys that were made for tests.
+/// Two public keys that were generated for tests.
 const ED25519: &str =
     r#"{"kid":"a","kty":"OKP","crv":"Ed25519","x":"xke1egEjmWakDL_Aa_XBgDf86XqVuwYqlYPNb0qJxM4"}"#;
 const P256: &str = r#"{"kid":"b","kty":"EC","crv":"P-256","x":"r5z-ofB46yld8_xk1WwEt4GpZMv1DQMTHZLFurUtCl0","y":"p86axO9lxrG2KmddisB3huO0FbVmGTcVL_T526l_0pU"}"#;
@@ -23,7 +23,7 @@ fn jwks(keys: &[&str]) -> String {
     http_response("200 OK", &format!(r#"{{"keys":[{}]}}"#, keys.join(",")))
 }
 
-/// The address of the server, and its requests by their paths.
+/// Starts the server. Returns its URL, and a receiver for the paths of its requests.
 fn server(responses: Vec<String>) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -38,7 +38,7 @@ fn server(responses: Vec<String>) -> (String, Receiver<String>) {
             let path = String::from_utf8_lossy(&request).split(' ').nth(1).map(str::to_owned);
             let _closed = sender.send(path.unwrap_or_default());
             let response = responses.get(number).or(responses.last()).expect("an answer");
-            // The client may not want to read all of it.
+            // The client may close the connection before it has read everything.
             let _ = stream.write_all(response.as_bytes());
         }
     });
@@ -58,7 +58,7 @@ fn only_a_direct_200_response_is_accepted() {
         (redirect, "status 302"),
         (http_response("500 Oops", "{}"), "status 500"),
         (http_response("200 OK", &"x".repeat(600_000)), "at most 524288 bytes"),
-        ("nonsense".to_owned(), "doesn't answer"),
+        ("nonsense".to_owned(), "doesn't respond"),
     ] {
         let error = format!("{:#}", fetch(&server(vec![response]).0).expect_err(expected));
         assert!(error.contains(expected), "{error}");
@@ -85,7 +85,7 @@ async fn a_new_key_is_fetched_when_a_token_names_it_and_an_old_one_survives_fail
         }
         assert!(verifier.verify(&sign(Algorithm::EdDsa, first, "a"), 0).is_ok());
     }
-    let same = jwks_keys.prepare(&config).expect("an address");
+    let same = jwks_keys.prepare(&config).expect("a URL");
     assert!(
         Arc::ptr_eq(&same, &jwks_keys.current.load_full().expect("it was set")),
         "keys were lost"
@@ -102,7 +102,7 @@ async fn a_node_without_any_key_is_not_ready_for_a_while() {
     let reason = jwks_keys.not_ready_reason().expect("no client could connect");
     assert!(reason.contains(&failing_url), "{reason}");
     sleep(KEYLESS_TIMEOUT).await;
-    assert_eq!(jwks_keys.not_ready_reason(), None, "a cluster can begin without");
+    assert_eq!(jwks_keys.not_ready_reason(), None, "a cluster can start without keys");
     assert_eq!(jwks_keys.to_json().expect("JSON"), b"null");
 
     config.token.hmac_secret = Some(SecretString::new("0123456789abcdef0123456789abcdef"));

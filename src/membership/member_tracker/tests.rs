@@ -1,4 +1,4 @@
-//! Tests of the roster: which members it finds and loses, and which addresses it tries again.
+//! Tests of the member tracker: which members it discovers and loses, and which addresses it retries.
 use super::*;
 use crate::membership::ClusterStateBuilder;
 use crate::membership::rejoin_barrier::WAIT_ROUNDS_MAX;
@@ -8,7 +8,7 @@ use crate::ownership::serving::{DegradedPolicy, Serving, ServingGate};
 use crate::ownership::view::NameHash;
 use crate::protocol::reachability::PortStatus;
 
-/// A roster of node `a`, and what gossip and links tell it.
+/// The member tracker of node `a`, with its inputs from gossip and links.
 struct Fixture {
     member_tracker: MemberTracker,
     now: Millis,
@@ -59,7 +59,7 @@ impl Fixture {
         )
     }
 
-    /// Lets this much time pass, with all ticks in time.
+    /// Advances the time by `ms`, with no late ticks.
     fn run_for(&mut self, ms: u64) -> Snapshot {
         for _ in 0..ms / TICK_MS {
             self.observe_after(TICK_MS);
@@ -80,7 +80,10 @@ fn a_stalled_process_declares_no_node_dead_and_does_not_serve() {
     fixture.linked.clear();
     let resumed = fixture.observe_after(1_500);
     assert!(resumed.stalled);
-    assert_eq!(resumed.view, before.view, "it sees itself alone, and doubts itself");
+    assert_eq!(
+        resumed.view, before.view,
+        "a stalled node keeps its view, although it sees no peers"
+    );
     assert_eq!(builder.observe(&resumed, true, fixture.now).unwrap().serving, Serving::No);
     assert_eq!(fixture.run_for(300).view, before.view);
 
@@ -101,7 +104,7 @@ fn silent_nodes_are_declared_dead_after_the_grace_period() {
     assert_eq!(fixture.run_for(2 * TICK_MS).view.len(), 1);
 }
 
-/// The finding that nothing listens on the port of this member.
+/// A probe result for this member's port: connection refused.
 fn refused(observation: &MemberObservation) -> ProbeResult {
     ProbeResult {
         node: observation.member.id.clone(),
@@ -120,10 +123,10 @@ fn a_confirmed_dead_node_is_removed_immediately_and_gossip_does_not_restore_it()
     assert_eq!(snapshot.dead, [fixture.observations[1].member.id.clone()]);
     fixture.linked.pop();
     let later = fixture.run_for(3_000);
-    assert_eq!(later.view, snapshot.view, "gossip calls it live all the time");
+    assert_eq!(later.view, snapshot.view, "gossip keeps reporting it as live");
     let target =
         later.dial_targets.iter().find(|t| t.address == fixture.observations[1].member.address);
-    assert_eq!(target.map(|t| &t.id), Some(&None), "its address is tried again");
+    assert_eq!(target.map(|t| &t.id), Some(&None), "its address is retried");
 }
 
 #[test]
@@ -138,10 +141,10 @@ fn a_new_link_restores_a_node_that_was_declared_dead() {
     fixture.linked = linked;
     let snapshot = fixture.observe_after(TICK_MS);
     assert_eq!((snapshot.members.len(), snapshot.dead.len()), (3, 0));
-    assert_eq!(fixture.run_for(3_000).view.len(), 3, "as stable as anybody who was away");
+    assert_eq!(fixture.run_for(3_000).view.len(), 3, "it re-enters the view after the usual delay");
 }
 
-/// `a` has lost `b` and `c`, and gossip has found `b` again. Returns the sighting of `c` as well.
+/// `a` has lost `b` and `c`, and gossip has rediscovered `b`. Also returns the observation of `c`.
 fn fixture_after_partition() -> (Fixture, MemberObservation) {
     let mut fixture = fixture();
     fixture.run_for(1_000);
@@ -242,7 +245,7 @@ fn members_must_match_in_slot_count_but_not_in_replication_factor() {
         let metadata = &mut Arc::make_mut(&mut fixture.observations[0].member).metadata;
         (metadata.copies, metadata.slots) = (metadata.copies + copies, metadata.slots + slots);
         let members = fixture.observe_after(TICK_MS).members.len();
-        assert_eq!(members == 3, is_member, "{copies} more copies, {slots} more slots");
+        assert_eq!(members == 3, is_member, "{copies} more replicas, {slots} more slots");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A network in memory with nodes on it. Gossip and cuts decide which links the nodes have.
+//! An in-memory network of nodes. Gossip and injected link failures determine which links the nodes have.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) struct Node {
     probe_results: mpsc::Sender<ProbeResult>,
 }
 
-/// A cluster; the name of each node is one letter.
+/// A cluster whose node names are single letters.
 #[derive(Default)]
 pub(super) struct Mesh {
     network: watch::Sender<Network>,
@@ -99,7 +99,7 @@ impl Mesh {
         self.nodes.insert(name, Node { membership, address, probe_results });
     }
 
-    /// Kills a node, which tells nobody that it leaves.
+    /// Kills a node without announcing that it leaves.
     pub(super) fn kill(&mut self, name: char) {
         if let Some(node) = self.nodes.remove(&name) {
             self.network.send_modify(|network| {
@@ -108,14 +108,14 @@ impl Mesh {
         }
     }
 
-    /// Gives a node a message that seems to come from itself.
+    /// Delivers a gossip message to a node, with the node itself as the sender.
     pub(super) fn inject_gossip(&self, name: char, bytes: Bytes) {
         let address = self.node(name).address;
         let mailbox = self.network.borrow().nodes[&address].1.clone();
         mailbox.try_send((address, bytes)).unwrap();
     }
 
-    /// Tells a node what was found out about another one.
+    /// Delivers a probe result about another node to a node.
     pub(super) fn inject_probe_result(&self, name: char, result: ProbeResult) {
         self.node(name).probe_results.try_send(result).unwrap();
     }
@@ -181,8 +181,8 @@ async fn forward_gossip(
     }
 }
 
-/// Links a node with those that gossip names. The node turns `up` with its first link, as one that
-/// has nothing to learn.
+/// Links a node with the peers that gossip reports. The node turns `up` with its first link, like a node that has no
+/// data to catch up on.
 async fn maintain_links(
     me: SocketAddr,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,

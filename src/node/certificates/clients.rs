@@ -1,4 +1,4 @@
-//! Keeps the certificate fresh that clients see, and tells metrics when it ends.
+//! Reloads the TLS certificate of the client listener, and exports its expiry as a metric.
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::gateway::socket::tls::{Certificate, CertificateError, Pem};
 use crate::peers::identity::WarningThrottle;
 use crate::protocol::time::wall_time;
 
-/// Reads the certificate at the start. `None` if clients connect without TLS.
+/// Reads the certificate at startup. Returns `None` if the client listener doesn't use TLS.
 pub(in super::super) fn load_certificate(
     config: &Config,
 ) -> anyhow::Result<Option<Arc<Certificate>>> {
@@ -27,7 +27,7 @@ pub(in super::super) fn load_certificate(
     Ok(Some(Arc::new(certificate.map_err(|error| files.with_file_context(&error))?)))
 }
 
-/// Looks at the files again and again.
+/// Polls the certificate files.
 pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certificate>) {
     let (mut reminder, mut last_error) = (WarningThrottle::default(), None);
     loop {
@@ -43,14 +43,14 @@ pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certi
     }
 }
 
-/// Reads the files again now. After an error, clients go on to see the certificate that they saw before.
+/// Rereads the files. After an error, the listener keeps its current certificate.
 pub(in super::super) async fn reload(
     tls: &ClientTls,
     certificate: &Arc<Certificate>,
 ) -> anyhow::Result<()> {
     let Some(files) = CertificateFiles::from_config(tls) else { return Ok(()) };
     let certificate = certificate.clone();
-    // In a thread of its own, because a file may be on a disk that doesn't answer.
+    // Uses a blocking thread, because the file may be on an unresponsive disk.
     let renewed = spawn_blocking(move || {
         certificate
             .renew(files.read_pem(read_regular_file)?)
@@ -62,7 +62,7 @@ pub(in super::super) async fn reload(
     Ok(())
 }
 
-/// The paths of both files.
+/// The paths of the certificate file and the key file.
 struct CertificateFiles {
     cert: PathBuf,
     key: PathBuf,
@@ -83,7 +83,7 @@ impl CertificateFiles {
         })
     }
 
-    /// Says in which file an error is.
+    /// Adds the setting and the path of the affected file to an error.
     fn with_file_context(&self, error: &CertificateError) -> anyhow::Error {
         let (key, path) = match error {
             CertificateError::Key(_) => ("client.tls.key", &self.key),
@@ -95,13 +95,13 @@ impl CertificateFiles {
     }
 }
 
-/// Tells metrics how many seconds the certificates have left.
+/// Exports the seconds until each certificate expires.
 #[derive(Debug)]
 pub(in super::super) struct CertificateExpiryMetrics(pub(in super::super) Arc<Certificate>);
 
 impl Collector for CertificateExpiryMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Seconds until a certificate that clients see ends. Below some days: renew it";
+        let help = "Seconds until a certificate of the client listener expires. Less than a few days: renew it";
         let name = "orbweb_gateway_certificate_seconds_left";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (certificate, seconds_left) in self.0.seconds_left() {

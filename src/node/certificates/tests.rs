@@ -1,4 +1,4 @@
-//! Certificate files that change on disk under a running node.
+//! Tests of certificate files that change on disk while the node runs.
 use std::fs::{File, read_to_string};
 use std::net::UdpSocket;
 
@@ -18,7 +18,7 @@ use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// The files of a node, and its links.
+/// The certificate files and the links of a node.
 struct Fixture {
     tls: LinkTls,
     peers: Peers,
@@ -26,7 +26,7 @@ struct Fixture {
     _gossip: GossipQueues,
 }
 
-/// The files of a node whose certificate is its own authority and ends with this year.
+/// Generates a self-signed certificate that is its own CA and expires at the end of `year`.
 fn self_signed_pem(year: i32) -> OperatorPem {
     let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
     let names = vec!["n1.example.org".to_owned()];
@@ -41,14 +41,14 @@ fn pem(kind: &str, der: &[u8]) -> Vec<u8> {
     format!("-----BEGIN {kind}-----\n{body}\n-----END {kind}-----\n").into_bytes()
 }
 
-/// The configuration of a node with these files, and the folder in which they are.
+/// Writes the files to a temporary directory. Returns a configuration that uses them, and the directory.
 fn config_with_files(pem: &OperatorPem) -> (Config, TempDir) {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let path = |name| Some(dir.path().join(name));
     let tls = LinkTls { ca: path("ca"), cert: path("cert"), key: path("key") };
     write_files(&tls, pem);
     let config = Config {
-        name: "n1".parse().expect("a legal name"),
+        name: "n1".parse().expect("a valid name"),
         secret: Some(SecretString::new(SECRET)),
         tls,
         ..Config::default()
@@ -78,7 +78,7 @@ fn start() -> Fixture {
 
 fn write_files(tls: &LinkTls, pem: &OperatorPem) {
     for (path, bytes) in [(&tls.ca, &pem.ca), (&tls.cert, &pem.cert), (&tls.key, &pem.key)] {
-        std::fs::write(path.as_ref().expect("a path"), bytes).expect("a writable folder");
+        std::fs::write(path.as_ref().expect("a path"), bytes).expect("a writable directory");
     }
 }
 
@@ -92,23 +92,26 @@ async fn a_reload_reports_what_changed_or_why_it_failed() {
     assert_eq!(try_reload(&node.tls).await, "the certificate files are unchanged");
     let next = self_signed_pem(2100);
     let cert = node.tls.cert.as_ref().expect("a path");
-    std::fs::write(cert, &next.cert).expect("a writable folder");
+    std::fs::write(cert, &next.cert).expect("a writable directory");
     let text = try_reload(&node.tls).await;
     assert_eq!(text, "`tls.key`: this is not the key of the certificate in `tls.cert`");
     write_files(&node.tls, &next);
     let text = try_reload(&node.tls).await;
-    assert!(text.starts_with("new certificate and authorities; "), "{text}");
+    assert!(text.starts_with("new certificate and CAs; "), "{text}");
 
     let device = LinkTls { key: Some("/dev/null".into()), ..node.tls.clone() };
     let text = try_reload(&device).await;
-    assert!(text.starts_with("`tls.key`: cannot read /dev/null: it is no regular file"), "{text}");
+    assert!(
+        text.starts_with("`tls.key`: cannot read /dev/null: it is not a regular file"),
+        "{text}"
+    );
     let oversized = vec![b'-'; FILE_BYTES_MAX as usize + 1];
-    std::fs::write(cert, oversized).expect("a writable folder");
+    std::fs::write(cert, oversized).expect("a writable directory");
     let text = try_reload(&node.tls).await;
     assert!(text.ends_with("it is longer than 1048576 bytes"), "{text}");
 }
 
-/// The clock is paused: it jumps to the next timer when all tasks wait.
+/// The clock is paused, so it jumps to the next timer when all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn changed_files_are_detected_without_a_signal() {
     let node = start();
@@ -121,7 +124,7 @@ async fn changed_files_are_detected_without_a_signal() {
             sleep(POLL_INTERVAL / 10).await;
         }
     };
-    timeout(POLL_INTERVAL * 3, detected).await.expect("a look in time");
+    timeout(POLL_INTERVAL * 3, detected).await.expect("a reload in time");
     watcher.abort();
 }
 
@@ -130,7 +133,7 @@ async fn the_client_certificate_is_reloaded_without_a_signal() {
     let (mut config, _dir) = config_with_files(&self_signed_pem(2100));
     let LinkTls { cert, key, .. } = config.tls.clone();
     config.client.tls = ClientTls { cert, key };
-    let certificate = clients::load_certificate(&config).expect("sound files").expect("TLS");
+    let certificate = clients::load_certificate(&config).expect("valid files").expect("TLS");
     let watcher = tokio::spawn(clients::watch_files(config.client.tls, certificate.clone()));
     let seconds_left = || certificate.seconds_left()[0].1;
     let before = seconds_left();
@@ -140,7 +143,7 @@ async fn the_client_certificate_is_reloaded_without_a_signal() {
             sleep(POLL_INTERVAL / 10).await;
         }
     };
-    timeout(POLL_INTERVAL * 3, detected).await.expect("a look in time");
+    timeout(POLL_INTERVAL * 3, detected).await.expect("a reload in time");
     watcher.abort();
 }
 
@@ -154,10 +157,10 @@ async fn start_with_an_untrusted_ca() {
     let (mut config, dir) = config_with_files(&pem);
     config.listen = ([127, 0, 0, 1], 0).into();
     config.mesh_listen = Some(MeshListen(([127, 0, 0, 1], 0).into()));
-    // The node runs on this thread alone, whose log goes into a file.
+    // The node runs only on this thread, whose log is written to a file.
     config.client.shards = 1;
     let log = dir.path().join("log");
-    let writer = File::create(&log).expect("a writable folder");
+    let writer = File::create(&log).expect("a writable directory");
     let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
     let _guard = crate::log_capture::start(subscriber);
     let environment = Environment::bind(&config).expect("free ports");

@@ -1,5 +1,5 @@
-//! Chooses the address that peers are told. Peers elsewhere can't reach loopback, so they are never told an
-//! address of it, whatever this machine's own name stands for in `/etc/hosts`.
+//! Selects the address that is advertised to peers. Remote peers can't reach loopback, so they never get a loopback
+//! address, even if `/etc/hosts` maps this machine's name to one.
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
@@ -11,33 +11,33 @@ use crate::config::{Config, ConfigError, HostPort, Problem};
 
 mod networks;
 
-/// Addresses that no node has (RFC 5737 and RFC 3849). The way to them is the way to the network.
+/// Documentation addresses (RFC 5737 and RFC 3849), which no node has. The route to them is the default route.
 const DEFAULT_ROUTE_PROBES: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
 
-/// Why there is no address that peers can be told.
+/// The reason why no address can be advertised.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(super) enum AdvertiseError {
-    /// A node elsewhere would be told an address of loopback.
+    /// A loopback address would be advertised to a remote node.
     #[error(
-        "`mesh_advertise`: peers would be told {advertised}, which only this machine reaches, but {seed} in `join` is elsewhere: set `mesh_advertise` to this node's address in the network, and `mesh_listen` to that address or 0.0.0.0"
+        "`mesh_advertise`: the node would advertise {advertised}, which only this machine can reach, but {seed} in `join` is remote: set `mesh_advertise` to this node's network address, and `mesh_listen` to that address or 0.0.0.0"
     )]
     LoopbackOnly {
-        /// The address of loopback.
+        /// The loopback address.
         advertised: SocketAddr,
-        /// The node elsewhere.
+        /// The remote seed.
         seed: SocketAddr,
     },
-    /// The machine has no address for the way to other nodes.
+    /// The machine has no source address for a route to the other nodes.
     #[error(
-        "`mesh_advertise`: found no address of this machine on the way from `mesh_listen` ({0}) to the nodes in `join`: set `mesh_advertise` to the address at which they reach this node; for IPv6, set `mesh_listen` to [::]:7400"
+        "`mesh_advertise`: this machine has no route from `mesh_listen` ({0}) to the nodes in `join`: set `mesh_advertise` to the address at which they reach this node; for IPv6, set `mesh_listen` to [::]:7400"
     )]
     NoRoute(SocketAddr),
 }
 
-/// Which addresses the socket for peers can send to.
+/// The address families to which the mesh socket can send.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AddressFamilies {
     v4: bool,
@@ -45,7 +45,7 @@ pub(super) struct AddressFamilies {
 }
 
 impl AddressFamilies {
-    /// A socket on `[::]` takes IPv4, too, unless the system is told otherwise.
+    /// A socket bound to `[::]` also supports IPv4, unless the system is configured for IPv6 only.
     pub(super) fn of(socket: &UdpSocket) -> io::Result<Self> {
         let bound = socket.local_addr()?.ip();
         let v6 = bound.is_ipv6();
@@ -58,30 +58,30 @@ impl AddressFamilies {
     }
 }
 
-/// A seed, and the addresses that it has now.
+/// A seed with its currently resolved addresses.
 #[derive(Debug)]
 struct ResolvedSeed {
-    /// Whether it is written as an address of loopback: the operator means this machine.
+    /// Whether the seed is configured as a loopback address, so the operator means this machine.
     is_loopback: bool,
-    /// Empty if its name can't be looked up yet.
+    /// Empty if the host name doesn't resolve yet.
     addresses: Vec<SocketAddr>,
 }
 
-/// The facts that the choice depends on.
+/// Selects the advertised address from the bound address, the seeds and the routes.
 #[derive(Debug)]
 pub(super) struct AddressSelector<R = fn(SocketAddr) -> Option<IpAddr>> {
-    /// The address of the socket for peers.
+    /// The address of the mesh socket.
     bound: SocketAddr,
     families: AddressFamilies,
     seeds: Vec<ResolvedSeed>,
-    /// An address in each network that this machine is on.
+    /// One address in each directly attached network.
     local_networks: Vec<SocketAddr>,
-    /// This machine's address on its way to another one.
+    /// Returns this machine's source address for a destination.
     route: R,
 }
 
 impl AddressSelector {
-    /// Looks up the seeds, but only if the choice depends on them.
+    /// Resolves the seeds, but only if the selection depends on them.
     pub(super) fn new(bound: SocketAddr, families: AddressFamilies, join: &[HostPort]) -> Self {
         let needs_seeds = bound.ip().is_unspecified() || bound.ip().is_loopback();
         let seeds = join.iter().filter(|_| needs_seeds).map(ResolvedSeed::resolve).collect();
@@ -96,7 +96,7 @@ impl AddressSelector {
 }
 
 impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
-    /// The address to tell peers. `configured` is what the operator configured, with the addresses that it has.
+    /// Returns the address to advertise. `configured` is the value of `mesh_advertise` with its resolved addresses.
     pub(super) fn select(
         &self,
         configured: Option<(&HostPort, &[SocketAddr])>,
@@ -104,7 +104,7 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         self.try_select(configured).map_err(|error| {
             let mut seeds = self.seeds.iter().flat_map(|seed| &seed.addresses);
             match error {
-                // The network may come up later, and then another start helps.
+                // The network may come up later, so a restart can help.
                 AdvertiseError::NoRoute(_) if seeds.any(|seed| self.families.supports(*seed)) => {
                     error.into()
                 }
@@ -136,7 +136,7 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         Ok(advertised)
     }
 
-    /// This machine's own address, as peers see it.
+    /// Returns this machine's IP address as peers see it.
     fn own_ip(&self) -> Result<IpAddr, AdvertiseError> {
         if !self.bound.ip().is_unspecified() {
             return self.check_reachable(self.bound).map(|bound| bound.ip());
@@ -158,7 +158,7 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         if has_remote_seed || has_unresolved_seed {
             return Err(AdvertiseError::NoRoute(self.bound));
         }
-        // Nodes elsewhere may join this one, though it has no route to further networks.
+        // Remote nodes may join this one, even though it has no default route.
         let mut local_networks = self.local_networks.iter().copied().filter_map(source_for);
         Ok(match local_networks.find(|ip| !ip.is_loopback()) {
             Some(ip) => ip,
@@ -167,8 +167,8 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         })
     }
 
-    /// Whether this machine has no way to the network, and the way to the seeds may still tell its address:
-    /// none of them has one yet.
+    /// Whether this machine has no default route and no seed resolves yet. The route to a seed may still reveal its
+    /// address later.
     pub(super) fn needs_resolved_seed(&self) -> bool {
         let all_unresolved = self.seeds.iter().all(|seed| seed.addresses.is_empty());
         all_unresolved && matches!(self.own_ip(), Err(AdvertiseError::NoRoute(_)))
@@ -183,7 +183,8 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         }
     }
 
-    /// The first seed that isn't on this machine. The way to one of its own addresses begins there.
+    /// Returns the first seed that isn't on this machine. For a local address, the route's source equals its
+    /// destination.
     fn first_remote_seed(&self) -> Option<SocketAddr> {
         let is_local =
             |seed: &SocketAddr| seed.ip().is_loopback() || (self.route)(*seed) == Some(seed.ip());
@@ -193,8 +194,8 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
 }
 
 impl Environment {
-    /// Whether a node of this configuration would find an address that peers can be told. Asks nobody: what
-    /// follows from names is left out. The node may be running, and have its ports.
+    /// Checks that a node with this configuration would find an address to advertise. Makes no DNS queries, so it skips
+    /// everything that depends on host names. Works while a running node has bound the ports.
     pub fn check_advertised(config: &Config) -> anyhow::Result<()> {
         let Some(bound) = config.mesh_address() else { return Ok(()) };
         let configured = config.mesh_advertise.as_ref();
@@ -223,13 +224,13 @@ impl ResolvedSeed {
     }
 }
 
-/// The addresses that a name has now. Waits for the name server.
+/// Resolves a host name. Blocks until the DNS server responds.
 pub(super) fn resolve(host: &HostPort) -> Vec<SocketAddr> {
     let result = (host.host.as_str(), host.port).to_socket_addrs();
     result.map(Iterator::collect).unwrap_or_default()
 }
 
-/// This machine's address on its way to another one. Connecting a UDP socket sends nothing.
+/// Returns this machine's source address for a destination. Connecting a UDP socket sends no packet.
 fn source_ip(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match to {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -250,7 +251,7 @@ mod tests {
     const V4: AddressFamilies = AddressFamilies { v4: true, v6: false };
     const BOTH: AddressFamilies = AddressFamilies { v4: true, v6: true };
 
-    /// A machine with these addresses beside loopback.
+    /// Returns the route lookup of a machine that has these addresses in addition to loopback.
     fn fake_routes(own: &'static [&'static str]) -> impl Fn(SocketAddr) -> Option<IpAddr> {
         move |to| {
             if to.ip().is_loopback() {
@@ -261,7 +262,7 @@ mod tests {
         }
     }
 
-    /// The address that peers are told. Each seed is a host with the addresses that it has.
+    /// Returns the advertised address. Each seed is a host with its resolved addresses.
     fn advertised_address(
         (listen, families): (&str, AddressFamilies),
         own: &'static [&'static str],
@@ -424,7 +425,7 @@ mod tests {
             source_ip(socket.local_addr().expect("bound")),
             Some(Ipv4Addr::LOCALHOST.into())
         );
-        let families = AddressFamilies::of(&socket).expect("its families");
+        let families = AddressFamilies::of(&socket).expect("the address families");
         assert!(
             families.supports(DEFAULT_ROUTE_PROBES[0])
                 && !families.supports(DEFAULT_ROUTE_PROBES[1])

@@ -1,6 +1,5 @@
-//! Waits until the names have addresses from which the address follows that peers are told. Some orchestrators
-//! make a name known only once its process answers. So meanwhile the node says over HTTP that it lives, and
-//! that it isn't ready.
+//! Waits until the host names resolve on which the advertised address depends. Some orchestrators publish a DNS name
+//! only after its process responds. So the waiting node serves HTTP health checks: it is alive, but not ready.
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
@@ -25,16 +24,16 @@ use crate::gateway::socket::tls::{Certificate, TlsSocket};
 use crate::membership::seeds::{LOOKUP_TIMEOUT, Resolver, STARTUP_LOOKUP_INTERVAL};
 use crate::tasks;
 
-/// After how many lookups the log is told again that the node waits: about once a minute.
+/// The number of lookups between two warnings in the log: about one minute.
 const LOOKUPS_PER_WARNING: u64 = 60;
-/// Requests that are answered at the same time; others wait.
+/// The maximum number of concurrent requests. Further requests wait.
 const REQUESTS_MAX: usize = 64;
-/// How long a request and its answer may take.
+/// The timeout for a request and its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept.
+/// The delay after a failed accept.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Waits until a name has addresses that the socket for peers can use, and returns those.
+/// Waits until a host name resolves to addresses that the mesh socket can use, and returns them.
 pub(super) async fn wait_for_addresses(
     name: &HostPort,
     families: AddressFamilies,
@@ -52,7 +51,7 @@ pub(super) async fn wait_for_addresses(
                 format!("`mesh_listen` can't use its addresses {resolved:?}")
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no name server answers".to_owned(),
+            Err(_) => "the DNS lookup timed out".to_owned(),
         };
         if lookups.is_multiple_of(LOOKUPS_PER_WARNING) {
             tracing::warn!(%name, %problem, "mesh_advertise.unresolved");
@@ -62,7 +61,7 @@ pub(super) async fn wait_for_addresses(
     }
 }
 
-/// Waits until a node in `join` has an address, if this machine's own can't be known before.
+/// Waits until a seed resolves, if this machine's own address can't be determined without one.
 pub(super) async fn wait_for_route(
     bound: SocketAddr,
     families: AddressFamilies,
@@ -76,7 +75,7 @@ pub(super) async fn wait_for_route(
         }
         if lookups.is_multiple_of(LOOKUPS_PER_WARNING) {
             let problem =
-                "this machine has no route to the network, and no node in `join` has an address";
+                "this machine has no route to the network, and no name in `join` resolves";
             tracing::warn!(problem, "mesh_advertise.unresolved");
         }
         sleep(STARTUP_LOOKUP_INTERVAL).await;
@@ -84,7 +83,8 @@ pub(super) async fn wait_for_route(
     Ok(())
 }
 
-/// Answers requests on a listener, if there is one, until it is dropped. Answers that have begun are completed.
+/// Serves health checks on the listener, if there is one, until the future is dropped. Requests in flight are
+/// completed.
 pub(super) async fn serve_health_checks(
     listener: Option<&TcpListener>,
     certificate: Option<&Arc<Certificate>>,
@@ -93,12 +93,12 @@ pub(super) async fn serve_health_checks(
     let Some(listener) = listener else { return pending().await };
     let (routes, permits) = (routes(reason), Arc::new(Semaphore::new(REQUESTS_MAX)));
     loop {
-        let permit = permits.clone().acquire_owned().await.expect("nobody closes it");
+        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((io, _)) => {
                 let (routes, certificate) = (routes.clone(), certificate.cloned());
                 tasks::spawn_isolated(async move {
-                    // A client that is gone or too slow isn't told.
+                    // A client that has disconnected or is too slow gets no response.
                     let _result =
                         timeout(REQUEST_TIMEOUT, serve_connection(io, certificate, routes)).await;
                     drop(permit);
@@ -118,7 +118,7 @@ fn routes(reason: &str) -> Router {
     Router::new().route("/healthz", get("ok\n")).fallback(not_ready)
 }
 
-/// Answers one request. The next one may be for the node itself, so the connection isn't kept.
+/// Serves one request without keep-alive, because the next request may be meant for the started node.
 async fn serve_connection(
     io: TcpStream,
     certificate: Option<Arc<Certificate>>,
@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_name_is_resolved_until_it_has_a_usable_address() {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-        let families = AddressFamilies::of(&socket).expect("its families");
+        let families = AddressFamilies::of(&socket).expect("the address families");
         let lookups = AtomicU32::new(0);
         let [v4, v6]: [SocketAddr; 2] =
             ["10.0.0.1:7400", "[fd00::1]:7400"].map(|text| text.parse().expect("an address"));
@@ -182,7 +182,7 @@ mod tests {
             let request = format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n");
             io.write_all(request.as_bytes()).await.expect("a reader");
             let mut response = String::new();
-            io.read_to_string(&mut response).await.expect("an answer, and its end");
+            io.read_to_string(&mut response).await.expect("a response, then EOF");
             response
         };
         tokio::select! {

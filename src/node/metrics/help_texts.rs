@@ -1,9 +1,11 @@
-//! The help texts of a node's metrics: what a value means, and when to worry. Dashboards and Prometheus show them.
+//! The help texts of the metrics: what each value means, and when it indicates a problem. Prometheus and dashboards
+//! display them.
 use std::borrow::Cow;
 
 use crate::gateway::Refusals;
 
-/// The help text of a metric, by its name without `orbweb_` and `_total`. Empty if it has none, which a test forbids.
+/// Returns the help text for a metric name without `orbweb_` and `_total`. The text is empty if there is none, which a
+/// test forbids.
 pub(super) fn help(name: &str) -> Cow<'static, str> {
     match name.strip_prefix("gateway_").and_then(Refusals::help) {
         Some(refusal_help) => refusal_help.into(),
@@ -14,86 +16,86 @@ pub(super) fn help(name: &str) -> Cow<'static, str> {
     }
 }
 
-/// The texts, by those names.
+/// One `name: text` line per metric.
 const HELP_TEXTS: &str = "
-gateway_connections: Clients connected to this node now. A sudden fall on all nodes: the way to them is broken
-gateway_connections_opened: Connections opened. Many more than there are clients: they are cut off again and again
-gateway_handshakes_refused: Connections refused before they began. More than a few a minute: orbweb_gateway_refused_... say why
-gateway_commands: Commands read from clients: publications, subscriptions, requests. Twice the usual: an application repeats something
-gateway_deliveries: Messages handed to clients: most of this node's work. 0 while clients publish: look at orbweb_slot_claiming
-gateway_bytes_in: Bytes read from clients. Near what the network carries: add nodes
-gateway_bytes_out: Bytes written to clients. Near what the network carries: add nodes, or switch client.compression on
-gateway_closed_slow: Connections closed because the client read too slowly. Many: too much is sent to weak networks
-gateway_dropped_oldest: Publications that slow clients missed, as slow_reader of the channel allows. Many: publish less often
-gateway_dropped_replaced: Publications that slow clients missed because a later one replaced them, as slow_reader allows. No worry: they have the latest
-gateway_reads_delayed: Requests for history or presence that waited until the client had read earlier answers. Many: an application asks for too much at once
-gateway_held_back: Times that a client's commands waited, because it had to read its answers first or had sent very many at once. Many: an application repeats something without a pause, or asks faster than it reads
-gateway_closed_bad: Connections closed because the client broke a rule or a limit. Many: client.refused in the log names it
-gateway_closed_silent: Connections closed because the client didn't answer a ping. Normal for phones that lose their network; all at once: the network is broken
-gateway_overflows: Times that a client thread fell behind and closed its connections. Any: add nodes or cores
-gateway_moved: Clients moved to other nodes because this one had too many. Some after each start of a node; steady growth: a balancer prefers this node
-gateway_resubscribes: Subscriptions that clients had to renew after a change of owner. Steady growth: nodes come and go all the time
-hub_channels: Channels with subscribers on this node. Steady growth with as many clients: an application doesn't unsubscribe
-request_pending: Requests of this node's clients that wait for an owner. Above some thousand for long: owners are too slow
-request_parked: Requests that wait here until this node has claimed their slots. Above 0 for more than seconds: other nodes don't answer
-operation_repeated: Operations that came again and were applied once. Some after each death of a node; steady growth: links break
-serving_full: 1 while the node acknowledges with all copies. 0 for long: nodes are missing
-serving_standalone: 1 while the node serves alone, without copies. If it should have others: its death loses data
-serving_degraded: 1 while the node acknowledges with fewer copies than configured: start the missing nodes
-serving_copies: How many nodes hold what this node acknowledges, at least. Less than orbweb_serving_copies_set for long: nodes are missing
-serving_copies_set: copies in this node's configuration. Different between nodes for long: finish the change
-slot_owned: Slots that this node owns. All nodes together own all slots; else some channels have no owner
-slot_claiming: Slots that this node is taking over. Above 0 for more than seconds: other nodes don't answer
-slot_won: Slots won by a claim. Growth while no node comes or goes: nodes lose sight of each other
-slot_rejected: Slots lost to a later claim of another node. Steady growth: nodes disagree on who lives
-slot_incomplete: Slots won while a living node was silent. Any: it may have held something newer, so look why it was silent
-claim_begun: Claims begun, each of many slots. Steady growth: nodes come and go all the time
-slot_under_replicated: Owned slots with too few copies. Above 0 for minutes: a further death loses data
-slot_unrepaired: Slots whose missing copies are being made, because there are enough nodes. Above 0 for minutes: nodes are overloaded
-slot_astray: Slots of others whose latest data may be here alone. Above 0: don't stop this node
-slot_values_waiting: Owned slots whose values are refused because their replicas are missing. Above 0 for long: start the nodes that orbweb status names, or run orbweb give-up-values
-slot_values_abandoned: Slots that have gone on without their latest values. Above 0: start the nodes that orbweb status names, or run orbweb give-up-values
-copy_pulled: Whole copies of slots that this node has fetched. Growth while no node comes or goes: nodes lose sight of each other
-copy_spares: Times that another node stood in for a silent follower. Growing: a node is overloaded
-change_uncommitted: Changes that too few nodes hold yet. Growing: followers are slow or away
-change_committed: Changes held by enough nodes: publications to channels with history, and users' data. 0 while clients publish there: too few nodes
-change_fenced: Changes still open when their slot was lost; their senders tried again. Some after each death of a node; else nodes disagree on who lives
-stream_held: Channels whose history this node holds, as owner or copy. Steady growth: an application makes channels without end
-memory_max: Bytes that the node may use. Not what you expect: set memory_max
-memory_held: Bytes of histories, users' data and presence. Near orbweb_memory_max: publications will be refused
+gateway_connections: Clients currently connected to this node. A sudden drop on all nodes: clients can't reach the cluster
+gateway_connections_opened: Connections opened. Many more than there are clients: clients are disconnected repeatedly
+gateway_handshakes_refused: Connections refused during the handshake. More than a few per minute: see orbweb_gateway_refused_... for the cause
+gateway_commands: Commands received from clients: publications, subscriptions, requests. Twice the usual rate: an application is repeating commands
+gateway_deliveries: Messages delivered to clients, which is most of this node's work. 0 while clients publish: check orbweb_slot_claiming
+gateway_bytes_in: Bytes received from clients. Near the network bandwidth: add nodes
+gateway_bytes_out: Bytes sent to clients. Near the network bandwidth: add nodes, or enable client.compression
+gateway_closed_slow: Connections closed because the client read too slowly. Many: too much data is sent over slow networks
+gateway_dropped_oldest: Publications dropped for slow consumers, as the channel's slow_reader allows. Many: publish less often
+gateway_dropped_replaced: Publications dropped for slow consumers because a newer one replaced them, as slow_reader allows. Harmless: the clients get the latest one
+gateway_reads_delayed: History or presence requests delayed until the client had read earlier replies. Many: an application requests too much at once
+gateway_held_back: Times that a client's commands were delayed, because it had unread replies or had sent a large burst. Many: an application retries without backoff, or sends requests faster than it reads replies
+gateway_closed_bad: Connections closed because the client violated the protocol or a limit. Many: see client.refused in the log
+gateway_closed_silent: Connections closed because the client didn't answer a ping. Normal for phones that lose their network; all at once: a network outage
+gateway_overflows: Times that a client thread fell behind and closed its connections. Any: add nodes or CPU cores
+gateway_moved: Clients moved to other nodes because this node had too many. Some are normal after a node starts; steady growth: a load balancer prefers this node
+gateway_resubscribes: Subscriptions that clients had to renew after an owner change. Steady growth: nodes join and leave constantly
+hub_channels: Channels with subscribers on this node. Steady growth with a constant number of clients: an application doesn't unsubscribe
+request_pending: Requests of this node's clients that are waiting for an owner. Persistently above a few thousand: owners are too slow
+request_parked: Requests parked until this node has claimed their slots. Above 0 for more than a few seconds: other nodes don't respond
+operation_repeated: Duplicate operations that were applied only once. Some are normal after a node failure; steady growth: links are failing
+serving_full: 1 while the node acknowledges with the full replication factor. Persistently 0: nodes are missing
+serving_standalone: 1 while the node serves alone, without replication. If it should have peers: its failure loses data
+serving_degraded: 1 while the node acknowledges with fewer replicas than configured: start the missing nodes
+serving_copies: Minimum number of nodes that store what this node acknowledges. Persistently below orbweb_serving_copies_set: nodes are missing
+serving_copies_set: The replication factor (copies) in this node's configuration. Persistently different between nodes: finish the configuration change
+slot_owned: Slots that this node owns. The sum over all nodes must be the total number of slots; otherwise some channels have no owner
+slot_claiming: Slots that this node is claiming. Above 0 for more than a few seconds: other nodes don't respond
+slot_won: Slots won by a claim. Growth while no node joins or leaves: nodes lose contact with each other
+slot_rejected: Slots lost to a later claim of another node. Steady growth: nodes disagree on which nodes are alive
+slot_incomplete: Slots won while a live node didn't respond. Any: that node may have had newer data, so find out why it didn't respond
+claim_begun: Claims started, each for many slots. Steady growth: nodes join and leave constantly
+slot_under_replicated: Owned slots with too few replicas. Above 0 for minutes: another node failure loses data
+slot_unrepaired: Slots whose missing replicas are being created, because there are enough nodes. Above 0 for minutes: nodes are overloaded
+slot_astray: Slots of other owners whose latest data may exist only on this node. Above 0: don't stop this node
+slot_values_waiting: Owned slots whose values are unavailable because their replicas are missing. Persistently above 0: start the nodes that orbweb status lists, or run orbweb give-up-values
+slot_values_abandoned: Slots that resumed without their latest values. Above 0: start the nodes that orbweb status lists, or run orbweb give-up-values
+copy_pulled: Full slot snapshots that this node has pulled. Growth while no node joins or leaves: nodes lose contact with each other
+copy_spares: Times that a substitute replaced an unresponsive follower. Growing: a node is overloaded
+change_uncommitted: Changes that aren't yet replicated to enough nodes. Growing: followers are slow or down
+change_committed: Changes replicated to enough nodes: publications to channels with history, and user data. 0 while clients publish to such channels: too few nodes
+change_fenced: Changes still uncommitted when their slot was lost; their senders retried. Some are normal after a node failure; otherwise nodes disagree on which nodes are alive
+stream_held: Channels whose history this node stores, as owner or replica. Steady growth: an application creates channels without limit
+memory_max: Memory limit of the node in bytes. Not what you expect: set memory_max
+memory_held: Bytes of histories, user data and presence. Near orbweb_memory_max: publications will be refused
 memory_streams: Bytes of histories. Most of orbweb_memory_max: lower history_size or history_ttl
-memory_users: Bytes of users' attributes and subscriptions. Steady growth: an application never deletes them
-memory_values: Bytes of values and of jobs that wait. Steady growth: an application sets values without an end, or no worker takes its jobs
-memory_presence: Bytes of the clients that presence shows. Much: shorten what tokens say in info
-memory_waiting: Bytes of operations that wait for other nodes. Large for long: some node is slow
-memory_unsent: Bytes that clients haven't read yet. Large: slow clients, or more than the network carries
-memory_arriving: Bytes of messages and requests that clients haven't sent to the end. Large for long: clients that begin uploads and leave them
-memory_strangers: Bytes of unfinished messages of clients that haven't connected yet. Large for long: somebody begins messages and never ends them
-memory_messages: Bytes of unfinished messages and waiting commands of connected clients. Large for long: clients upload over weak networks
-memory_clients: Bytes of what clients have the node keep: subscriptions, filters, what their tokens say. Much: too many clients for this node
-memory_process: Bytes of the program and its connections, by estimate. Much: too many clients for this node
-memory_resident: Bytes of memory that the system counts for the process. Above orbweb_memory_max: lower memory_max
-memory_short: 1 while the node refuses what it would have to keep, with error 507: add memory or nodes
-memory_refused: Operations refused with error 507, because this node or a copy has no memory. Any: add memory or nodes
-member_missing: Nodes that are gone and haven't said that they leave. Any: start them again, under their names
-link_up: Links to other nodes: one less than there are nodes. Fewer: the network between some is broken
-link_refused: Connections that this node refused: another secret, cluster or setting. Any: link.refused in the log names it
-link_refused_by_peers: Connections that other nodes refused. Any: link.refused in the log says why
-link_turned_away: Connections of nodes turned away because too many were being made. Steady growth: something floods the mesh port
-link_retries: First packets answered by a demand to prove the address: one for each new link. Many more: something floods the mesh port
-link_dials: Connections begun to other nodes. Steady growth: some node can't be reached, see dial.failed in the log
-link_frames_dropped: Frames that found the queue of a link full; they are sent again. Growing: a slow node or network
-link_frames_unreachable: Frames for a node that couldn't be reached, directly or through another. Growth for more than seconds: run orbweb doctor
-link_gossip_dropped: Gossip that found a queue full. Growing: nodes may take each other for dead
-link_relay_dropped: Frames that this node couldn't pass on for others. Growing: it is overloaded, so repair the direct way between the others
-lifeline_up: TCP lifelines to other nodes, which tell at once that a process has died. Fewer than orbweb_link_up: TCP is blocked
-lifeline_cut: Lifelines that ended: a node stopped, died or lost its network. Steady growth: the network breaks again and again
-lifeline_refused: TCP connections to the mesh port that proved nothing. Any: foreign programs, or a wrong secret
-lifeline_turned_away: TCP connections to the mesh port turned away because there were too many. Any: something floods that port
-shortcut_up: TCP connections that carry messages of GatewayWorker to other nodes with the same workers_advertise. Fewer than such nodes: TCP is blocked, and messages take more CPU
-log_lines_lost: Lines that couldn't be written to the log. Any: its disk is full, or the program that reads it is gone or too slow
-task_panics: Tasks that ended by a fault in Orbweb. Any: report thread.panicked in the log
-traces_lost: Spans that the collector at traces.url didn't take. Growing: traces.not_sent in the log says why
-files_open: Open files of the process: each client takes one. Near orbweb_files_max: raise the limit, or add nodes
-files_max: Open files that the system allows the process. Less than clients you expect: raise the limit
+memory_users: Bytes of user attributes and subscriptions. Steady growth: an application never deletes them
+memory_values: Bytes of values and queued jobs. Steady growth: an application sets values without a TTL, or no worker consumes its jobs
+memory_presence: Bytes of presence entries. Large: shorten the info claim in tokens
+memory_waiting: Bytes of operations that are waiting for other nodes. Persistently large: a node is slow
+memory_unsent: Bytes that clients haven't read yet. Large: slow consumers, or more traffic than the network can carry
+memory_arriving: Bytes of partially received messages and requests. Persistently large: clients start uploads and abandon them
+memory_strangers: Bytes of partially received messages on unauthenticated connections. Persistently large: somebody starts messages and never finishes them
+memory_messages: Bytes of partially received messages and queued commands of connected clients. Persistently large: clients upload over slow networks
+memory_clients: Bytes of per-client state: subscriptions, filters, token claims. Large: too many clients for this node
+memory_process: Estimated bytes of the program and its connections. Large: too many clients for this node
+memory_resident: Resident memory of the process in bytes. Above orbweb_memory_max: lower memory_max
+memory_short: 1 while the node is low on memory and refuses new data with error 507: add memory or nodes
+memory_refused: Operations refused with error 507, because this node or a replica is out of memory. Any: add memory or nodes
+member_missing: Nodes that disappeared without leaving gracefully. Any: restart them under the same names
+link_up: Links to other nodes, normally the number of nodes minus one. Fewer: some nodes can't reach each other
+link_refused: Peer connections that this node refused because of a different secret, cluster or setting. Any: see link.refused in the log
+link_refused_by_peers: Connections that other nodes refused. Any: see link.refused in the log
+link_turned_away: Peer connections rejected because too many handshakes were in progress. Steady growth: something floods the mesh port
+link_retries: Initial packets answered with a QUIC Retry for address validation: one per new link. Many more: something floods the mesh port
+link_dials: Connection attempts to other nodes. Steady growth: a node is unreachable, see dial.failed in the log
+link_frames_dropped: Frames dropped because a link's queue was full; they are retransmitted. Growing: a slow node or network
+link_frames_unreachable: Frames for a node that was unreachable, both directly and by relay. Growth for more than a few seconds: run orbweb doctor
+link_gossip_dropped: Gossip messages dropped because a queue was full. Growing: nodes may consider each other dead
+link_relay_dropped: Frames that this node couldn't relay for other nodes. Growing: it is overloaded, so repair the direct route between those nodes
+lifeline_up: TCP liveness connections to other nodes, which detect a dead process immediately. Fewer than orbweb_link_up: TCP is blocked
+lifeline_cut: Liveness connections that closed: a node stopped, crashed or lost its network. Steady growth: the network fails repeatedly
+lifeline_refused: TCP connections to the mesh port that failed to authenticate. Any: unrelated programs, or a wrong secret
+lifeline_turned_away: TCP connections to the mesh port rejected because there were too many. Any: something floods that port
+shortcut_up: Direct TCP links that carry GatewayWorker messages to other nodes with the same workers_advertise. Fewer than such nodes: TCP is blocked, and messages use more CPU
+log_lines_lost: Log lines that couldn't be written. Any: the log's disk is full, or the program that reads the log has exited or is too slow
+task_panics: Tasks that panicked because of a bug in Orbweb. Any: report the thread.panicked event from the log
+traces_lost: Spans that the collector at traces.url didn't accept. Growing: see traces.not_sent in the log
+files_open: Open files of the process; each client uses one. Near orbweb_files_max: raise the limit, or add nodes
+files_max: Open file limit of the process. Below the expected number of clients: raise the limit
 ";

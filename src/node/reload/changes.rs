@@ -5,7 +5,7 @@ use crate::config::secret::masked;
 use crate::config::settings::{CHANNEL_SETTINGS, settings};
 use crate::config::{Config, Namespace};
 
-/// The keys whose values differ, with the new values as `config show` writes them.
+/// Returns the keys whose values differ, with the new values formatted as in `config show`.
 pub(in crate::node) fn changes(old: &Config, new: &Config) -> Vec<(String, String)> {
     let differing = settings().filter(|setting| setting.differs(old, new));
     let mut changed: Vec<_> = differing
@@ -28,7 +28,7 @@ pub(in crate::node) fn changes(old: &Config, new: &Config) -> Vec<(String, Strin
     changed
 }
 
-/// Compares the options of a group of channels; `None` if there is no such group.
+/// Compares the options of a channel group. `None` means that the group doesn't exist.
 pub(in crate::node) fn compare_namespace(
     table: &str,
     old: Option<&Namespace>,
@@ -37,7 +37,7 @@ pub(in crate::node) fn compare_namespace(
 ) {
     let (Some(old), Some(new)) = (old, new) else {
         if old.is_some() != new.is_some() {
-            let change = if new.is_some() { "new" } else { "gone" };
+            let change = if new.is_some() { "new" } else { "removed" };
             changed.push((table.to_owned(), change.to_owned()));
         }
         return;

@@ -1,4 +1,4 @@
-//! Reloads, and what they tell and apply, on a node started as `orbweb serve` starts it.
+//! Tests of what a reload logs and applies, on a node that is started as in `orbweb serve`.
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
@@ -26,13 +26,13 @@ fn logged_changes(initial: &Config, applied: &Config, next: &Config) -> (String,
     (changed, needs_restart)
 }
 
-/// The HTTP status of a call with [`KEY`].
+/// Returns the HTTP status of an API call with [`KEY`].
 async fn status_of_call(node: SocketAddr) -> u16 {
     let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
     let agent: ureq::Agent = config.build().into();
     let call = agent.get(format!("http://{node}/api/status")).header("x-api-key", KEY);
     let response = tokio::task::spawn_blocking(move || call.call()).await.expect("no panic");
-    response.expect("an answer").status().as_u16()
+    response.expect("a response").status().as_u16()
 }
 
 #[test]
@@ -50,14 +50,14 @@ fn each_changed_key_is_logged_and_secrets_are_masked() {
     assert_eq!(logged_changes(&old, &old, &new), (changed.to_owned(), "copies = 3".to_owned()));
     let again = logged_changes(&old, &new, &new);
     assert_eq!(again, (String::new(), "copies = 3".to_owned()), "it still needs a restart");
-    assert_eq!(logged_changes(&old, &new, &old).0.matches("namespaces.chat = gone").count(), 1);
+    assert_eq!(logged_changes(&old, &new, &old).0.matches("namespaces.chat = removed").count(), 1);
 }
 
 #[test]
 fn the_manual_lists_each_reloadable_setting() {
     let manual = include_str!("../../../docs/run.md");
     let (_, rest) = manual.split_once("| applies at once |").expect("the table");
-    let (table, _) = rest.split_once("\n\n").expect("its end");
+    let (table, _) = rest.split_once("\n\n").expect("the end of the table");
     for entry in RELOADABLE {
         let is_table = entry.ends_with('.') || !entry.contains('.') && *entry != "message_max";
         let name = if is_table {

@@ -1,4 +1,4 @@
-//! The service manager is a socket of the test.
+//! Tests of the systemd notifications. A socket of the test stands in for the service manager.
 use async_trait::async_trait;
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -38,7 +38,7 @@ impl NodeContext for JoiningNode {
     }
 }
 
-/// A service manager at this address, and the service that a node finds by it.
+/// Binds a fake service manager at this address. Returns it, and a notifier that is connected to it.
 fn fixture(
     name: &OsStr,
     address: &SocketAddr,
@@ -54,9 +54,9 @@ fn fixture(
 }
 
 fn fixture_at_path(extra_env: &[(&str, &str)]) -> (UnixDatagram, SystemdNotifier) {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("notify");
-    // The socket stays when its name is gone.
+    // The connected socket keeps working after its path is removed.
     fixture(path.as_os_str(), &SocketAddr::from_pathname(&path).expect("a short path"), extra_env)
 }
 
@@ -108,7 +108,7 @@ async fn startup_does_not_wait_for_nodes_that_are_started_later() {
         assert_eq!(recv_message(&manager).await, format!("READY=1\n{status}"));
     };
     tokio::select! {
-        () = notifier.report_status(&node) => unreachable!("it never ends"),
+        () = notifier.report_status(&node) => unreachable!("it never returns"),
         () = messages => {}
     }
     assert_eq!(started_at.elapsed().as_secs(), 10);
@@ -128,7 +128,7 @@ async fn watchdog_pings_stop_when_the_engine_stalls() {
             }
         };
         tokio::select! {
-            () = notifier.ping_watchdog(&engine) => unreachable!("it never ends"),
+            () = notifier.ping_watchdog(&engine) => unreachable!("it never returns"),
             () = steps => {}
         }
         std::iter::from_fn(|| manager.try_recv(&mut [0; 64]).ok()).count()

@@ -1,11 +1,11 @@
-//! What becomes of spans that a collector doesn't take at once.
+//! Tests of spans that a collector rejects or defers.
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;
 
 use super::*;
 
-/// A collector that gives these answers, one for each request. Returns its address.
+/// Starts a collector that sends these responses, one per request. Returns its URL.
 fn fake_collector<const N: usize>(responses: [(&'static str, &'static str); N]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/v1/traces", listener.local_addr().expect("bound"));
@@ -32,7 +32,7 @@ fn fake_collector<const N: usize>(responses: [(&'static str, &'static str); N]) 
     url
 }
 
-/// Sends spans to such a collector. Returns how many it refuses, and the error.
+/// Exports spans to such a collector. Returns the number of rejected spans, and the error.
 async fn export_failure<const N: usize>(
     responses: [(&'static str, &'static str); N],
 ) -> Option<(Option<u64>, String)> {
@@ -49,7 +49,7 @@ async fn rejected_spans_are_reported() {
         r#"{"partialSuccess": {"rejectedSpans": 3, "errorMessage": "over quota"}}"#;
     for rejected in [TEXT, NUMBER] {
         let failure = export_failure([("200 OK", rejected)]).await.expect("some are rejected");
-        assert_eq!(failure, (Some(3), "it rejects spans: over quota".to_owned()));
+        assert_eq!(failure, (Some(3), "it rejected spans: over quota".to_owned()));
     }
     for accepted in ["", "{}", r#"{"partialSuccess": {"errorMessage": "only a hint"}}"#] {
         assert_eq!(export_failure([("200 OK", accepted)]).await, None, "{accepted}");
@@ -61,5 +61,5 @@ async fn a_busy_collector_gets_the_same_spans_again() {
     const BUSY: (&str, &str) = ("503 Service Unavailable\r\nretry-after: 0", "");
     assert_eq!(export_failure([BUSY, ("200 OK", "{}")]).await, None);
     let (spans, error) = export_failure([BUSY; 3]).await.expect("it is busy for too long");
-    assert_eq!((spans, &*error), (None, "it has been busy 3 times"));
+    assert_eq!((spans, &*error), (None, "it was busy 3 times"));
 }

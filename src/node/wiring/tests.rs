@@ -1,4 +1,4 @@
-//! Which listener of a node answers what.
+//! Tests of which listener serves which routes.
 use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
@@ -8,13 +8,13 @@ use super::*;
 use crate::gateway;
 use crate::node::STOP_TIMEOUT_MIN;
 
-/// The HTTP statuses that an address answers to `GET` of these paths.
+/// Returns the HTTP status of a `GET` request for each path.
 async fn statuses<const N: usize>(address: SocketAddr, paths: [&'static str; N]) -> [u16; N] {
     let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
     let agent: ureq::Agent = config.build().into();
     let status = move |path| {
         let response = agent.get(format!("http://{address}{path}")).call();
-        response.expect("an answer").status().as_u16()
+        response.expect("a response").status().as_u16()
     };
     spawn_blocking(move || paths.map(status)).await.expect("no panic")
 }
@@ -62,7 +62,7 @@ async fn behind_a_proxy_wrong_keys_lock_out_only_the_client_that_sends_them() {
             let statuses_seen = spawn_blocking(move || {
                 let wrong_key = |client_ip: &str| {
                     let request = agent.post(&login).header("x-forwarded-for", client_ip);
-                    request.send("key=wrong").expect("an answer").status().as_u16()
+                    request.send("key=wrong").expect("a response").status().as_u16()
                 };
                 let attempts_allowed = (0..20).take_while(|_| wrong_key("1.1.1.1") == 401).count();
                 (attempts_allowed, wrong_key("1.1.1.1"), wrong_key("2.2.2.2"))

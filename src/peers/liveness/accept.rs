@@ -1,5 +1,5 @@
-//! The listener for lifelines. A caller must prove itself in time, and within the limits for its source, or
-//! its connection is closed. Holds only lifelines of linked nodes, one each.
+//! The listener for liveness connections. A dialler must authenticate in time and stay within the per-source limits, or
+//! its connection is closed. Only connections from linked nodes are kept open, one for each node.
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::identity::Role;
 use crate::limiter::Permit;
 use crate::protocol::ids::Incarnation;
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lifeline::accept";
-/// Pause after a failed accept, for example for want of file descriptors.
+/// Backoff after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Accepts until it is cancelled.
+/// Accepts connections until it is cancelled.
 pub(super) async fn accept(liveness: Arc<Liveness>, listener: TcpListener) {
     loop {
         match listener.accept().await {
@@ -76,7 +76,7 @@ async fn handle_incoming(
 }
 
 impl Liveness {
-    /// A lifeline is held only with a linked node that dialled this very process.
+    /// Decides the purpose of a connection. It is kept open only if a linked node dialled this very incarnation.
     fn purpose_for(&self, dialler: &AuthenticatedDialler) -> Purpose {
         let known =
             self.address(&dialler.node).is_some() && dialler.expected == self.mesh.config.node;

@@ -1,6 +1,7 @@
-//! Everything that is sent on a lifeline: a nonce, then each end's name with a proof that it knows the
-//! cluster's secret. A proof covers both nonces, both nodes, the end that makes it, and the purpose. So it
-//! can't be used twice, elsewhere, or by the other end. A stranger learns nothing of this node.
+//! Mutual challenge-response authentication, which is all that a liveness connection carries: a nonce, then each node's
+//! id with an HMAC proof that it knows the cluster secret. A proof covers both nonces, both nodes, the sender's role,
+//! and the purpose. So it can't be replayed, used elsewhere, or reflected. An unauthenticated client learns nothing
+//! about this node.
 //!
 //! ```text
 //! acceptor → dialler   magic, nonce
@@ -17,7 +18,7 @@ use crate::identity::{ProofKeys, Role};
 use crate::protocol::ids::{Incarnation, NODE_NAME_BYTES_MAX, NodeId};
 use crate::protocol::link::PROOFS_MAX;
 
-/// The first bytes that a node sends, so that other programs are recognised. The last byte is the version.
+/// The first bytes that a node sends, to distinguish it from other programs. The last byte is the version.
 const MAGIC: [u8; 8] = *b"lifelin\x01";
 const NONCE_BYTES: usize = 32;
 /// HMAC-SHA256.
@@ -28,48 +29,48 @@ type Nonce = [u8; NONCE_BYTES];
 /// The purpose of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// To be held: its end is a hint.
+    /// A liveness connection that stays open: its close is a hint that the peer has died.
     Liveness,
-    /// To see who is there: its end says nothing.
+    /// A probe of which node listens on the port: its close means nothing.
     Probe,
-    /// To become a [`DirectLink`](crate::DirectLink).
+    /// A connection that becomes a [`DirectLink`](crate::DirectLink).
     DirectLink,
 }
 
-/// Why a connection proved nothing.
+/// Why authentication failed.
 #[derive(Debug, Error)]
 pub enum AuthError {
-    /// The connection ended before a proof.
-    #[error("it ended before a proof: {0}")]
+    /// The connection closed during authentication.
+    #[error("the connection closed during authentication: {0}")]
     Io(#[from] io::Error),
-    /// The other end sent something that no node sends.
-    #[error("it isn't an Orbweb node, or one of an incompatible version")]
+    /// The peer violated the protocol.
+    #[error("not an Orbweb node, or one of an incompatible version")]
     Malformed,
-    /// Its proofs weren't made with a secret that this node accepts.
-    #[error("its proof is wrong")]
+    /// The peer's proofs weren't made with a secret that this node accepts.
+    #[error("the peer's proof of the cluster secret is invalid")]
     InvalidProof,
 }
 
-/// A node that proved itself to an acceptor.
+/// A dialler that has authenticated to an acceptor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuthenticatedDialler {
     /// The node that dials.
     pub node: NodeId,
     /// The node that it expects to reach.
     pub expected: NodeId,
-    /// The purpose of the call.
+    /// The purpose that it requests.
     pub purpose: Purpose,
 }
 
-/// The nonces of a connection. Both ends know them, and neither can make them repeat.
+/// The nonces of a connection. Both nodes know them, and neither can make the pair repeat.
 struct AuthSession {
     challenge: Nonce,
     nonce: Nonce,
 }
 
 impl AuthSession {
-    /// The bytes that one end's proof covers, in addition to that end's own name. Every part has a fixed or
-    /// stated length.
+    /// Returns the bytes that a node's proof covers, in addition to its own id. Every part has a fixed or prefixed
+    /// length.
     fn transcript(&self, role: Role, purpose: Purpose, other: &NodeId) -> Vec<u8> {
         let label = role.label();
         let mut transcript = vec![label.len() as u8];
@@ -82,8 +83,8 @@ impl AuthSession {
     }
 }
 
-/// The dialler's part: proves `local_node` to the other end. Returns which node that is, and for which purpose it
-/// takes the connection.
+/// The dialler's half of the exchange: authenticates as `local_node`. Returns the acceptor's id and the purpose that it
+/// accepted.
 pub async fn authenticate_as_dialler<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     keys: &ProofKeys,
@@ -119,8 +120,8 @@ pub async fn authenticate_as_dialler<S: AsyncRead + AsyncWrite + Unpin>(
     Ok((node, purpose))
 }
 
-/// The acceptor's part: lets the caller prove itself, asks `decide` for the purpose of the connection, and
-/// proves `local_node` in turn.
+/// The acceptor's half of the exchange: authenticates the dialler, calls `decide` for the purpose of the connection,
+/// and then authenticates as `local_node`.
 pub async fn authenticate_as_acceptor<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     keys: &ProofKeys,
@@ -187,7 +188,7 @@ async fn read_node(stream: &mut (impl AsyncRead + Unpin)) -> Result<NodeId, Auth
 }
 
 fn put_proofs(bytes: &mut Vec<u8>, proofs: Vec<Bytes>) {
-    bytes.push(proofs.len() as u8); // one a secret
+    bytes.push(proofs.len() as u8); // one for each secret
     proofs.iter().for_each(|proof| bytes.extend_from_slice(proof));
 }
 
@@ -216,7 +217,7 @@ mod tests {
         ProofKeys::new(&NodeCredentials::new(secret.clone()), "lifeline proof", "test")
     }
 
-    /// Lets `a` and `b` prove themselves to each other, each with its own keys.
+    /// Runs the exchange between `a` and `b`, each with its own keys.
     async fn authenticate(
         a: &ProofKeys,
         b: &ProofKeys,
@@ -247,7 +248,7 @@ mod tests {
     async fn a_different_secret_fails_authentication() {
         let (a, b) = (keys(&Secret::generate()), keys(&Secret::generate()));
         let (result, dialler) = authenticate(&a, &b).await;
-        assert!(matches!(result, Err(AuthError::Io(_))), "the acceptor said nothing");
+        assert!(matches!(result, Err(AuthError::Io(_))), "the acceptor sent no proof");
         assert!(matches!(dialler, Err(AuthError::InvalidProof)));
     }
 
@@ -288,7 +289,7 @@ mod tests {
         }
     }
 
-    /// Nodes of released versions derive the same keys and prove the same bytes.
+    /// Released versions derive the same keys and sign the same bytes.
     #[test]
     fn proofs_are_compatible_with_released_versions() {
         let secret = Secret::parse("AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=").unwrap();

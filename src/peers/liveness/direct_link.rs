@@ -1,9 +1,9 @@
-//! Shortcuts: connections between two nodes beside their link, TLS over TCP. A thread that exchanges many small letters
-//! with the same thread of another node holds its end itself. Such a letter wakes nobody else, and no datagram confirms
-//! it. On a link, both cost more than the letter does.
+//! Direct links: TLS-over-TCP connections between two nodes, in addition to their QUIC link. A thread that exchanges
+//! many small packets with its counterpart on another node owns the socket itself. Such a packet wakes no other thread,
+//! and needs no acknowledgement datagram. On a QUIC link, both cost more than the packet does.
 //!
-//! The node that dials a lifeline makes the shortcut, too, at the same port. Links don't depend on it: where TCP doesn't
-//! get through, there is none, and the link carries everything.
+//! The node that dials the liveness connection also dials the direct link, at the same port. Links don't depend on it:
+//! where TCP is blocked, there is no direct link, and the QUIC link carries everything.
 mod codec;
 
 use std::collections::BTreeSet;
@@ -37,37 +37,37 @@ use crate::protocol::link::PROOFS_MAX;
 use crate::tls::{CertIdentity, TlsError};
 pub use codec::DirectLinkCodec;
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lifeline::shortcut";
-/// Exported from the TLS session for the proofs (RFC 8446, section 7.5).
+/// The TLS exporter label for the keying material that the proofs cover (RFC 8446, section 7.5).
 const EXPORT_LABEL: &[u8] = b"EXPORTER-orbweb-shortcut";
-/// After so long without a confirmation from the other node's kernel, the connection ends.
+/// The connection is closed if sent data stays unacknowledged for this long.
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes that are read at once until the other node has proved itself.
+/// The size of the read buffer until the peer has authenticated.
 const READ_BYTES: usize = 4096;
 
-/// A new shortcut. It takes the place of an earlier one with the same node.
+/// A newly established direct link. It replaces an earlier one to the same node.
 #[derive(Debug)]
 pub struct DirectLink {
-    /// The node at the other end.
+    /// The peer.
     pub node: Incarnation,
-    /// The connection. It doesn't block.
+    /// The non-blocking socket.
     pub socket: std::net::TcpStream,
-    /// Encrypts and decrypts the letters on it. When this is dropped, a new shortcut is made.
+    /// Encrypts and decrypts the packets. When it is dropped, a new direct link is established.
     pub codec: DirectLinkCodec,
 }
 
-/// The shortcuts that a node wants.
+/// Which direct links a node wants, and where they are delivered.
 #[derive(Debug)]
 pub struct DirectLinkConfig {
-    /// The nodes with which it wants them. The others must want them, too.
+    /// The peers to connect to. A peer must want the direct link, too.
     pub peers: watch::Receiver<BTreeSet<Incarnation>>,
-    /// Where new ones are brought.
+    /// Receives each newly established direct link.
     pub established: mpsc::Sender<DirectLink>,
 }
 
-/// Makes shortcuts.
+/// Establishes direct links.
 pub(super) struct DirectLinkFactory {
     config: DirectLinkConfig,
     keys: ProofKeys,
@@ -76,26 +76,26 @@ pub(super) struct DirectLinkFactory {
     server_name: ServerName<'static>,
 }
 
-/// Why there is no shortcut.
+/// Why a direct link could not be established.
 #[derive(Debug, Error)]
 pub(super) enum DirectLinkError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the other node doesn't want it now")]
+    #[error("the peer declined the direct link")]
     Declined,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("no keys can be exported from the session: {0}")]
+    #[error("can't export TLS keying material: {0}")]
     Tls(#[from] rustls::Error),
     #[error(transparent)]
     Certificate(#[from] TlsError),
-    #[error("the certificate or the proof of the other node is wrong")]
+    #[error("the peer's certificate or proof is invalid")]
     Unauthenticated,
-    #[error("no proof in time")]
+    #[error("authentication timed out")]
     TimedOut,
 }
 
-/// Resolves when the shortcut has ended.
+/// Resolves when the direct link is closed.
 type CloseSignal = oneshot::Receiver<Infallible>;
 
 impl DirectLinkFactory {
@@ -117,7 +117,7 @@ impl DirectLinkFactory {
         self.config.peers.borrow().contains(&node)
     }
 
-    /// Makes a shortcut of a connection whose ends have met for it.
+    /// Upgrades a connection that was authenticated for this purpose to a direct link.
     pub(super) async fn establish(
         &self,
         mesh: &Mesh,
@@ -137,7 +137,7 @@ impl DirectLinkFactory {
             )?;
             let [local_material, peer_material] = keying_material;
             let mut codec = DirectLinkCodec::new(session, PROOFS_MAX * PROOF_BYTES, guards);
-            // For this very session: so nobody sits between the two nodes.
+            // The proofs are bound to this TLS session, which rules out a man in the middle.
             let proofs = self.keys.prove(&local_material?, &mesh.config.node).concat();
             stream.write_all(&codec.encrypt(&proofs)?).await?;
             let proofs = read_first_packet(&mut stream, &mut codec).await?;
@@ -157,7 +157,7 @@ impl DirectLinkFactory {
         let (socket, codec) =
             timeout(AUTH_TIMEOUT, handshake).await.unwrap_or(Err(DirectLinkError::TimedOut))?;
         tracing::debug!(target: LOG, %peer, "shortcut.up");
-        // If nobody takes it, it ends here.
+        // If the receiver is full or gone, the direct link is closed here.
         let _dropped =
             self.config.established.try_send(DirectLink { node: peer.incarnation, socket, codec });
         Ok(closed)
@@ -170,7 +170,7 @@ impl DirectLinkFactory {
     ) -> io::Result<(TcpStream, Connection)> {
         stream.set_nodelay(true)?;
         enable_keepalive(&stream)?;
-        // Otherwise the kernel would try for a quarter of an hour to bring what it was given.
+        // Otherwise the kernel would retransmit for a quarter of an hour.
         #[cfg(target_os = "linux")]
         SockRef::from(&stream).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
         Ok(match role {
@@ -205,7 +205,7 @@ async fn read_first_packet(
     }
 }
 
-/// Keeps a shortcut with a node that this one dials, for as long as both want it. Never returns.
+/// Maintains a direct link to a node that this one dials, for as long as both want it. Never returns.
 pub(super) async fn maintain(liveness: &Liveness, peer: &NodeId, address: SocketAddr) {
     let Some(factory) = &liveness.direct_links else { return pending().await };
     let mut wanted_peers = factory.config.peers.clone();

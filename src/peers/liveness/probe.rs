@@ -1,5 +1,5 @@
-//! Calls at a peer's port: to make a lifeline, or to see which process is there after one has ended. Returns
-//! what it found, and doesn't decide what that means.
+//! Connects to a peer's TCP port: to open a liveness connection, or to probe which process listens there after one has
+//! closed. Returns the result without interpreting it.
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,45 +14,44 @@ use crate::link::PING_TIMEOUT;
 use crate::protocol::ids::NodeId;
 use crate::protocol::reachability::{PortStatus, ProbeResult};
 
-/// Longest time for a connection and both proofs. If the port is silent for longer, gossip knows as much by
+/// Timeout for connecting and for both proofs. If the port is unresponsive for longer, gossip has detected that by
 /// then.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most calls at a port that accepts connections and closes them before a proof. A dying process may close
-/// its lifelines before its listener, or the other way round.
+/// Maximum attempts on a port that accepts connections but closes them before authentication. A dying process may close
+/// its liveness connections before its listener, or the other way round.
 const ATTEMPTS_MAX: u32 = 4;
-/// Pause before the second call; it doubles. The kernel needs microseconds to end the rest of a process.
+/// Delay before the second attempt; it doubles. The kernel needs microseconds to tear down the rest of a process.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
-/// How long a link may take to answer a ping, in addition to two round trips. A living process has had its
-/// turn by then, even if it is busy. If not, it still isn't taken for dead, because its port doesn't refuse
-/// connections.
+/// How long a link may take to respond to a ping, in addition to two round trips. A live process has been scheduled by
+/// then, even if it is busy. If not, it still isn't declared dead, because its port doesn't refuse connections.
 const PING_GRACE: Duration = Duration::from_millis(50);
 
-/// The node behind a port.
+/// An authenticated connection to the node that listens on a port.
 pub(super) struct PeerConnection {
     pub(super) stream: TcpStream,
     pub(super) node: NodeId,
-    /// The purpose for which it takes this connection.
+    /// The purpose that the peer accepted.
     pub(super) purpose: Purpose,
 }
 
-/// Why no node was met.
+/// Why no authenticated connection was established.
 #[derive(Debug, Error)]
 pub(super) enum ConnectError {
     /// No process listens.
-    #[error("nobody listens")]
+    #[error("connection refused")]
     Refused,
-    /// No connection, for another reason.
-    #[error("no connection: {0}")]
+    /// Connecting failed for another reason.
+    #[error("can't connect: {0}")]
     Io(io::Error),
-    /// A connection without a proof.
+    /// Authentication failed.
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// Not in time.
-    #[error("no proof in time")]
+    /// Connecting or authentication timed out.
+    #[error("authentication timed out")]
     TimedOut,
 }
 
-/// Connects and exchanges proofs.
+/// Connects and authenticates.
 pub(super) async fn connect(
     liveness: &Liveness,
     address: SocketAddr,
@@ -73,7 +72,7 @@ pub(super) async fn connect(
     timeout(CONNECT_TIMEOUT, connection).await.unwrap_or(Err(ConnectError::TimedOut))
 }
 
-/// Looks which process is behind a peer's port, and whether its link still answers.
+/// Probes which process listens on a peer's port, and whether its link still responds.
 pub(super) async fn probe_peer(
     liveness: &Liveness,
     address: SocketAddr,

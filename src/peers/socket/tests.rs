@@ -1,4 +1,4 @@
-//! The mesh's socket on loopback: it reads datagrams that come, and wakes tasks that wait for room.
+//! Tests of the mesh socket on loopback: it reads incoming datagrams, and wakes tasks that wait for writability.
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
@@ -23,7 +23,7 @@ fn datagram(to: SocketAddr) -> Transmit<'static> {
     Transmit { destination: to, ecn, contents: &DATAGRAM, segment_size, src_ip }
 }
 
-/// The lengths of the datagrams that one try reads into two buffers.
+/// The lengths of the datagrams that one receive call reads into two buffers.
 async fn receive_lengths(socket: &MeshSocket) -> Vec<usize> {
     let mut buffers = [[0; 2000]; 2];
     let mut meta = [RecvMeta::default(); 2];
@@ -38,7 +38,7 @@ async fn pending_datagrams_are_drained_and_a_later_one_wakes_the_reader() {
     let (sender, receiver) = (sender.expect("a socket"), Arc::new(receiver.expect("a socket")));
     let transmit = datagram(receiver.local_addr().expect("bound"));
     for _ in 0..3 {
-        sender.try_send(&transmit).expect("room");
+        sender.try_send(&transmit).expect("buffer space");
     }
     assert_eq!(receive_lengths(&receiver).await, [1000, 1000]);
     assert_eq!(receive_lengths(&receiver).await, [1000]);
@@ -46,17 +46,17 @@ async fn pending_datagrams_are_drained_and_a_later_one_wakes_the_reader() {
     let waiting = tokio::spawn(async move { receive_lengths(&receiver).await });
     tokio::task::yield_now().await;
     assert!(!waiting.is_finished());
-    sender.try_send(&transmit).expect("room");
+    sender.try_send(&transmit).expect("buffer space");
     let later = timeout(TEST_TIMEOUT, waiting).await.expect("woken in time");
     assert_eq!(later.expect("no panic"), [1000]);
 }
 
-/// Loopback takes everything at once. This test uses a pair of sockets, which is full when the other end
-/// doesn't read.
+/// A UDP send on loopback never blocks. So this test uses a socket pair, which fills up while the receiver doesn't
+/// read.
 #[tokio::test]
 async fn all_tasks_that_wait_for_writability_are_woken() {
     let (sender, receiver) = UnixDatagram::pair().expect("a pair");
-    sender.set_nonblocking(true).expect("a socket that doesn't wait");
+    sender.set_nonblocking(true).expect("a non-blocking socket");
     let duplicate = sender.try_clone().expect("a descriptor");
     let outgoing = WriteReadiness {
         socket: Arc::new(UdpSocket::from(OwnedFd::from(duplicate))),
@@ -64,15 +64,18 @@ async fn all_tasks_that_wait_for_writability_are_woken() {
         waiters: Arc::default(),
     };
     let outgoing = Arc::new(outgoing);
-    // Twice, because there may be no room again later.
+    // Twice, because the buffer may fill up again later.
     for _ in 0..2 {
         let writable = poll_fn(|cx| outgoing.poll_writable(cx)).now_or_never();
-        assert!(matches!(writable, Some(Ok(()))), "there is room until something finds none");
+        assert!(
+            matches!(writable, Some(Ok(()))),
+            "the socket counts as writable until a send would block"
+        );
         let mut sent = 0;
         while sender.send(&DATAGRAM).is_ok() {
             sent += 1;
         }
-        outgoing.register().expect("a descriptor is watched");
+        outgoing.register().expect("the descriptor is registered");
         let mut tasks = [(); 2].map(|()| {
             let outgoing = outgoing.clone();
             tokio::spawn(async move { poll_fn(|cx| outgoing.poll_writable(cx)).await })

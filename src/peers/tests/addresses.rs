@@ -1,9 +1,9 @@
-//! Addresses that no node advertises, and addresses at which no node answers.
+//! Addresses that no node advertises, and addresses at which no node responds.
 use super::udp_proxy::UdpProxy;
 use super::*;
 use tokio::time::Instant;
 
-/// The next message that a node gets by gossip, with the sender's address.
+/// Receives a node's next gossip message, with the sender's address.
 async fn receive_gossip(node: &mut Node) -> (SocketAddr, bytes::Bytes) {
     timeout(TEST_TIMEOUT, node.gossip.incoming.recv())
         .await
@@ -11,8 +11,8 @@ async fn receive_gossip(node: &mut Node) -> (SocketAddr, bytes::Bytes) {
         .expect("a node")
 }
 
-/// A node with lifelines, which may use the machine's own network. Its TCP port has the number of its UDP port, which
-/// another program may be using.
+/// Starts a node with liveness connections, which may use the host's real network. Retries if another program uses the
+/// TCP port with the same number as its UDP port.
 fn node_with_liveness(name: &str, secret: &Secret) -> (Node, mpsc::Receiver<ProbeResult>) {
     loop {
         let node = node(name, secret);
@@ -32,7 +32,7 @@ impl Node {
         self.gossip.outgoing.send((to, message.into())).await.unwrap();
     }
 
-    /// The first target that is dialled in vain.
+    /// Waits for a target whose dials fail.
     async fn wait_for_dial_failure(&self) -> DialFailure {
         let found = async {
             loop {
@@ -42,7 +42,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(TEST_TIMEOUT, found).await.expect("a target that isn't reached")
+        timeout(TEST_TIMEOUT, found).await.expect("a dial failure")
     }
 }
 
@@ -106,7 +106,7 @@ async fn a_node_links_with_all_nodes_behind_a_load_balancer() {
     a.wait_for_up(&b.id).await;
     a.wait_for_up(&c.id).await;
     assert_eq!(a.linked(), [b.id.clone(), c.id.clone()]);
-    // The link from a port of its own is closed like the other.
+    // The link that was dialled from a new port is closed like the other one.
     a.peers.close().await;
     assert_eq!(b.wait_for_down(&a.id).await, LinkCloseReason::Left);
     assert_eq!(c.wait_for_down(&a.id).await, LinkCloseReason::Left);
@@ -180,5 +180,5 @@ async fn a_dial_failure_is_cleared_when_the_node_responds() {
     };
     timeout(TEST_TIMEOUT, no_failures)
         .await
-        .unwrap_or_else(|_| panic!("missed after {:?}", started.elapsed()));
+        .unwrap_or_else(|_| panic!("still failing after {:?}", started.elapsed()));
 }

@@ -1,4 +1,4 @@
-//! Which nodes are let in: secrets, their rotation, certificates of an operator's.
+//! Authentication of nodes: secrets, secret rotation, and operator certificates.
 use std::io;
 use std::sync::Mutex;
 
@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use super::ca::TestCa;
 use super::*;
 
-/// Log lines of this thread.
+/// The captured log lines of this thread.
 #[derive(Clone, Default)]
 struct LogLines(Arc<Mutex<Vec<u8>>>);
 
@@ -61,7 +61,7 @@ async fn a_wrong_secret_is_refused_counted_and_logged_once() {
     }
     a.assert_no_events().await;
     assert_eq!(a.linked().len(), 1);
-    // The stranger sees a foreign certificate first; this node gets only its alert.
+    // The foreign node rejects the certificate first; this node receives only its TLS alert.
     for by_us in ["by_us=true", "by_us=false"] {
         let lines = lines.containing("link.refused");
         assert_eq!(lines.iter().filter(|l| l.contains(by_us)).count(), 1, "{lines:?}");
@@ -135,7 +135,7 @@ async fn a_hello_that_does_not_match_the_certificate_is_refused() {
     let Err(failure) =
         handshake::establish_link(&impostor.peers.mesh, &connection, identity::Role::Dialler).await
     else {
-        panic!("let in");
+        panic!("accepted");
     };
     let refusal::HandshakeError::RefusedByPeer(Refusal::Identity { hello, certificate }) =
         failure.error
@@ -146,7 +146,7 @@ async fn a_hello_that_does_not_match_the_certificate_is_refused() {
     a.assert_no_events().await;
 }
 
-/// A dialler that has no certificate to show.
+/// A dialler that presents no certificate.
 #[derive(Debug)]
 struct NoCertificate;
 
@@ -173,7 +173,7 @@ async fn a_dialler_without_a_certificate_is_refused() {
     let (socket, runtime) = udp(setup.socket, |_| ()).unwrap();
     let (mut endpoint, _, tls) = transport::endpoint(&setup.config, socket, runtime).unwrap();
     endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(client)));
-    // In TLS 1.3 the handshake ends for the dialler before the acceptor looks for its certificate.
+    // In TLS 1.3 the dialler finishes the handshake before the acceptor checks for its certificate.
     let closed = async {
         match endpoint.connect(a.address, &tls.server_name).unwrap().await {
             Ok(connection) => connection.closed().await,
@@ -197,7 +197,7 @@ async fn a_source_with_too_many_handshakes_is_rejected_and_others_link() {
     let setup = NodeBuilder::new("c", &secret);
     let (socket, runtime) = udp(setup.socket, |_| ()).unwrap();
     let (endpoint, _, tls) = transport::endpoint(&setup.config, socket, runtime).unwrap();
-    // None of them ever says hello.
+    // None of these connections ever sends a hello.
     let mut silent = Vec::new();
     for _ in 0..limiter::HANDSHAKES_PER_SOURCE {
         silent.push(endpoint.connect(a.address, &tls.server_name).unwrap().await.unwrap());
@@ -237,8 +237,8 @@ async fn a_source_that_ignores_the_retry_creates_no_state() {
     b.dial(&a);
     let started = tokio::time::Instant::now();
     while a.peers.stats().retries < 2 {
-        assert!(started.elapsed() < TEST_TIMEOUT, "no packet came");
-        // The node keeps nothing of the source between two of its packets.
+        assert!(started.elapsed() < TEST_TIMEOUT, "no packet arrived");
+        // The node keeps no state for the source between its packets.
         assert_eq!(a.peers.mesh.endpoint.open_connections(), 0);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -1,4 +1,4 @@
-//! An operator's authority and the files that it makes for nodes.
+//! A test CA that issues node certificates.
 use base64::Engine as _;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType,
@@ -6,7 +6,7 @@ use rcgen::{
 
 use super::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
-/// An operator's authority.
+/// An operator's certificate authority (CA).
 pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: Vec<u8>,
@@ -22,7 +22,7 @@ impl TestCa {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Files of a node that is named in a URI or else by the common name.
+    /// Issues credentials for a node, which is named in a URI or else in the common name.
     pub(crate) fn credentials(&self, name: &str, uri: bool, secret: &Secret) -> NodeCredentials {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).unwrap();

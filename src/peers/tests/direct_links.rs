@@ -1,4 +1,4 @@
-//! Shortcuts over TCP on loopback.
+//! Direct links over TCP on loopback.
 use std::collections::BTreeSet;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::liveness::setup;
 use super::*;
 
-/// A node that wants shortcuts.
+/// A node that wants direct links.
 struct DirectLinkNode {
     node: Node,
     wanted_peers: watch::Sender<BTreeSet<Incarnation>>,
@@ -33,7 +33,7 @@ fn direct_link_node(incarnation: u128, wanted_peers: &[u128], secret: &Secret) -
     }
 }
 
-/// An end of a shortcut.
+/// One endpoint of a direct link.
 struct LinkEndpoint {
     stream: TcpStream,
     codec: DirectLinkCodec,
@@ -42,7 +42,7 @@ struct LinkEndpoint {
 impl DirectLinkNode {
     async fn wait_for_direct_link(&mut self, peer: &Self) -> LinkEndpoint {
         let established = timeout(TEST_TIMEOUT, self.established.recv()).await.expect("in time");
-        let DirectLink { node, socket, codec } = established.expect("a shortcut");
+        let DirectLink { node, socket, codec } = established.expect("a direct link");
         assert_eq!(node, peer.node.id.incarnation);
         LinkEndpoint { stream: TcpStream::from_std(socket).expect("a socket"), codec }
     }
@@ -50,16 +50,16 @@ impl DirectLinkNode {
 
 impl LinkEndpoint {
     async fn assert_delivers(&mut self, packet: &[u8], to: &mut Self) {
-        let ciphertext = self.codec.encrypt(packet).expect("a letter within limits");
+        let ciphertext = self.codec.encrypt(packet).expect("a packet within limits");
         assert!(packet.len() < 16 || !ciphertext.windows(packet.len()).any(|part| part == packet));
         let read = async {
             let mut bytes = [0; 5_000];
             loop {
-                if let Some(packet) = to.codec.next_packet().expect("a letter") {
+                if let Some(packet) = to.codec.next_packet().expect("a packet") {
                     return packet;
                 }
                 let length = to.stream.read(&mut bytes).await.expect("an open connection");
-                to.codec.decrypt(&bytes[..length]).expect("what was sealed");
+                to.codec.decrypt(&bytes[..length]).expect("valid ciphertext");
             }
         };
         let both = async { tokio::join!(self.stream.write_all(&ciphertext), read) };
@@ -90,10 +90,10 @@ async fn a_closed_direct_link_is_reestablished() {
     let (mut a, mut b) = (direct_link_node(1, &[2], &secret), direct_link_node(2, &[1], &secret));
     link(&mut a.node, &mut b.node).await;
     for _ in 0..2 {
-        // Both ends were let go: the first by its holder, the second when its holder read the end.
+        // Both endpoints are dropped: the first explicitly, the second after it has read EOF.
         let (one, mut other) = (a.wait_for_direct_link(&b).await, b.wait_for_direct_link(&a).await);
         drop(one);
-        assert_eq!(other.stream.read(&mut [0; 64]).await.expect("an end"), 0);
+        assert_eq!(other.stream.read(&mut [0; 64]).await.expect("EOF"), 0);
     }
 }
 

@@ -1,8 +1,8 @@
-//! Two nodes with one name: the one that answers keeps it.
+//! Two nodes with the same name: the one that still responds keeps it.
 use super::*;
 use tokio::time::Instant;
 
-/// Both addresses are in the error of a newcomer that must exit.
+/// Asserts that the new node's error is fatal and contains both addresses.
 fn assert_fatal_with_both_addresses(reason: &Refusal, fatal: bool, older: &Node, newer: &Node) {
     let text = reason.to_string();
     assert!(fatal, "not fatal: {text}");

@@ -1,5 +1,5 @@
-//! A UDP socket that can be pulled: from then on it sends and receives nothing, nobody is told, and its port
-//! is free for another socket. It can also be made deaf, and can keep what it sends.
+//! A UDP socket with fault injection. Once disconnected, it silently sends and receives nothing, and its port is free
+//! for another socket. It can also block incoming datagrams only, and record what it sends.
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -29,12 +29,12 @@ impl FaultySocket {
         *self.socket.lock().unwrap() = None;
     }
 
-    /// Nothing comes in from now on.
+    /// Receives nothing from now on.
     pub(super) fn block_incoming(&self) {
         self.incoming_blocked.store(true, Ordering::Relaxed);
     }
 
-    /// Keeps what is sent from now on.
+    /// Records what is sent from now on.
     pub(super) fn record(&self) {
         *self.sent.lock().unwrap() = Some(Vec::new());
     }
@@ -86,7 +86,7 @@ impl AsyncUdpSocket for FaultySocket {
     }
 }
 
-/// Holds the socket only while a task waits for room in it.
+/// Holds the socket only while a task waits for it to become writable.
 struct Poller {
     faulty: Arc<FaultySocket>,
     inner: Mutex<Option<Pin<Box<dyn UdpPoller>>>>,

@@ -1,4 +1,5 @@
-//! Lifelines over TCP on loopback: which callers are let in, and what a node finds when a lifeline ends.
+//! Liveness connections over TCP on loopback: which diallers are accepted, and what the probe finds when a connection
+//! closes.
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -8,7 +9,7 @@ use crate::limiter::HANDSHAKES_PER_SOURCE;
 use crate::liveness::AUTH_TIMEOUT;
 use crate::protocol::reachability::PortStatus;
 
-/// A node with lifelines, and its findings.
+/// A node with liveness connections, and its probe results.
 struct LivenessNode {
     node: Node,
     probe_results: mpsc::Receiver<ProbeResult>,
@@ -24,7 +25,7 @@ fn bind_listener() -> TcpListener {
     }
 }
 
-/// A node to be started, and the door at its address.
+/// A node to be started, and the TCP listener at its address.
 pub(super) fn setup(name: &str, incarnation: u128, secret: &Secret) -> (NodeBuilder, TcpListener) {
     let listener = bind_listener();
     let setup = NodeBuilder::at(name, secret, listener.local_addr().expect("a bound socket"));
@@ -42,7 +43,7 @@ fn start_with_listener(setup: NodeBuilder, listener: TcpListener) -> LivenessNod
     LivenessNode { node, probe_results }
 }
 
-/// Links two nodes and waits until both have a lifeline.
+/// Links two nodes and waits until both have a liveness connection.
 async fn link_with_liveness(one: &mut LivenessNode, other: &mut LivenessNode) {
     link(&mut one.node, &mut other.node).await;
     let (first, second) = (one.node.id.clone(), other.node.id.clone());
@@ -56,7 +57,7 @@ async fn link_with_liveness(one: &mut LivenessNode, other: &mut LivenessNode) {
 impl LivenessNode {
     async fn next_probe_result(&mut self) -> ProbeResult {
         let result = timeout(TEST_TIMEOUT, self.probe_results.recv()).await;
-        result.expect("a finding in time").expect("findings as long as the node lives")
+        result.expect("a probe result in time").expect("results as long as the node runs")
     }
 
     fn connection_count(&self) -> u64 {
@@ -71,12 +72,12 @@ impl LivenessNode {
         }
     }
 
-    /// Ends as a killed process does: its links fall silent, its kernel closes the rest.
+    /// Simulates a killed process: its links go silent, and its kernel closes the TCP sockets.
     fn crash(self) {
         self.node.socket.disconnect();
     }
 
-    /// Closes its lifelines without a reason.
+    /// Drops its liveness connections without notice.
     fn drop_connections(&self) {
         self.node.peers.mesh.liveness.drop_all();
     }
@@ -86,10 +87,10 @@ impl LivenessNode {
     }
 }
 
-/// Reads what comes until the other end closes.
+/// Reads until the peer closes the connection.
 async fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut read = Vec::new();
-    // A reset closes, too.
+    // A reset also counts as a close.
     let _result =
         timeout(TEST_TIMEOUT, stream.read_to_end(&mut read)).await.expect("closed in time");
     read
@@ -168,7 +169,7 @@ async fn a_closed_port_with_a_responsive_link_does_not_indicate_a_crash() {
 #[tokio::test(start_paused = true)]
 async fn the_probe_of_a_stopped_process_is_inconclusive() {
     let secret = Secret::generate();
-    // The kernel completes connections to every process that listens, even to a stopped one.
+    // The kernel completes connections for every listening process, even a stopped one.
     let (mut a, (b, _stopped)) = (liveness_node("a", 2, &secret), setup("b", 1, &secret));
     let mut b = start_with_listener(b, bind_listener());
     link_with_liveness(&mut a, &mut b).await;
@@ -204,7 +205,7 @@ async fn an_unauthenticated_connection_learns_nothing_and_is_closed_and_counted(
     wrong_secret.write_all(&request).await.unwrap();
     for mut client in [other_protocol, wrong_secret] {
         let received = read_until_closed(&mut client).await;
-        assert!(received.len() <= 40, "a greeting without a name: {received:?}");
+        assert!(received.len() <= 40, "only the challenge, without a name: {received:?}");
     }
     a.wait_for_stats(|stats| stats.liveness_refused == 2).await;
     assert!(a.probe_results.try_recv().is_err());
@@ -219,7 +220,7 @@ async fn unauthenticated_connections_are_limited_per_source_and_time_out() {
     let mut idle_clients = Vec::new();
     for _ in 0..HANDSHAKES_PER_SOURCE {
         let mut client = a.connect_unauthenticated().await;
-        client.read_exact(&mut [0; 40]).await.expect("a greeting");
+        client.read_exact(&mut [0; 40]).await.expect("a challenge");
         idle_clients.push(client);
     }
     let mut one_more = a.connect_unauthenticated().await;

@@ -1,4 +1,4 @@
-//! Traffic over links: frames on lanes, backlogs, relays, gossip, and how links come and go.
+//! Traffic over links: frames on lanes, backlogs, relays, gossip, and the link lifecycle.
 use super::*;
 use bytes::Bytes;
 
@@ -60,7 +60,7 @@ async fn a_backlog_of_data_does_not_delay_control() {
         _ => None,
     })
     .await;
-    assert!(before < 28, "{before} of 56 heavy frames came first");
+    assert!(before < 28, "{before} of 56 large frames arrived first");
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +141,7 @@ async fn the_interest_of_a_channel_with_maximum_presence_crosses_a_link() {
     }
     let present_count = subscribers.present(&channel_interest.channel).count();
     assert!(present_count > PRESENCE_CLIENTS_MAX * 9 / 10, "{present_count} in {parts} parts");
-    // The answer about them has room in one frame, too.
+    // The presence response also fits into one frame.
     let response =
         Response::Presence(subscribers.present(&channel_interest.channel).cloned().collect());
     let frame = PeerFrame::Response { number: 1, response };
@@ -189,7 +189,7 @@ async fn a_node_without_a_link_is_reached_through_a_relay() {
     (0..500).for_each(|n| assert_eq!(a.send(&c, Lane::Data, &numbered(n)), SendOutcome::Relayed));
     assert_eq!(c.receive_numbers(500).await[&a.id.incarnation], Vec::from_iter(0..500));
     assert_eq!(b.peers.links().iter().map(|link| link.relayed).sum::<u64>(), 500);
-    assert!(b.events.try_recv().is_err(), "the node between saw a frame that is not for it");
+    assert!(b.events.try_recv().is_err(), "the relay delivered a frame that is not for it");
 }
 
 #[tokio::test(start_paused = true)]
@@ -370,7 +370,7 @@ async fn up_and_down_events_alternate_however_slowly_they_are_read() {
     let mut ups = 0;
     while let Ok(Some(event)) = timeout(OBSERVATION_PERIOD, a.events.recv()).await {
         let is_up = matches!(event, PeerEvent::Up { .. });
-        assert_ne!(is_up, last_was_up, "{event:?} after its like");
+        assert_ne!(is_up, last_was_up, "{event:?} twice in a row");
         last_was_up = is_up;
         ups += u32::from(is_up);
     }

@@ -1,4 +1,4 @@
-//! Ports that answer, and ports that don't.
+//! Tests of the UDP probe, with ports that respond and ports that don't.
 use std::net::Ipv4Addr;
 
 use super::*;
@@ -13,6 +13,6 @@ async fn only_unresponsive_ports_are_reported() {
     assert_eq!(unresponsive, [idle_address]);
     assert!(
         node.peers.probe_unreachable([idle_address]).await.is_empty(),
-        "without lifelines it may not try"
+        "no probe without liveness connections"
     );
 }

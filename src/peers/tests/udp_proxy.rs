@@ -1,5 +1,5 @@
-//! A forwarded port: datagrams that come to it go on to another address, as through a service or a router.
-//! Each new source gets the next of its ends in turn, and keeps it until the port leads elsewhere.
+//! A UDP proxy that simulates a load balancer or a forwarded port. Each new source is assigned an upstream address
+//! round-robin, and keeps it until the proxy is rerouted.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Longest datagram here.
+/// The maximum datagram size in these tests.
 const DATAGRAM_BYTES_MAX: usize = 2_048;
 
 pub(super) struct UdpProxy {
@@ -27,7 +27,7 @@ impl UdpProxy {
         Self { address, upstreams, _task: task }
     }
 
-    /// Leads everybody to another address from now on.
+    /// Routes all sources to another address from now on.
     pub(super) fn reroute(&self, upstream: SocketAddr) {
         self.upstreams.send_replace(vec![upstream]);
     }
@@ -49,7 +49,7 @@ async fn forward(port: Arc<UdpSocket>, mut upstreams: watch::Receiver<Vec<Socket
                         upstreams[flows.len() % upstreams.len()]
                     };
                     let flow = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("a free port"));
-                    flow.connect(upstream).await.expect("a way on loopback");
+                    flow.connect(upstream).await.expect("a loopback route");
                     reply_tasks.spawn(forward_replies(port.clone(), flow.clone(), from));
                     flows.insert(from, flow);
                 }

@@ -1,42 +1,44 @@
-//! Faults of certificates. The node that refuses it has TLS's error. The other node gets an alert,
-//! which is a number, and from Orbweb nodes the error's text, too.
+//! Certificate validation errors. The node that rejects a certificate has the rustls error. The other node receives a
+//! TLS alert, which is a number; Orbweb nodes also send the error's text.
 use std::fmt;
 
 use rustls::AlertDescription;
 use thiserror::Error;
 use x509_parser::time::ASN1Time;
 
-/// Each text continues a sentence about the certificate.
+/// Why a certificate is invalid. Each message continues a sentence that begins with "the certificate".
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CertError {
-    /// Its time is over.
+    /// It has expired.
     #[error("expired on {0}")]
     Expired(Date),
-    /// Its time hasn't come.
+    /// It is not valid yet.
     #[error("is not valid before {0}: compare the clocks of both machines")]
     NotYetValid(Date),
-    /// One of the two, without the date.
+    /// It has expired or is not valid yet; the date is unknown.
     #[error("has expired, or is not valid yet")]
     OutsideValidity,
-    /// No trusted authority has signed it.
-    #[error("comes from an authority that is not in `tls.ca`")]
+    /// No trusted CA has signed it.
+    #[error("is signed by a CA that is not in `tls.ca`")]
     UnknownCa,
     /// Its extended key usage doesn't allow links.
     #[error(
-        "lacks an extended key usage: TLS servers, and TLS clients for nodes of older versions"
+        "is missing an extended key usage: serverAuth, and clientAuth for nodes of older versions"
     )]
     KeyUsage,
-    /// Nodes of older versions demand the DNS name [`SERVER_NAME`](super::SERVER_NAME).
-    #[error("lacks the DNS name {}, which nodes of older versions demand", super::SERVER_NAME)]
+    /// It is missing the DNS name [`SERVER_NAME`](super::SERVER_NAME), which nodes of older versions require.
+    #[error(
+        "is missing the DNS name {}, which nodes of older versions require",
+        super::SERVER_NAME
+    )]
     DnsName,
-    /// The other end shows none.
+    /// The peer presented no certificate.
     #[error("is missing")]
     Missing,
 }
 
 impl CertError {
-    /// Reads it from a TLS alert and the text that came with it. `None` if the alert isn't about a
-    /// certificate.
+    /// Converts a TLS alert and its reason phrase. Returns `None` if the alert isn't about a certificate.
     pub(crate) fn from_alert(alert: AlertDescription, text: &str) -> Option<Self> {
         let expired = || Some(Self::Expired(date_after(text, "not valid after ")?));
         let not_yet_valid = || Some(Self::NotYetValid(date_after(text, "not valid before ")?));
@@ -44,7 +46,7 @@ impl CertError {
             AlertDescription::CertificateExpired => {
                 Some(expired().or_else(not_yet_valid).unwrap_or(Self::OutsideValidity))
             }
-            // A bad signature: two authorities have one name.
+            // A bad signature means that two CAs have the same name.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(Self::UnknownCa),
             AlertDescription::UnsupportedCertificate => Some(Self::KeyUsage),
             AlertDescription::CertificateRequired => Some(Self::Missing),
@@ -55,21 +57,21 @@ impl CertError {
         }
     }
 
-    /// Reads it from an error of this node's own.
+    /// Converts a local rustls error.
     pub(super) fn from_rustls(error: &rustls::Error) -> Option<Self> {
         let rustls::Error::InvalidCertificate(cause) = error else { return None };
         Self::from_alert(cause.clone().into(), &error.to_string())
     }
 }
 
-/// The date in an error of rustls: seconds since 1970 after a phrase.
+/// Parses the date in a rustls error message: the Unix seconds that follow `phrase`.
 fn date_after(text: &str, phrase: &str) -> Option<Date> {
     let (_, rest) = text.split_once(phrase)?;
     let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
     digits.parse().ok().map(Date)
 }
 
-/// A moment in seconds since 1970, shown as people read it.
+/// A Unix timestamp in seconds, displayed as a UTC date and time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Date(pub u64);
 
@@ -77,7 +79,7 @@ impl fmt::Display for Date {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = i64::try_from(self.0).unwrap_or(i64::MAX);
         let Ok(time) = ASN1Time::from_timestamp(seconds) else {
-            return f.write_str("a day after the year 9999");
+            return f.write_str("a date after the year 9999");
         };
         let time = time.to_datetime();
         write!(f, "{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute())
@@ -111,11 +113,11 @@ mod tests {
                 "is not valid before 2027-01-15 08:00 UTC",
             ),
             (CertificateError::Expired, "has expired, or is not valid yet"),
-            (CertificateError::UnknownIssuer, "authority"),
-            (CertificateError::InvalidPurpose, "lacks an extended key usage"),
+            (CertificateError::UnknownIssuer, "signed by a CA"),
+            (CertificateError::InvalidPurpose, "is missing an extended key usage"),
             (
                 CertificateError::NotValidForNameContext { expected: name, presented: vec![] },
-                "lacks the DNS name node.orbweb.internal",
+                "is missing the DNS name node.orbweb.internal",
             ),
         ];
         for (error, expected) in cases {
@@ -129,7 +131,7 @@ mod tests {
     fn a_date_from_an_unauthenticated_peer_may_be_any_number() {
         let read = |text| CertError::from_alert(AlertDescription::CertificateExpired, text);
         let far_future = read("not valid after 18446744073709551615").unwrap();
-        assert_eq!(far_future.to_string(), "expired on a day after the year 9999");
+        assert_eq!(far_future.to_string(), "expired on a date after the year 9999");
         assert_eq!(read("not valid after 99999999999999999999"), Some(CertError::OutsideValidity));
         assert_eq!(read("not valid after ever"), Some(CertError::OutsideValidity));
     }

@@ -1,4 +1,4 @@
-//! The node that a certificate names.
+//! Extracts the node identity from a certificate.
 use std::fmt;
 
 use rustls::pki_types::CertificateDer;
@@ -8,18 +8,18 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::TlsError;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 
-/// The node that a certificate is for. A certificate needn't name one: then it is for each node that has it and
-/// knows the secret.
+/// The node that a certificate was issued for. A certificate needn't name one: then any node that has it and knows the
+/// secret may use it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CertIdentity {
     pub(crate) name: Option<NodeName>,
-    /// Only in certificates that a process makes for itself.
+    /// Only set in certificates that a process generates for itself.
     pub(crate) incarnation: Option<Incarnation>,
 }
 
 impl CertIdentity {
-    /// Reads the node from the URI `orbweb:NAME/INCARNATION` or `orbweb:NAME`. Other names say nothing here,
-    /// because authorities put host names and much else there.
+    /// Parses the identity from the URI `orbweb:NAME/INCARNATION` or `orbweb:NAME`. Other subject alternative names are
+    /// ignored, because CAs put host names and much else there.
     pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, TlsError> {
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|e| TlsError::Parse(e.to_string()))?;

@@ -1,4 +1,4 @@
-//! Certificates that a node makes for itself with the cluster's secret.
+//! Certificates that a node generates for itself from the cluster secret.
 use std::sync::Arc;
 
 use rcgen::{
@@ -17,7 +17,7 @@ use crate::protocol::ids::NodeId;
 const PKCS8_ED25519_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// A certificate for each secret that is accepted, of which there is at least one.
+/// Generates one certificate for each accepted secret. There is at least one secret.
 pub(super) fn generate<'a>(
     secrets: impl Iterator<Item = &'a Secret>,
     node: &NodeId,
@@ -28,8 +28,8 @@ pub(super) fn generate<'a>(
     Ok(KeyringKeys { leaves, roots: Arc::new(roots), files: None, validity: Vec::new() })
 }
 
-/// Makes a certificate for a new key, signed by the authority that is derived from the secret. The cluster's
-/// name has no part in it: the hello finds a wrong name, and can tell both names.
+/// Generates a certificate for a new key, signed by the CA that is derived from the secret. The cluster name is not an
+/// input: the hello detects a wrong name, and can report both names.
 fn derived_leaf(
     secret: &Secret,
     node: &NodeId,
@@ -53,8 +53,8 @@ fn derived_leaf(
         CertificateParams::new(vec![SERVER_NAME.to_owned(), format!("*.{SERVER_NAME}")])?;
     let uri = format!("orbweb:{}/{}", node.name, node.incarnation);
     params.subject_alt_names.push(SanType::URI(uri.try_into()?));
-    // So all certificates have the same length. A serial number that is drawn from the key would be a byte
-    // shorter once in 256 times.
+    // This gives all certificates the same length. A serial number derived from the key would be a byte shorter once in
+    // 256 times.
     let serial = [&[1][..], &node.incarnation.0.to_be_bytes()].concat();
     params.serial_number = Some(SerialNumber::from(serial));
     params.distinguished_name = DistinguishedName::new();

@@ -1,4 +1,4 @@
-//! The certificate files of an operator who has an authority.
+//! Loads the certificate files of an operator who runs a CA.
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use super::{CertIdentity, SERVER_NAME, TlsError, certified_key};
 use crate::identity::OperatorPem;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 
-/// The complaint about a certificate that can't be parsed.
-const MALFORMED_CERTIFICATE: &str = "a certificate in the file is damaged";
+/// The error message for a certificate that can't be parsed.
+const MALFORMED_CERTIFICATE: &str = "a certificate in the file is malformed";
 
 impl OperatorPem {
-    /// Reads the files as links do at their start, and fails where they would. Returns what peers with the same
-    /// authorities would hold against the certificate now; `now` is the time since 1970.
+    /// Loads the files as the peer layer does at start-up, and fails where it would. Returns the error, if any, with
+    /// which peers that trust the same CAs would reject the certificate. `now` is the time since the Unix epoch.
     pub fn check(&self, name: &NodeName, now: Duration) -> Result<Option<TlsError>, TlsError> {
         let node = NodeId { name: name.clone(), incarnation: Incarnation(0) };
         Ok(load(self, &node)?.check(now).err())
     }
 }
 
-/// Reads this node's certificate, and the authorities whose nodes it lets in. Whether peers would accept the
-/// certificate now is another question: see [`KeyringKeys::check`].
+/// Loads this node's certificate and its trusted CAs. Doesn't check whether peers would accept the certificate now: see
+/// [`KeyringKeys::check`].
 pub(super) fn load(pem: &OperatorPem, node: &NodeId) -> Result<KeyringKeys, TlsError> {
     let mut roots = RootCertStore::empty();
     for ca in parse_certificates("tls.ca", &pem.ca)? {
@@ -72,7 +72,7 @@ fn parse_certificates(
     }
 }
 
-/// TLS takes certificates of version 3 alone. Those that OpenSSL signs without any extension are of version 1.
+/// TLS accepts only X.509 version 3. A certificate that OpenSSL signs without any extension has version 1.
 fn check_x509_version(leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
     match X509Certificate::from_der(leaf) {
         Ok((_, parsed)) if parsed.version() == X509Version::V3 => Ok(()),
@@ -95,14 +95,16 @@ fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-/// The complaint about a file that isn't whole, such as one that is still being written.
+/// The error message for malformed PEM, such as a file that is still being written.
 fn describe_pem_error(error: &PemError) -> String {
     match error {
         PemError::MissingSectionEnd { .. } => {
-            "the file ends too early: a line -----END … is missing"
+            "the file is truncated: the -----END … line is missing"
         }
-        PemError::IllegalSectionStart { .. } => "a line -----BEGIN … is damaged",
-        PemError::Base64Decode(_) => "the text between -----BEGIN … and -----END … is damaged",
+        PemError::IllegalSectionStart { .. } => "a -----BEGIN … line is malformed",
+        PemError::Base64Decode(_) => {
+            "the text between -----BEGIN … and -----END … is not valid base64"
+        }
         error => return error.to_string(),
     }
     .to_owned()
@@ -127,8 +129,8 @@ mod tests {
         for (key, expected) in [
             (valid.replace("PRIVATE", "ENCRYPTED PRIVATE"), "the key has a password: "),
             (valid.replace("MC4C", "Proc-Type: 4,ENCRYPTED\n\nMC4C"), "the key has a password: "),
-            (valid[..40].to_owned(), "the file ends too early"),
-            (valid[..20].to_owned(), "a line -----BEGIN … is damaged"),
+            (valid[..40].to_owned(), "the file is truncated"),
+            (valid[..20].to_owned(), "a -----BEGIN … line is malformed"),
             (valid.replace("MC4C", "M"), "the text between -----BEGIN …"),
             (String::new(), "no key in the file"),
         ] {

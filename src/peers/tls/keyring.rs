@@ -1,5 +1,5 @@
-//! The certificates that a node shows, and the authorities whose nodes it lets in. TLS looks here at each
-//! handshake, so they can be exchanged while the node runs. Links that stand notice nothing.
+//! The certificates that a node presents, and the CAs that it trusts. Rustls consults the keyring at each handshake, so
+//! they can be replaced at run time. Established links are not affected.
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,40 +18,40 @@ use super::{TlsError, provider};
 use crate::identity::OperatorPem;
 use crate::protocol::time::{WallClock, wall_time};
 
-/// The complaint about an authority's certificate in the place of a node's.
+/// The error message for a CA certificate that is used as a node certificate.
 const CA_AS_LEAF: &str =
-    "the certificate is that of an authority (CA:TRUE): let the authority sign one for the node";
+    "the certificate is a CA certificate (CA:TRUE): use the CA to issue one for the node";
 
-/// See the module. Clones are one keyring, and it belongs to one node.
+/// One node's certificates and trusted CAs. Clones share the same state.
 #[derive(Clone)]
 pub struct Keyring {
     keys: Arc<ArcSwap<KeyringKeys>>,
     clock: WallClock,
 }
 
-/// The content of a keyring at one time.
+/// An immutable snapshot of a keyring.
 pub(super) struct KeyringKeys {
-    /// The preferred first. While secrets are rotated there are two, and each peer gets the one that it
-    /// trusts, so that one round of restarts suffices.
+    /// In order of preference. During a secret rotation there are two, and each peer gets the one that it trusts, so
+    /// that one rolling restart is enough.
     pub(super) leaves: Vec<Leaf>,
     pub(super) roots: Arc<RootCertStore>,
-    /// The files that all this comes from, unless it is derived from the secret.
+    /// The source files; `None` if the keys are derived from the secret.
     pub(super) files: Option<OperatorPem>,
-    /// The times between which the certificates in the files are valid.
+    /// The validity periods of the certificates in the files.
     pub(super) validity: Vec<Validity>,
 }
 
-/// A certificate of this node's, and the names by which peers ask for it.
+/// One of this node's certificates, and the names by which peers request it.
 pub(super) struct Leaf {
     pub(super) key: Arc<CertifiedKey>,
-    /// The server name by which a dialler asks for it.
+    /// The server name by which a dialler requests it.
     pub(super) server_name: String,
-    /// The authority's name, by which an acceptor asks for it.
+    /// The CA name by which an acceptor requests it.
     pub(super) issuer: Vec<u8>,
 }
 
 impl Keyring {
-    /// An empty one. The clock says which certificates are valid.
+    /// Creates an empty keyring. `clock` supplies the time for validity checks.
     pub fn new(clock: WallClock) -> Self {
         let keys = KeyringKeys {
             leaves: Vec::new(),
@@ -74,8 +74,8 @@ impl Keyring {
         self.keys.store(Arc::new(keys));
     }
 
-    /// Takes new keys instead of the present ones, unless they fail the check that the present ones pass. Files
-    /// that fail may be half written, or be for a later time.
+    /// Replaces the keys, unless the new ones fail a check that the current ones pass. Files that fail may be partly
+    /// written, or not valid yet.
     pub(super) fn try_replace(&self, keys: KeyringKeys) -> Result<(), TlsError> {
         let now = self.now();
         match keys.check(now) {
@@ -89,7 +89,7 @@ impl Keyring {
 }
 
 impl Default for Keyring {
-    /// With the clock of the machine.
+    /// Uses the system clock.
     fn default() -> Self {
         Self::new(wall_time)
     }
@@ -107,8 +107,7 @@ impl KeyringKeys {
         leaf.map(|leaf| leaf.key.clone())
     }
 
-    /// Checks that an authority vouches for a certificate, that it is valid now, and that TLS servers may use
-    /// it.
+    /// Verifies that a certificate chains to a trusted CA, is valid now, and may be used by TLS servers.
     pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -124,7 +123,7 @@ impl KeyringKeys {
         )
     }
 
-    /// Checks this node's own certificates as a peer with the same authorities would.
+    /// Verifies this node's own certificates as a peer with the same CAs would.
     pub(super) fn check(&self, now: Duration) -> Result<(), TlsError> {
         for leaf in &self.leaves {
             let Some((leaf_cert, intermediates)) = leaf.key.cert.split_first() else { continue };
@@ -142,7 +141,7 @@ impl KeyringKeys {
     }
 }
 
-/// Whether a certificate is one for signing others. `openssl req -x509` makes such ones.
+/// Whether this is a CA certificate, which `openssl req -x509` generates by default.
 fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     parsed.is_ca()

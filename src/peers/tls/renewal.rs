@@ -1,4 +1,4 @@
-//! Exchanges the certificates of a running node, and warns of their end. The caller reads the files.
+//! Reloads the certificates of a running node, and warns before they expire. The caller reads the files.
 use std::fmt;
 
 use super::validity::{CertWarning, Validity, WarningThrottle, expiring_soon};
@@ -6,21 +6,21 @@ use super::{Date, Keyring, TlsError, files};
 use crate::Peers;
 use crate::identity::OperatorPem;
 
-/// The part of the program that events of this file name in the log; see [`crate::LOG`].
+/// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::tls";
 
-/// The outcome of another look at the certificate files.
+/// The outcome of reloading the certificate files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Renewal {
-    /// They hold what is in use.
+    /// The files match what is in use.
     Unchanged,
-    /// New links use what they hold now.
+    /// The files have changed, and new links use them.
     Renewed {
-        /// Whether this node's certificate or its key is another.
+        /// Whether this node's certificate or its key has changed.
         certificate_changed: bool,
-        /// Whether the authorities are others.
+        /// Whether the CAs have changed.
         cas_changed: bool,
-        /// The end of this node's certificate.
+        /// When this node's certificate expires.
         expires_at: Date,
     },
 }
@@ -31,9 +31,9 @@ impl fmt::Display for Renewal {
             Self::Unchanged => f.write_str("the certificate files are unchanged"),
             Self::Renewed { certificate_changed, cas_changed, expires_at } => {
                 f.write_str(match (certificate_changed, cas_changed) {
-                    (true, true) => "new certificate and authorities",
+                    (true, true) => "new certificate and CAs",
                     (true, false) => "new certificate",
-                    (false, _) => "new authorities",
+                    (false, _) => "new CAs",
                 })?;
                 write!(f, "; the certificate is valid until {expires_at}")
             }
@@ -42,8 +42,8 @@ impl fmt::Display for Renewal {
 }
 
 impl Peers {
-    /// From now on, shows the certificate in these files to peers, and lets in nodes of the authorities in them.
-    /// Links that stand stay. After an error, the node goes on with the certificate and authorities that it has.
+    /// Uses the certificate and CAs in these files for all new links. Established links stay open. After an error, the
+    /// node keeps its current certificate and CAs.
     pub fn renew_certificates(&self, pem: &OperatorPem) -> Result<Renewal, TlsError> {
         let current = self.keyring().keys();
         let Some(old) = current.files.as_ref().filter(|old| *old != pem) else {
@@ -60,15 +60,15 @@ impl Peers {
         Ok(renewal)
     }
 
-    /// The certificates that come from files and go to peers, each with the seconds until its end. They are
-    /// negative after it.
+    /// The operator's certificates that this node presents, each with the seconds until it expires (negative once
+    /// expired).
     pub fn certificate_expiries(&self) -> Vec<(&'static str, i64)> {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
         let remaining = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
         keys.validity.iter().map(remaining).collect()
     }
 
-    /// Warns in the log, once a day, if peers refuse this node's certificate or if it ends soon.
+    /// Logs a warning, once a day, if peers would reject this node's certificate or if it expires soon.
     pub fn check_certificates(&self, throttle: &mut WarningThrottle) {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
         let (invalid, first_expiring) = (keys.check(now).err(), expiring_soon(&keys.validity, now));

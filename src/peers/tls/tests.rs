@@ -1,5 +1,5 @@
-//! Nodes with certificates of an operator's authority: what is let in, renewals, and what refusals say. The
-//! tests set the clock, so nothing waits for a certificate to end.
+//! Tests of nodes with certificates from an operator's CA: what is accepted, renewals, and refusal messages. The tests
+//! set the clock, so they never wait for a certificate to expire.
 mod ca;
 mod refusals;
 mod renewal;
@@ -27,7 +27,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const DAY: u64 = 24 * 60 * 60;
 
 thread_local! {
-    /// The day that all nodes of a test see, counted from 1970. A test runs on one thread.
+    /// The current date for all nodes of a test, in days since the Unix epoch. A test runs on one thread.
     static TODAY: Cell<u64> = const { Cell::new(20_000) };
 }
 
@@ -78,10 +78,10 @@ impl Node {
     async fn wait_for_link(&self, other: &Node) {
         let mut linked = self.peers.linked();
         let linked = linked.wait_for(|linked| linked.contains(&other.id));
-        timeout(TEST_TIMEOUT, linked).await.expect("a link in time").expect("a node that lives");
+        timeout(TEST_TIMEOUT, linked).await.expect("a link in time").expect("a running node");
     }
 
-    /// Waits for a refusal of a dial of this node's, by whichever of the two.
+    /// Waits until one of this node's dials is refused, by either node.
     async fn wait_for_refusal(&mut self) -> Refusal {
         let refused = async {
             loop {
@@ -94,7 +94,7 @@ impl Node {
     }
 }
 
-/// The log of this thread.
+/// The captured log output of this thread.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -107,7 +107,7 @@ impl Log {
         (log, crate::log_capture::start(subscriber.finish()))
     }
 
-    /// Waits for a line with all these words.
+    /// Waits for a line that contains all these strings.
     async fn wait_for_line(&self, needles: &[&str]) {
         let written = async {
             while self.count(needles) == 0 {

@@ -1,4 +1,4 @@
-//! The times between which this node's certificates are valid, and when to warn of their end.
+//! The validity periods of this node's certificates, and when to warn that they expire.
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
@@ -8,25 +8,25 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::cert_error::{CertError, Date};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// A warning comes this long before the end …
+/// Warnings start this long before expiry, subject to [`WARN_LIFETIME_DIVISOR`].
 const WARN_BEFORE: Duration = DAY.saturating_mul(14);
-/// … but not before this part of the certificate's time is left. Short certificates are renewed when a third is
-/// left, and a node shouldn't warn of each of them.
+/// Warnings start only once the remaining time is at most the lifetime divided by this. Short-lived certificates are
+/// renewed when a third is left, and a node shouldn't warn about each of them.
 const WARN_LIFETIME_DIVISOR: u32 = 4;
 
-/// A certificate that peers see, and the times between which it is valid.
+/// The validity period of a certificate that peers see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Validity {
-    /// `node`, or `intermediate` for the first to end of those that vouch for it.
+    /// `node`, or `intermediate` for the intermediate certificate that expires first.
     pub certificate: &'static str,
-    /// The first moment.
+    /// The start of the period.
     pub not_before: Date,
-    /// The last moment.
+    /// The end of the period.
     pub not_after: Date,
 }
 
 impl Validity {
-    /// Reads the certificates that a node sends, its own first.
+    /// Reads the validity periods from the chain that a node presents, leaf first.
     pub fn from_chain(chain: &[CertificateDer<'_>]) -> Vec<Self> {
         let read = |(certificate, der)| Self::from_der(certificate, der);
         let node = chain.first().map(|leaf| ("node", leaf)).and_then(read);
@@ -34,7 +34,8 @@ impl Validity {
         node.into_iter().chain(others.min_by_key(|validity| validity.not_after)).collect()
     }
 
-    /// Why certificates in the text of a file aren't valid now, if their dates say so. `now` is the time since 1970.
+    /// Returns an error if a certificate in a PEM file has expired or is not valid yet. `now` is the time since the
+    /// Unix epoch.
     pub fn check_dates(pem: &[u8], now: Duration) -> Option<CertError> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).map_while(Result::ok).collect();
         let now = Date(now.as_secs());
@@ -53,7 +54,7 @@ impl Validity {
         Some(Self { certificate, not_before, not_after })
     }
 
-    /// Seconds until the end, negative after it. `now` is the time since 1970.
+    /// Seconds until expiry; negative once expired. `now` is the time since the Unix epoch.
     pub fn seconds_left(&self, now: Duration) -> i64 {
         let signed = |seconds| i64::try_from(seconds).unwrap_or(i64::MAX);
         signed(self.not_after.0) - signed(now.as_secs())
@@ -66,27 +67,27 @@ impl Validity {
     }
 }
 
-/// The first certificate to end, if that is soon enough for a warning.
+/// Returns the certificate that expires first, if that is soon enough for a warning.
 pub fn expiring_soon(certificates: &[Validity], now: Duration) -> Option<Validity> {
     let expiring = certificates.iter().filter(|validity| validity.expires_soon(now));
     expiring.min_by_key(|validity| validity.not_after).copied()
 }
 
-/// A reason to warn of this node's certificate.
+/// A reason to warn about this node's certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CertWarning {
-    /// It ends soon.
+    /// It expires soon.
     Expiring,
-    /// Peers refuse it.
+    /// Peers reject it.
     Invalid,
 }
 
-/// Remembers the last warning of this node's certificate, so that the log repeats it once a day.
+/// Remembers the last certificate warning, so that it is logged only once a day.
 #[derive(Default, Debug)]
 pub struct WarningThrottle(Option<(CertWarning, Duration)>);
 
 impl WarningThrottle {
-    /// Whether to warn now.
+    /// Whether to log a warning now. Records the warning if so.
     pub fn should_warn(&mut self, warning: Option<CertWarning>, now: Duration) -> bool {
         // A clock that was set back must not silence the warning.
         let recent = |at: Duration| now.abs_diff(at) < DAY;
@@ -108,7 +109,7 @@ mod tests {
         Validity { certificate: "node", not_before: Date(0), not_after: Date(hours * HOUR) }
     }
 
-    /// The hours at which the log warns of a certificate, if the node looks each hour.
+    /// The hours at which a warning is logged for a certificate, if the node checks hourly.
     fn warnings(certificate: Validity, hours: std::ops::Range<u64>) -> Vec<u64> {
         let mut throttle = WarningThrottle::default();
         let mut warns = |hour: &u64| {

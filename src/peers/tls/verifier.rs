@@ -1,6 +1,5 @@
-//! Checks the certificates of peers with the authorities of the keyring. It asks for no name: the authority and
-//! the dates are checked here, and the hello then proves, for this very session, that the peer knows the
-//! cluster's secret.
+//! Verifies peer certificates against the keyring's CAs. It checks the CA and the dates, but no host name: the hello
+//! then proves, bound to this TLS session, that the peer knows the cluster secret.
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -12,12 +11,12 @@ use super::cert_error::CertError;
 use super::keyring::Keyring;
 use super::provider;
 
-/// See the module.
+/// Verifies both server and client certificates of peers.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     pub(super) keyring: Keyring,
-    /// The names of the authorities, by which a dialler with two certificates chooses. An operator's
-    /// authorities can change, so they aren't named; such a dialler has one certificate.
+    /// The CA names by which a dialler with two certificates chooses one. An operator's CAs can change, so they aren't
+    /// listed; such a dialler has only one certificate.
     pub(super) hints: Vec<DistinguishedName>,
 }
 
@@ -64,8 +63,8 @@ impl ClientCertVerifier for PeerVerifier {
         &self.hints
     }
 
-    /// Chance decides which of two nodes dials, and many authorities make certificates for servers alone. So a
-    /// certificate for servers will do here, too.
+    /// Either node may be the dialler, and many CAs issue certificates for servers only. So a server certificate is
+    /// accepted from a client, too.
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Clients of Pusher have the limits of all others, and those of their app.
+//! Pusher clients are subject to the limits of all clients, and to those of their app.
 use futures_util::future::join_all;
 
 use super::*;
@@ -37,7 +37,7 @@ async fn a_slow_consumer_is_closed_with_a_reconnect_code() {
             harness.core.publish("app:news", long, false);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // After a code below 4000, pusher-js connects again.
+        // After a code below 4000, pusher-js reconnects.
         assert_eq!(client.closed().await, 3008);
     })
     .await;
@@ -67,7 +67,7 @@ async fn member_lists_count_as_memory_until_the_last_subscriber_leaves() {
     run(config, async |harness| {
         let (mut ann, socket_id) = connect(&harness).await;
         subscribe(&mut ann, &socket_id, "presence-a", Some("ann")).await;
-        // Clients of other nodes, of which this one has nothing but the list.
+        // These clients are on other nodes. This node stores only their entries in the member list.
         for id in 0..100 {
             harness.core.add_presence("app:presence-a", &format!("u-{id}"), id, true);
             assert_eq!(next_event(&mut ann).await.0, "pusher_internal:member_added");

@@ -23,7 +23,7 @@ async fn member_events_are_per_user_not_per_connection() {
         let (name, data) = next_event(&mut ann).await;
         assert_eq!((&*name, data), ("pusher_internal:member_removed", json!({ "user_id": "bo" })));
         ann.send(json!({ "event": "pusher:ping" })).await;
-        assert_eq!(next_event(&mut ann).await.0, "pusher:pong", "each was told once");
+        assert_eq!(next_event(&mut ann).await.0, "pusher:pong", "each change was reported once");
     })
     .await;
 }

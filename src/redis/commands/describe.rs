@@ -1,4 +1,4 @@
-//! `COMMAND` and its subcommands: the table, as clients ask for it.
+//! `COMMAND` and its subcommands, which describe the command table to clients.
 use super::{COMMANDS, CommandKind, RedisCommand, find_by_full_name};
 use crate::redis::cluster_wide::ClusterWideCommand;
 use crate::redis::resp::Resp;
@@ -12,7 +12,9 @@ pub(super) fn info(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Array(match args {
         [_] | [_, _] => top_level_commands().map(describe_command).collect(),
         _ if args.len() > 2 + 4 * COMMANDS.len() => {
-            return Err(Resp::static_error("ERR too many names; COMMAND alone describes all"));
+            return Err(Resp::static_error(
+                "ERR too many command names; use COMMAND without arguments to describe all commands",
+            ));
         }
         _ => args[2..]
             .iter()
@@ -29,7 +31,7 @@ pub(super) fn list(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Array(COMMANDS.iter().map(|command| Resp::bulk(command.name)).collect()))
 }
 
-/// `redis-cli` asks for texts to show while a person types. The node has none.
+/// `redis-cli` requests documentation for its typing hints. The node has none.
 pub(super) fn docs(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Map(Vec::new()))
 }
@@ -50,7 +52,7 @@ fn describe_command(command: &RedisCommand) -> Resp {
     let mut fields = vec![Resp::bulk(command.name), number(command.arity)];
     fields.push(Resp::Set(flag.into_iter().map(Resp::status).collect()));
     fields.extend([keys.first, keys.last, keys.step].map(number));
-    // Categories of rights, tips, and further descriptions of keys.
+    // ACL categories, tips and key specifications.
     fields.extend(vec![Resp::Set(Vec::new()); 3]);
     fields.push(Resp::Array(command.subcommands().map(describe_command).collect()));
     Resp::Array(fields)

@@ -1,4 +1,4 @@
-//! The table of all commands.
+//! The command table.
 use super::CommandKind::{
     self, ClusterWide, Container, Local, NoAuth, Publish, Read, Script, Subscribe, Transaction,
     Unsubscribe, Write,
@@ -54,7 +54,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("incrbyfloat", 3, ONE, Write(strings::incrbyfloat)),
     keyed("append", 3, ONE, Write(strings::append)),
     keyed("setrange", 4, ONE, Write(strings::setrange)),
-    // Their ends
+    // Expiry
     keyed("ttl", 2, ONE, Read(|call| expiry::ttl(call, EX))),
     keyed("pttl", 2, ONE, Read(|call| expiry::ttl(call, PX))),
     keyed("expiretime", 2, ONE, Read(|call| expiry::ttl(call, EXAT))),
@@ -97,7 +97,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("script|exists", -3, Script),
     keyless("script|flush", -2, Script),
     keyless("script|kill", 2, Script),
-    // Messages
+    // Pub/Sub
     keyless("publish", 3, Publish(Redis)),
     keyless("spublish", 3, Publish(RedisSharded)),
     keyless("subscribe", -2, Subscribe(PubSubType::Channels)),
@@ -112,7 +112,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("pubsub|numsub", -2, ClusterWide(ClusterWideCommand::NumSub(Redis))),
     keyless("pubsub|shardnumsub", -2, ClusterWide(ClusterWideCommand::NumSub(RedisSharded))),
     keyless("pubsub|numpat", 2, ClusterWide(ClusterWideCommand::NumPat)),
-    // The connection
+    // Connection
     keyless("hello", -1, NoAuth(connection_commands::hello)),
     keyless("auth", -2, NoAuth(connection_commands::auth)),
     keyless("quit", -1, NoAuth(connection_commands::quit)),
@@ -128,9 +128,9 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("client|list", -2, Local(client::list)),
     keyless("client|no-evict", 3, Local(client::ignore_flag)),
     keyless("client|no-touch", 3, Local(client::ignore_flag)),
-    // Libraries try it on each connection and expect this error, so operators needn't hear of it.
+    // Client libraries try this on each connection and expect the error, so it isn't reported as an unknown command.
     keyless("client|maint_notifications", -2, Local(|_, args| Err(unknown_subcommand(args)))),
-    // The node
+    // Server
     keyless("info", -1, Local(info::info)),
     keyless("time", 1, Local(info::time)),
     keyless("role", 1, Local(info::role)),

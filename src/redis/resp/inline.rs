@@ -1,10 +1,10 @@
-//! A request that is a line of text, as a person types it: words between spaces, with quotes around a word that has
-//! spaces in it.
+//! Inline commands, as a person types them: one line of space-separated arguments, with quotes around an argument that
+//! contains spaces.
 use std::ops::Range;
 
 use super::ProtocolError;
 
-/// Finds the words of a line. It writes each word without its quotes and escapes over the place where it stood.
+/// Splits a line into arguments. Removes quotes and escapes in place.
 pub(super) fn split(line: &mut [u8], args: &mut Vec<Range<usize>>) -> Result<(), ProtocolError> {
     let mut pos = 0;
     loop {
@@ -38,7 +38,7 @@ fn read_arg(line: &mut [u8], pos: &mut usize) -> Result<Range<usize>, ProtocolEr
     }
 }
 
-/// The byte with which a text between quotes begins, and how many bytes stand for it.
+/// Decodes the first byte of a quoted string. Returns it with the number of input bytes consumed.
 fn unescape(text: &[u8], quote: u8) -> Option<(u8, usize)> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     if let (b'"', [b'\\', b'x', high, low, ..]) = (quote, text)

@@ -1,5 +1,5 @@
-//! Cuts the bytes of a client into requests. The words of a request stay where they were read, and no byte is looked at
-//! twice, however small the pieces are in which they come.
+//! An incremental, zero-copy request parser. Arguments stay in the input buffer, and no byte is scanned twice, however
+//! fragmented the input is.
 use std::ops::Range;
 
 use bytes::{Buf as _, BytesMut};
@@ -8,80 +8,80 @@ use thiserror::Error;
 
 use super::{inline, parse_integer};
 
-/// Longest request that is a line of text, as in Redis.
+/// Maximum length of an inline command, as in Redis.
 const INLINE_BYTES_MAX: usize = 64 << 10;
-/// Longest line that tells a count or a length.
+/// Maximum length of a header line that contains a count or a length.
 const HEADER_BYTES_MAX: usize = 32;
-/// Redis takes a longer word for a fault of the protocol. A shorter one that is too long is skipped.
+/// Redis treats a longer bulk string as a protocol error. A shorter one that exceeds the request limits is skipped.
 const BULK_BYTES_MAX: i64 = 512 << 20;
-/// The list of words keeps room for so many between requests.
+/// The capacity that the argument list keeps between requests.
 const RETAINED_ARGS_CAPACITY: usize = 64;
 
-/// The words of a request: the name of the command, then its arguments.
+/// The arguments of a request. The first one is the command name.
 pub type Args<'a> = SmallVec<[&'a [u8]; 8]>;
 
-/// How large a request may be.
+/// Size limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct RespLimits {
-    /// The number of its words.
+    /// Maximum number of arguments, including the command name.
     pub args_max: usize,
-    /// Its bytes on the wire.
+    /// Maximum size on the wire, in bytes.
     pub bytes_max: usize,
 }
 
-/// What a client has sent.
+/// A parsed request.
 #[derive(PartialEq, Eq, Debug)]
 pub enum RespRequest<'a> {
-    /// A command, with at least one word.
+    /// A command, with at least its name.
     Command(Args<'a>),
-    /// A request beyond the limits. It was skipped, so the connection can go on.
+    /// A request that exceeds the limits. It was skipped, so the connection remains usable.
     TooLarge,
 }
 
-/// The client doesn't speak RESP. Nobody can tell where its next request begins.
+/// The input isn't valid RESP. The parser can't find the start of the next request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ProtocolError {
-    /// The number of words is no number, or too large.
+    /// The argument count is not an integer, or is too large.
     #[error("invalid multibulk length")]
     MultibulkLength,
-    /// The same for the length of a word.
+    /// The length of a bulk string is not an integer, or is out of range.
     #[error("invalid bulk length")]
     BulkLength,
-    /// A word begins with another byte than `$`.
+    /// An argument starts with a byte other than `$`.
     #[error("expected '$', got '{}'", char::from(*.0))]
     UnexpectedType(u8),
-    /// A word is longer than its length says.
-    #[error("expected the end of a line after a bulk")]
+    /// A bulk string is longer than its declared length.
+    #[error("expected CRLF after a bulk string")]
     MissingCrlf,
-    /// A line of text doesn't end.
+    /// An inline command exceeds the length limit.
     #[error("too big inline request")]
     InlineTooLong,
-    /// A quote in a line of text doesn't end, or a letter follows it.
+    /// A quote in an inline command isn't closed, or isn't followed by a space.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
 }
 
-/// Knows how far the input of one connection is understood.
+/// The parser state of one connection.
 #[derive(Debug, Default)]
 pub struct RequestReader {
-    /// Up to where. The present request stands at the beginning of the input.
+    /// The parse position. The current request starts at the beginning of the input.
     pos: usize,
-    /// Its words so far.
+    /// The arguments parsed so far.
     args: Vec<Range<usize>>,
-    /// How many of its words haven't begun.
+    /// The number of arguments that haven't started yet.
     args_left: usize,
-    /// The bytes that remain of the word which has begun, with the end of its line.
+    /// The remaining bytes of the current bulk string, including its CRLF.
     bulk_bytes_left: Option<usize>,
-    /// Whether it is too large, and its bytes are dropped as they come.
+    /// Whether the request is too large, so that its bytes are discarded as they arrive.
     is_skipping: bool,
-    /// Whether it is whole.
+    /// Whether the request is complete.
     is_complete: bool,
-    /// Whether it is to be returned once more.
+    /// Whether the request must be returned again.
     replay: bool,
 }
 
 impl RequestReader {
-    /// The next request, if all of it has come. The next call takes it out of the input.
+    /// Returns the next request if it is complete. The following call removes it from the input.
     pub fn next<'a>(
         &mut self,
         input: &'a mut BytesMut,
@@ -120,7 +120,7 @@ impl RequestReader {
         Ok(Some(RespRequest::Command(self.args.iter().map(|arg| &input[arg.clone()]).collect())))
     }
 
-    /// Has the next call return the last request once more.
+    /// Makes the next call return the last request again.
     pub fn put_back(&mut self) {
         self.replay = true;
     }
@@ -201,7 +201,7 @@ impl RequestReader {
         Ok(Some(length as usize))
     }
 
-    /// Reads a mark, a number and the end of the line.
+    /// Reads a type byte, an integer and a CRLF.
     fn read_header(
         &mut self,
         input: &[u8],

@@ -1,9 +1,9 @@
-//! What the reader makes of bytes, and which bytes an answer has.
+//! Tests of request parsing and reply encoding.
 use super::*;
 
 const LIMITS: RespLimits = RespLimits { args_max: 4, bytes_max: 64 };
 
-/// The requests in these bytes, with `|` between words. They are the same in pieces of any size.
+/// Parses requests and joins their arguments with `|`. Checks that the result is the same for any chunk size.
 fn read(bytes: &[u8]) -> Vec<String> {
     let in_chunks = |size: usize| {
         let (mut reader, mut requests) = (RequestReader::default(), Vec::new());
@@ -24,7 +24,7 @@ fn read(bytes: &[u8]) -> Vec<String> {
         requests
     };
     let whole = in_chunks(bytes.len());
-    (1..8).for_each(|size| assert_eq!(in_chunks(size), whole, "in pieces of {size}"));
+    (1..8).for_each(|size| assert_eq!(in_chunks(size), whole, "in chunks of {size}"));
     whole
 }
 

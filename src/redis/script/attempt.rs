@@ -1,4 +1,5 @@
-//! One run of a script: the commands that it calls, and what they would change. Nothing leaves it.
+//! One attempt to run a script: executes its commands and buffers their writes and messages. An attempt has no external
+//! effects.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ use crate::redis::errors::{REPLY_BYTES_MAX, reply_too_large};
 use crate::redis::resp::Resp;
 use crate::redis::values::{ValueCall, ValueOverlay, ValuePlan};
 
-/// Bytes of the values and messages of one script, which wait until it has ended. Each write counts.
+/// Maximum size of the values and messages that one script buffers until it finishes. Every write counts.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
-/// Bytes counted for each message beside its name and payload.
+/// Memory overhead per message, in addition to its name and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
-/// A script with all that its client has given it.
+/// A script with the keys and arguments from its client.
 pub(super) struct ScriptCall {
     pub(super) script: Arc<Script>,
     pub(super) keys: Vec<ValueKey>,
@@ -29,29 +30,29 @@ pub(super) struct ScriptCall {
     pub(super) may_write: bool,
 }
 
-/// A message that a script has published.
+/// A message that is published once the script commits.
 pub(super) struct BufferedMessage {
     pub(super) space: BusSpace,
     pub(super) name: Bytes,
     pub(super) payload: Bytes,
 }
 
-/// See the module.
+/// The state of one attempt to run a script.
 pub(super) struct ScriptAttempt {
     pub(super) call: Arc<ScriptCall>,
     pub(super) values: ValueOverlay,
     pub(super) messages: Vec<BufferedMessage>,
     buffered_bytes: usize,
-    /// Counts its bytes while its changes are made and its messages go out.
+    /// Tracks the attempt's memory while its writes are committed and its messages are published.
     pub(super) memory_tracker: Option<MemoryTracker>,
-    /// Keys that it needs, and that weren't read. If there are any, the run is worthless.
+    /// Keys that the script needs but that weren't loaded. If there are any, the attempt is discarded.
     pub(super) missing_keys: Vec<ValueKey>,
-    /// A command that it has called, and that isn't served.
+    /// An unsupported command that the script called.
     pub(super) unknown_command: Option<String>,
-    /// CPU time after which it is stopped.
+    /// The CPU time after which the script is aborted.
     pub(super) cpu_time_max: Duration,
     bus: Bus,
-    /// Time stands still while a script runs.
+    /// The clock is frozen while a script runs.
     now: Duration,
 }
 
@@ -77,14 +78,14 @@ impl ScriptAttempt {
         }
     }
 
-    /// Roughly the bytes of its values and messages.
+    /// Approximate size of the attempt's values and messages.
     pub(super) fn size_bytes(&self) -> usize {
         let bytes =
             |it: &BufferedMessage| it.name.len() + it.payload.len() + MESSAGE_OVERHEAD_BYTES;
         self.values.size_bytes() + self.messages.iter().map(bytes).sum::<usize>()
     }
 
-    /// Carries out a command of the script. There is at least one word.
+    /// Executes a command of the script. It must have at least its name.
     pub(super) fn execute(&mut self, args: &[&[u8]]) -> Resp {
         let command = match commands::lookup(args) {
             Ok(command) => command,
@@ -100,7 +101,7 @@ impl ScriptAttempt {
         if !command.is_allowed(rights) {
             let name = command.name;
             return Resp::error(format!(
-                "NOPERM this key has no right to run the '{name}' command"
+                "NOPERM this API key has no permission to run the '{name}' command"
             ));
         }
         match command.kind {
@@ -111,7 +112,7 @@ impl ScriptAttempt {
                 if self.buffered_bytes > BUFFERED_BYTES_MAX =>
             {
                 Resp::error(format!(
-                    "ERR a script may write and publish {BUFFERED_BYTES_MAX} bytes"
+                    "ERR a script may write and publish at most {BUFFERED_BYTES_MAX} bytes"
                 ))
             }
             CommandKind::Read(plan) | CommandKind::Write(plan) => {
@@ -133,11 +134,12 @@ impl ScriptAttempt {
         let reply = plan.run_on(&mut self.values);
         let written = plan.keys().filter(|_| writes).filter_map(|key| self.values.value(key));
         self.buffered_bytes += written.map(|value| value.bytes.len()).sum::<usize>();
-        // Lua would copy all of it in one instruction.
+        // Lua would copy the whole reply in one instruction.
         if reply.encoded_size() > REPLY_BYTES_MAX { reply_too_large() } else { reply }
     }
 
-    /// The count leaves out subscribers of patterns: only a message that goes out is compared with them.
+    /// The returned count excludes pattern subscribers, because patterns are matched only when the message is actually
+    /// published.
     fn publish(&mut self, space: BusSpace, name: &[u8], payload: &[u8]) -> Resp {
         if name.len() > NAME_BYTES_MAX {
             return BusError::NameTooLong(name.len()).into();

@@ -1,17 +1,18 @@
-//! What one run of a script may use. Once it is over a limit, it stays so: a script can't catch that error.
+//! The instruction and CPU time budget of one script attempt. An exhausted budget stays exhausted, so a script can't
+//! catch that error.
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Instructions of Lua. A lock needs about twenty.
+/// Maximum number of Lua instructions. A typical lock script needs about twenty.
 pub const SCRIPT_INSTRUCTIONS_MAX: usize = 2_000_000;
-/// Bytes in Lua: room for the longest value, an argument of that length and a copy.
+/// Maximum Lua heap size. It allows the largest value, an argument of that size, and a copy.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 48 << 20;
-/// Time on a processor, for scripts whose few instructions are costly.
+/// Maximum CPU time, for scripts with few but expensive instructions.
 pub(super) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// See the module. It belongs to one thread.
+/// The remaining budget of a script attempt. It must be used on one thread only.
 pub(super) struct ScriptBudget {
     instructions_left: Cell<usize>,
     started_at: Instant,
@@ -29,10 +30,10 @@ impl ScriptBudget {
         }
     }
 
-    /// Pays for instructions. Fails if the script must stop.
+    /// Charges instructions. Fails if the script must stop.
     pub(super) fn spend(&self, instructions: usize) -> mlua::Result<()> {
         self.instructions_left.update(|left| left.saturating_sub(instructions));
-        // The first clock costs no call of the kernel.
+        // Check the monotonic clock first, because it needs no system call.
         if self.started_at.elapsed() > self.cpu_time_max
             && cpu_time().saturating_sub(self.cpu_time_at_start) > self.cpu_time_max
         {
@@ -41,7 +42,7 @@ impl ScriptBudget {
         if self.is_exhausted() { Err(mlua::Error::runtime("the script must stop")) } else { Ok(()) }
     }
 
-    /// Lets a search take steps, each of which costs an instruction.
+    /// Runs a pattern search, and charges one instruction for each of its steps.
     pub(super) fn spend_steps<T>(&self, search: impl FnOnce(&mut usize) -> T) -> mlua::Result<T> {
         let mut left = self.instructions_left.get();
         let found = search(&mut left);
@@ -49,7 +50,7 @@ impl ScriptBudget {
         self.spend(0).map(|()| found)
     }
 
-    /// Makes the script stop.
+    /// Forces the script to stop.
     pub(super) fn exhaust(&self) {
         self.instructions_left.set(0);
     }
@@ -59,11 +60,11 @@ impl ScriptBudget {
     }
 }
 
-/// The error of a script that has spent its budget.
+/// The error of a script that has exhausted its budget.
 pub(super) fn exhausted_error() -> String {
     let seconds = CPU_TIME_MAX.as_secs();
     format!(
-        "ERR the script needs more than {SCRIPT_INSTRUCTIONS_MAX} instructions or {seconds} s; it has changed nothing"
+        "ERR the script needs more than {SCRIPT_INSTRUCTIONS_MAX} instructions or {seconds} s; nothing was written"
     )
 }
 

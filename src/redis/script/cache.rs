@@ -1,5 +1,5 @@
-//! The scripts that clients have sent to this node. Those that weren't used for the longest time make room: their
-//! clients get `NOSCRIPT` and send them again.
+//! The script cache of this node, with LRU eviction. A client that calls an evicted script gets `NOSCRIPT` and sends it
+//! again.
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use sha1::{Digest as _, Sha1};
 
 use crate::redis::resp::Resp;
 
-/// Bytes of a script: ten times as many as long ones have. Lua's compiler can't be stopped, and its time may grow
-/// with the square of this.
+/// Maximum script size, ten times that of long real-world scripts. Lua's compiler can't be interrupted, and may take
+/// quadratic time.
 pub const SCRIPT_BYTES_MAX: usize = 64 << 10;
-/// Scripts that a node keeps. An application has some dozens.
+/// Maximum number of cached scripts. A typical application has a few dozen.
 const CACHED_SCRIPTS_MAX: usize = 1000;
-/// Their bytes.
+/// Maximum total size of the cached scripts.
 const CACHED_BYTES_MAX: usize = 4 << 20;
 
-/// A script.
+/// The source of a script, with its hash.
 #[derive(Debug)]
 pub(super) struct Script {
-    /// Its SHA-1, by which clients name it.
+    /// The SHA-1 digest by which clients refer to the script.
     pub(super) hash: String,
     pub(super) source: Box<[u8]>,
 }
@@ -38,7 +38,7 @@ pub(super) fn sha1_hex(bytes: &[u8]) -> String {
     format!("{:x}", Sha1::digest(bytes))
 }
 
-/// See the module.
+/// An LRU cache of scripts, keyed by hash.
 #[derive(Debug, Default)]
 pub(super) struct ScriptCache {
     by_hash: HashMap<String, CacheEntry>,
@@ -52,7 +52,7 @@ struct CacheEntry {
 }
 
 impl ScriptCache {
-    /// The script with this hash, in any letter case.
+    /// Looks up a script by its hash, case-insensitively.
     pub(super) fn get(&mut self, hash: &[u8]) -> Option<Arc<Script>> {
         let mut hash: [u8; 40] = hash.try_into().ok()?;
         hash.make_ascii_lowercase();

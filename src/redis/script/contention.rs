@@ -1,6 +1,7 @@
-//! Scripts with the same first key take turns. Within a node they stand in line. Between nodes, the one that is nearest
-//! to the key's owner would always win, so a script that has run in vain puts a claim beside the key, and scripts at
-//! other nodes wait for it. Turns only save work: the versions of values decide whether a script counts.
+//! Serializes scripts that have the same first key. Within a node they wait in a queue. Across nodes, the script
+//! nearest to the key's owner would always win. So a script that hit a conflict takes an advisory lease on the key, and
+//! scripts on other nodes wait for it. This only saves work: the versions of the values decide whether a script
+//! commits.
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,14 +15,14 @@ use crate::redis::resp::Resp;
 use crate::store::Store;
 use crate::tasks::lock;
 
-/// Claims lie in a database that no client can select, under the name of their key, and so in its slot.
+/// Leases are stored in a database that no client can select. They have the name of their key, and therefore its slot.
 const LEASE_SPACE: KeySpace = KeySpace::Database(u8::MAX);
-/// The claim of a node that has died holds up others for this long.
+/// The lease of a failed node blocks other scripts for this long.
 const LEASE_TTL_MS: u64 = 500;
-/// The longest pause between two looks at the claim of another script.
+/// Upper bound of the random backoff between two polls of another script's lease.
 const BACKOFF_MS_MAX: u64 = 3;
 
-/// See the module.
+/// The per-key queues of the scripts on this node.
 #[derive(Debug)]
 pub(super) struct KeyQueues {
     store: Store,
@@ -31,16 +32,16 @@ pub(super) struct KeyQueues {
 #[derive(Debug)]
 struct KeyQueue {
     semaphore: Arc<Semaphore>,
-    /// Scripts that run or wait.
+    /// The number of running and waiting scripts.
     scripts: usize,
 }
 
-/// The place of a script in the line of its key. A script without keys is always free to run.
+/// A script's position in the queue of its key. A script without keys never waits.
 pub(super) struct KeyPermit<'a> {
     queues: &'a KeyQueues,
     key: Option<ValueKey>,
     local_permit: Option<OwnedSemaphorePermit>,
-    /// What it has written as its claim.
+    /// The random token of the lease that this script holds.
     lease: Option<Bytes>,
 }
 
@@ -49,7 +50,7 @@ impl KeyQueues {
         Self { store, by_key: Mutex::default() }
     }
 
-    /// Waits until the earlier scripts of this node with this key are done.
+    /// Waits until the earlier local scripts with this key have finished.
     pub(super) async fn acquire(
         &self,
         key: Option<&ValueKey>,
@@ -75,13 +76,14 @@ impl KeyQueues {
 }
 
 impl KeyPermit<'_> {
-    /// Whether no script at another node has a claim.
+    /// Whether no script on another node holds the lease.
     pub(super) async fn is_uncontended(&self) -> bool {
         let Some(key) = self.lease_key().filter(|_| self.lease.is_none()) else { return true };
         !self.queues.store.read(key).await.is_ok_and(|lease| lease.value.is_some())
     }
 
-    /// Waits until it has the claim. It goes on without one if that can't be made, as on a full node.
+    /// Waits until this script holds the lease. Continues without it if the lease can't be written, as on a node that
+    /// is out of memory.
     pub(super) async fn acquire_lease(&mut self, deadline: Instant) {
         let Some(key) = self.lease_key().filter(|_| self.lease.is_none()) else {
             return backoff().await;
@@ -96,7 +98,7 @@ impl KeyPermit<'_> {
             .await
             .is_ok_and(|outcome| !outcome.is_done())
         {
-            // Reads cost the owner less than changes that fail.
+            // Reads cost the owner less than failed writes.
             while Instant::now() < deadline && !self.is_uncontended().await {
                 backoff().await;
             }
@@ -107,11 +109,11 @@ impl KeyPermit<'_> {
         self.lease = Some(lease);
     }
 
-    /// Lets the next script run.
+    /// Releases the lease and lets the next script run.
     pub(super) async fn release(mut self) {
         if let (Some(key), Some(lease)) = (self.lease_key(), self.lease.take()) {
             let remove = ValueStep::new(key, ValueEdit::Delete).only_if(Condition::Equals(lease));
-            // If this fails, the claim ends by itself.
+            // If this fails, the lease expires.
             let _removed = self.queues.store.run_step(remove).await;
         }
     }
@@ -140,5 +142,5 @@ async fn backoff() {
 
 /// The error of a script that has waited too long.
 pub(super) fn contention_error() -> Resp {
-    Resp::error("TRYAGAIN too many clients change the keys of the script; it has changed nothing")
+    Resp::error("TRYAGAIN too many clients are changing the script's keys; nothing was written")
 }

@@ -1,16 +1,16 @@
-//! Translates between replies and values of Lua, by the rules that Redis has for scripts in RESP2.
+//! Converts between replies and Lua values, by Redis' rules for RESP2 scripts.
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 
 use super::budget::SCRIPT_MEMORY_BYTES_MAX;
 use crate::redis::resp::Resp;
 
-/// Tables within tables, in a reply or in JSON.
+/// Maximum nesting depth of tables, in a reply or in JSON.
 pub(super) const DEPTH_MAX: usize = 100;
-/// Bytes counted for each item of a result. This bounds their number, too.
+/// Bytes charged for each item of a result. This also bounds the number of items.
 const ITEM_BYTES: usize = 1024;
 
-/// The reply to a command, as its script gets it.
+/// Converts the reply of a command to the value that the script receives.
 pub(super) fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
     let single_field_table =
         |name: &str, text: &str| lua.create_table_from([(name, text)]).map(Value::Table);
@@ -29,7 +29,8 @@ pub(super) fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
     }
 }
 
-/// The result of a script, as its client gets it. `None` if it is too large: a table may hold another many times.
+/// Converts the result of a script to the client's reply. Returns `None` if it is too large: a table may reference
+/// another one many times.
 pub(super) fn to_reply(result: &Value) -> Option<Resp> {
     to_reply_bounded(result, DEPTH_MAX, &mut { SCRIPT_MEMORY_BYTES_MAX })
 }
@@ -60,7 +61,7 @@ fn to_reply_bounded(value: &Value, depth: usize, bytes_left: &mut usize) -> Opti
     })
 }
 
-/// The text in a field of a table, as one line.
+/// Returns a string field of a table, as a single line.
 pub(super) fn string_field(table: &Table, field: &str) -> Option<String> {
     let text = table.raw_get::<Value>(field).ok()?;
     Some(to_single_line(&text.as_string()?.to_string_lossy()))
@@ -70,7 +71,7 @@ pub(super) fn to_single_line(text: &str) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
-/// A number as an argument of a command: its shortest form that loses nothing.
+/// Formats a number as a command argument, in its shortest lossless form.
 pub(super) fn format_number(number: f64) -> String {
     match number.abs() {
         size if size == 0.0 || (1e-5..1e19).contains(&size) => number.to_string(),

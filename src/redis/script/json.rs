@@ -1,4 +1,4 @@
-//! `cjson.encode` and `cjson.decode`, with the settings that they have in Redis.
+//! `cjson.encode` and `cjson.decode`, configured as in Redis.
 use std::fmt;
 
 use mlua::{Error, Lua, LuaString, Table, Value};
@@ -8,7 +8,7 @@ use super::budget::ScriptBudget;
 use super::convert::DEPTH_MAX;
 use crate::protocol::value::VALUE_BYTES_MAX;
 
-/// An array with holes is refused if it is longer than this, and less than half of it is filled.
+/// A sparse array is rejected if it is longer than this and less than half full.
 const SPARSE_LEN_MAX: usize = 10;
 
 pub(super) fn encode(lua: &Lua, budget: &ScriptBudget, value: &Value) -> mlua::Result<LuaString> {
@@ -53,7 +53,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// 0 if the table is empty, or has a key that is no whole number from 1.
+    /// Returns 0 if the table is empty or has a key that isn't a positive integer.
     fn array_len(&self, table: &Table) -> mlua::Result<usize> {
         let (mut len, mut filled) = (0, 0);
         for pair in table.pairs::<Value, Value>() {

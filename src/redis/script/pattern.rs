@@ -1,31 +1,32 @@
-//! Lua's patterns, as section 5.4.1 of its manual for 5.1 describes them. Lua's own matcher can't be stopped, and a short
-//! pattern can keep it busy for years. This one pays for each step, and keeps its alternatives off the call stack.
+//! Lua patterns, as specified in section 5.4.1 of the Lua 5.1 manual. Lua's own matcher can't be interrupted, and a
+//! short pattern can keep it busy for years. This matcher charges each step to a budget, and backtracks without
+//! recursion.
 use std::ops::Range;
 
 use thiserror::Error;
 
-/// As in Lua.
+/// The same limit as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// Looking at so many bytes in a row counts as one step.
+/// Scanning this many consecutive bytes counts as one step.
 const BYTES_PER_STEP: usize = 8;
-/// Bytes of a pattern.
+/// Maximum pattern length.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
-/// Why a text is no pattern.
+/// Why a pattern is malformed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("malformed pattern ({0})")]
 pub(super) struct PatternError(&'static str);
 
-/// A pattern that was read.
+/// A parsed pattern.
 pub(super) struct LuaPattern {
     is_anchored: bool,
     items: Vec<PatternItem>,
-    /// For each capture, whether it gives a position instead of a text.
+    /// For each capture, whether it yields a position instead of a string.
     pub(super) is_position: Vec<bool>,
 }
 
 enum PatternItem {
-    /// Bytes of a set; as many as possible, or as few.
+    /// A greedy or lazy repetition of bytes from a set.
     Repeat {
         set: ByteSet,
         min: usize,
@@ -34,7 +35,7 @@ enum PatternItem {
     },
     CaptureStart(usize),
     CaptureEnd(usize),
-    /// The text of an earlier capture.
+    /// Matches the same bytes as an earlier capture.
     BackReference(usize),
     Balanced {
         open: u8,
@@ -44,21 +45,21 @@ enum PatternItem {
     EndAnchor,
 }
 
-/// Where a pattern fits.
+/// The ranges of a match and its captures.
 pub(super) struct PatternMatch {
     pub(super) whole: Range<usize>,
     pub(super) captures: Vec<Range<usize>>,
 }
 
-/// A run that can still be tried with other lengths.
+/// An item that can be retried with other lengths.
 struct BacktrackPoint {
     item: usize,
-    /// The ends that aren't tried yet.
+    /// The end positions that haven't been tried yet.
     ends: Range<usize>,
 }
 
 impl LuaPattern {
-    /// A pattern in which no byte has a special meaning.
+    /// Creates a pattern in which no byte has a special meaning.
     pub(super) fn literal(text: &[u8]) -> Result<Self, PatternError> {
         let literal_item = |byte: &u8| repetition(ByteSet::single(*byte), None);
         let items = check_length(text)?.iter().map(literal_item).collect();
@@ -92,7 +93,7 @@ impl LuaPattern {
                     (PatternItem::Frontier(set), tail)
                 }
                 [b'%', b'b' | b'f', ..] | [b'%'] => {
-                    return Err(PatternError("something is missing behind '%'"));
+                    return Err(PatternError("incomplete item after '%'"));
                 }
                 [b'%', digit @ b'0'..=b'9', tail @ ..] => {
                     let capture = usize::from(digit.wrapping_sub(b'1'));
@@ -117,7 +118,8 @@ impl LuaPattern {
         }
     }
 
-    /// The first fit that begins at `from` or later. Takes what it needs from `steps`, and gives up when none is left.
+    /// Finds the first match that starts at or after `from`. Deducts its work from `steps`, and stops when they reach
+    /// 0.
     pub(super) fn find(&self, text: &[u8], from: usize, steps: &mut usize) -> Option<PatternMatch> {
         let (mut captures, mut backtrack_stack) = (vec![0..0; self.is_position.len()], Vec::new());
         for start in from..=if self.is_anchored { from } else { text.len() } {
@@ -138,7 +140,7 @@ impl LuaPattern {
         None
     }
 
-    /// The item and the place to go on with: behind the latest run that has an end left.
+    /// Returns the item and position at which to continue: after the latest backtrack point that has an untried end.
     fn backtrack(
         &self,
         backtrack_stack: &mut Vec<BacktrackPoint>,
@@ -163,7 +165,8 @@ impl LuaPattern {
 }
 
 impl PatternItem {
-    /// Where it can end if it begins at `at`, and how many bytes were looked at. A lazy run grows when it is tried.
+    /// Returns the possible end positions for a given start, and the number of bytes scanned. A lazy repetition grows
+    /// during backtracking.
     fn ends(
         &self,
         text: &[u8],
@@ -221,7 +224,7 @@ fn repetition(set: ByteSet, quantifier: Option<u8>) -> PatternItem {
     PatternItem::Repeat { set, min, max, is_lazy: quantifier == Some(b'-') }
 }
 
-/// One bit for each byte.
+/// A bitset with one bit per byte value.
 #[derive(Clone, Copy, Default)]
 struct ByteSet([u128; 2]);
 
@@ -245,7 +248,7 @@ impl ByteSet {
         if invert { Self(self.0.map(|bits| !bits)) } else { self }
     }
 
-    /// The set with which a pattern begins, and the rest.
+    /// Parses the set at the start of a pattern, and returns it with the rest.
     fn parse_first(pattern: &[u8]) -> Result<(Self, &[u8]), PatternError> {
         match pattern {
             [b'[', rest @ ..] => Self::parse_brackets(rest),
@@ -255,7 +258,7 @@ impl ByteSet {
         }
     }
 
-    /// Reads what follows `[`.
+    /// Parses a set after its opening `[`.
     fn parse_brackets(text: &[u8]) -> Result<(Self, &[u8]), PatternError> {
         let invert = text.starts_with(b"^");
         let (mut set, all) = (Self::default(), &text[usize::from(invert)..]);

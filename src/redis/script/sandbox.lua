@@ -1,11 +1,11 @@
--- Prepares a new state of Lua for one script. It removes what reaches the world or escapes the limits, and wraps the
--- functions that could stay in C for long, where nothing stops them. `host` has the functions of sandbox.rs.
+-- Prepares a fresh Lua state for one script. It removes the functions that do I/O or escape the limits, and wraps
+-- those that could run for long in C, where they can't be interrupted. `host` has the functions of sandbox.rs.
 local host = ...
 local error, pcall, select, tonumber, tostring, type = error, pcall, select, tonumber, tostring, type
 local search, sub, rep, concat = host.search, string.sub, string.rep, table.concat
 local unpack, sort, insert, remove = unpack, table.sort, table.insert, table.remove
--- More places than a table can fill within the limit of memory.
-local PLACES_MAX = 2 ^ 22
+-- More entries than a table can have within the memory limit.
+local INDEX_MAX = 2 ^ 22
 
 load, loadstring, loadfile, dofile, print, coroutine, newproxy = nil
 collectgarbage, gcinfo, getfenv, setfenv, string.dump, string.gfind = nil
@@ -16,30 +16,30 @@ local function caught(ok, ...)
 end
 function _G.pcall(...) return caught(pcall(...)) end
 
--- Lua's own calls the handler while the limits aren't checked.
+-- Lua's own `xpcall` would call the handler while the limits aren't checked.
 local function handled(handler, ok, ...)
   if ok then return ok, ... end
   return false, (handler(host.caught((...))))
 end
 function xpcall(work, handler) return handled(handler, pcall(work)) end
 
-local function near(place)
-  place = tonumber(place)
-  if not (place and place >= -PLACES_MAX and place <= PLACES_MAX) then error('position out of bounds', 3) end
-  return place
+local function check_index(index)
+  index = tonumber(index)
+  if not (index and index >= -INDEX_MAX and index <= INDEX_MAX) then error('position out of bounds', 3) end
+  return index
 end
-function _G.unpack(list, from, to) return unpack(list, near(from or 1), near(to or #list)) end
-function table.remove(list, ...) near(#list) return remove(list, ...) end
+function _G.unpack(list, from, to) return unpack(list, check_index(from or 1), check_index(to or #list)) end
+function table.remove(list, ...) check_index(#list) return remove(list, ...) end
 function table.insert(list, ...)
-  near(#list)
-  if select('#', ...) == 2 then near((...)) end
+  check_index(#list)
+  if select('#', ...) == 2 then check_index((...)) end
   return insert(list, ...)
 end
 local function ascending(a, b) return a < b end
 function table.sort(list, before) return sort(list, before or ascending) end
 function string.rep(text, times) return text == '' and '' or rep(text, times) end
 
--- `search` gives the first and the last place of a match, and then its captures.
+-- `search` returns the first and last position of a match, followed by its captures.
 local function captures(text, first, last, ...)
   if not first then return nil end
   if select('#', ...) == 0 then return sub(text, first, last) end
@@ -60,7 +60,7 @@ function string.gmatch(text, pattern)
   end
 end
 
-local function filled(template, whole, ...)
+local function expand(template, whole, ...)
   local parts, from, found = {}, 1, { ... }
   for at, sign in string.gmatch(template, '()%%(.)') do
     local number = tonumber(sign)
@@ -76,15 +76,15 @@ local function replaced(text, by, first, last, ...)
   local whole, new = sub(text, first, last), nil
   if type(by) == 'function' then new = by(captures(text, first, last, ...))
   elseif type(by) == 'table' then new = by[captures(text, first, last, ...)]
-  else new = filled(by, whole, captures(text, first, last, ...)) end
+  else new = expand(by, whole, captures(text, first, last, ...)) end
   return first, last, new or whole
 end
 
-function string.gsub(text, pattern, by, most)
+function string.gsub(text, pattern, by, limit)
   local parts, count, from, copied, len = {}, 0, 1, 0, #tostring(text)
-  most = tonumber(most) or len + 1
-  if sub(pattern, 1, 1) == '^' and most > 1 then most = 1 end
-  while count < most and from <= len + 1 do
+  limit = tonumber(limit) or len + 1
+  if sub(pattern, 1, 1) == '^' and limit > 1 then limit = 1 end
+  while count < limit and from <= len + 1 do
     local first, last, new = replaced(text, by, search(text, pattern, from))
     if not first then break end
     parts[#parts + 1] = sub(text, copied + 1, first - 1)
@@ -103,7 +103,7 @@ redis = {
     return { err = search(text, ' ', 1, true) and text or 'ERR ' .. text }
   end,
   replicate_commands = function() return true end,
-  -- A script may run several times, so its lines would mislead.
+  -- A script may run several times, so its log lines would be misleading.
   log = function() end,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
 }

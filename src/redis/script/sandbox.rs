@@ -1,4 +1,4 @@
-//! Runs a script in a new state of Lua 5.1, within its limits. `sandbox.lua` says which functions it gets.
+//! Runs a script in a fresh Lua 5.1 state, within its limits. `sandbox.lua` defines the functions that it can use.
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::LazyLock;
@@ -18,39 +18,39 @@ use super::pattern::{LuaPattern, PatternMatch};
 use crate::protocol::value::TRANSACTION_BYTES_MAX;
 use crate::redis::resp::Resp;
 
-/// The name that errors give a script.
+/// The name of a script in error messages.
 const CHUNK_NAME: &str = "@user_script";
-/// The limits are checked after so many instructions, and before each call of a function.
+/// The limits are checked after this many instructions, and before each function call.
 const HOOK_INTERVAL: u32 = 50;
-/// Words of a command that a script calls. Lua has no room for many more values in one call.
+/// Maximum number of arguments of a command that a script calls. Lua's stack can't hold many more values in one call.
 const ARGS_MAX: usize = 4096;
 
 /// `sandbox.lua`, compiled once.
 static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let lua = Lua::new();
     let compiled = lua.load(include_str!("sandbox.lua")).into_function();
-    compiled.expect("sandbox.lua is Lua").dump(true)
+    compiled.expect("sandbox.lua compiles").dump(true)
 });
 
-/// The error of a command, which ends a script unless it is caught.
+/// The error reply of a command. It aborts the script unless the script catches it.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct ScriptCommandError(String);
 
-/// Refuses a text that isn't Lua.
+/// Rejects a script that doesn't compile.
 pub(super) fn check_syntax(script: &Script) -> Result<(), Resp> {
     new_state().and_then(|lua| compile(&lua, script).map(drop)).map_err(|error| {
         Resp::error(format!("ERR Error compiling script (new function): {}", error_message(&error)))
     })
 }
 
-/// Runs a script. After an error of the script itself its changes count, as in Redis, and that error is the reply.
-/// `Err` means that it was stopped, and that nothing of it counts.
+/// Runs a script. If the script itself raises an error, its writes are kept, as in Redis, and the error is the reply.
+/// `Err` means that the script was aborted and all its effects are discarded.
 pub(super) fn run(attempt: &mut ScriptAttempt) -> Result<Resp, Resp> {
     let budget = Rc::new(ScriptBudget::new(attempt.cpu_time_max));
     match new_state().and_then(|lua| run_in(&lua, attempt, &budget)) {
         Err(Error::MemoryError(_)) => Err(Resp::error(format!(
-            "ERR the script needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes; it has changed nothing"
+            "ERR the script needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes; nothing was written"
         ))),
         _ if budget.is_exhausted() => Err(Resp::error(budget::exhausted_error())),
         Ok(reply) => Ok(reply),
@@ -64,8 +64,8 @@ fn new_state() -> mlua::Result<Lua> {
     Ok(lua)
 }
 
-/// Takes only source text: compiled code can leave any sandbox. The collector rests meanwhile, because the compiler of
-/// Lua 5.1 doesn't protect all of its strings from it.
+/// Accepts only source code, because bytecode can escape any sandbox. The garbage collector is paused meanwhile,
+/// because the Lua 5.1 compiler doesn't protect all of its strings from it.
 fn compile(lua: &Lua, script: &Script) -> mlua::Result<Function> {
     lua.gc_stop();
     let script =
@@ -113,7 +113,7 @@ fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> 
                 format!("ERR user_script:{}: {}", line.get().unwrap_or(0), error_message(error))
             }
         },
-        // Lua calls no handler when it has no memory.
+        // Lua doesn't call the error handler when it is out of memory.
         Value::String(message) if line.get().is_none() && *message == "not enough memory" => {
             return Err(too_large());
         }
@@ -136,7 +136,7 @@ fn install_budget_hook(lua: &Lua, budget: Rc<ScriptBudget>) -> mlua::Result<()> 
     })
 }
 
-/// The functions for `sandbox.lua` that touch no value.
+/// The host functions for `sandbox.lua` that don't access the store.
 fn host_functions(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let host = lua.create_table()?;
     let [a, b, c, d] = std::array::from_fn(|_| budget.clone());
@@ -163,7 +163,7 @@ fn string_table<'a>(
     Ok(list)
 }
 
-/// `redis.call` and `redis.pcall`.
+/// Implements `redis.call` and `redis.pcall`.
 fn call_command(
     lua: &Lua,
     attempt: &RefCell<&mut ScriptAttempt>,
@@ -190,7 +190,7 @@ fn call_command(
         || args.iter().map(|it| it.len()).sum::<usize>() > TRANSACTION_BYTES_MAX
     {
         return Ok(Resp::error(format!(
-            "ERR a command of a script may have {ARGS_MAX} words and {TRANSACTION_BYTES_MAX} bytes"
+            "ERR a command of a script may have at most {ARGS_MAX} arguments and {TRANSACTION_BYTES_MAX} bytes"
         )));
     }
     let mut attempt = attempt.borrow_mut();
@@ -201,7 +201,7 @@ fn call_command(
     budget.spend(args.len()).map(|()| reply)
 }
 
-/// What `pcall` gives for an error. The error of a script that must stop isn't caught.
+/// Converts an error to the value that `pcall` returns. The error of an exhausted budget can't be caught.
 fn convert_caught_error(lua: &Lua, budget: &ScriptBudget, error: Value) -> mlua::Result<Value> {
     budget.spend(1)?;
     let message = match &error {
@@ -212,10 +212,10 @@ fn convert_caught_error(lua: &Lua, budget: &ScriptBudget, error: Value) -> mlua:
     message.map_or(Ok(error), |message| lua.create_string(message).map(Value::String))
 }
 
-/// The arguments of `string.find`: the text, the pattern, where to begin, and whether the pattern is plain text.
+/// The arguments of `string.find`: the subject, the pattern, the start position, and whether the pattern is a literal.
 type SearchArguments = (LuaString, LuaString, Option<i64>, bool);
 
-/// `string.find`.
+/// Implements `string.find`.
 fn search(lua: &Lua, budget: &ScriptBudget, lua_args: SearchArguments) -> mlua::Result<MultiValue> {
     let (subject, pattern, from, is_plain) = lua_args;
     let (subject, pattern) = (subject.as_bytes(), pattern.as_bytes());
@@ -240,7 +240,7 @@ fn search(lua: &Lua, budget: &ScriptBudget, lua_args: SearchArguments) -> mlua::
     Ok(found)
 }
 
-/// The line of the script in which an error arises. It is among the last few calls.
+/// Finds the script line that raised an error. It is within the top few stack frames.
 fn script_line(lua: &Lua) -> Option<usize> {
     (1..16).find_map(|level| {
         let line = lua.inspect_stack(level, |call| {

@@ -1,11 +1,12 @@
-//! The limits of scripts, and the patterns beside Lua's own. tests/e2e/test_redis_scripts.py compares the rest with Redis.
+//! Tests of the script limits, and of the pattern matcher against Lua's own. `tests/e2e/test_redis_scripts.py` compares
+//! the rest with Redis.
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
 use crate::protocol::time;
 
-/// A run without the limit of CPU time, which a slow machine would reach before the limit that a test is about.
+/// An attempt without a CPU time limit, which a slow machine would reach before the limit under test.
 fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let mut attempt = timed_attempt(source, arguments);
     attempt.cpu_time_max = Duration::MAX;
@@ -37,7 +38,7 @@ fn assert_fails(result: Result<Resp, Resp>, expected: &str, source: &str) {
 #[test]
 fn a_large_script_is_rejected_only_while_others_use_the_memory_budget() {
     let memory = MemoryBudget::new(64 << 20);
-    let first = reserve_memory(&memory, 10 << 20).expect("it is alone");
+    let first = reserve_memory(&memory, 10 << 20).expect("no other script holds memory");
     assert_eq!(reserve_memory(&memory, 1 << 20).err(), Some(OOM));
     assert!(reserve_memory(&memory, UNTRACKED_BYTES_MAX).is_ok());
     drop(first);
@@ -57,11 +58,11 @@ fn long_running_scripts_are_aborted() {
         "local s = ('a'):rep(1e6) return s:find(s:sub(1, 60000) .. 'b', 1, true)",
         "local t = {} for n = 1, 1e5 do t[n] = -n end table.sort(t)",
         "local t = {} for n = 1, 60 do t = {t, t} end return cjson.encode(t)",
-        // Few instructions, each of them costly.
+        // Few instructions, but each is expensive.
         "local s = ('a'):rep(2e6) while true do s:upper() end",
     ] {
         let result = sandbox::run(&mut timed_attempt(source, &[]));
-        assert!(result.is_err(), "{source} would count");
+        assert!(result.is_err(), "{source} was not aborted");
         assert_fails(result, "instructions", source);
     }
 }
@@ -75,8 +76,8 @@ fn scripts_that_exceed_the_memory_limit_are_aborted() {
         "local s, t = ('a'):rep(1e6), {} for n = 1, 100 do t[n] = s end return t",
     ] {
         let result = sandbox::run(&mut attempt(source, &[]));
-        assert!(result.is_err(), "{source} would count");
-        assert_fails(result, "bytes; it has changed nothing", source);
+        assert!(result.is_err(), "{source} was not aborted");
+        assert_fails(result, "bytes; nothing was written", source);
     }
 }
 
@@ -137,7 +138,7 @@ fn a_missing_key_aborts_a_script_even_inside_pcall() {
     assert_eq!((attempt.missing_keys.len(), attempt.messages.len()), (1, 0));
 }
 
-/// Tells what each function with patterns makes of a text.
+/// A script that returns the result of each pattern function for one string.
 const ALL_SEARCHES: &str = "local text, pattern, told = ARGV[1], ARGV[2], {}
     local function tell(...) for at = 1, select('#', ...) do told[#told + 1] = tostring((select(at, ...))) end end
     for _, from in ipairs{1, 0, 3, -2, 99} do tell(text:find(pattern, from)) tell(text:match(pattern, from)) end
@@ -170,7 +171,7 @@ proptest! {
     fn patterns_match_like_those_of_lua(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
         let lua = mlua::Lua::new();
         lua.globals().set("ARGV", [&*text, &*pattern]).expect("a global");
-        let expected: String = lua.load(ALL_SEARCHES).eval().expect("a sound pattern");
+        let expected: String = lua.load(ALL_SEARCHES).eval().expect("a valid pattern");
         let found = sandbox::run(&mut attempt(ALL_SEARCHES, &[&text, &pattern]));
         prop_assert_eq!(found, Ok(Resp::bulk(expected)));
     }

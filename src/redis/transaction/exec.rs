@@ -1,6 +1,6 @@
-//! Runs the commands of a transaction. Those on values run together, and its messages go out after them. A command that
-//! looks at all keys, or a script, parts a transaction in two. All watched keys are checked with the first part, and each
-//! again by the later parts that use it or write to its slot, until one of them has written it.
+//! Runs the commands of a transaction. Key-value commands run together, and messages are published after them. A script
+//! or a command on all keys splits the transaction into segments. All watched keys are checked with the first segment.
+//! A later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
 use std::collections::BTreeMap;
 
 use tokio::task::coop::consume_budget;
@@ -17,7 +17,7 @@ use crate::redis::values::{
     watched_in_same_slots,
 };
 
-/// An answer of so many bytes is always given: it may tell what a write has done.
+/// A reply up to this size is always returned, because it may report the result of a write.
 const SMALL_REPLY_BYTES: usize = 256;
 const NOT_PUBLISHED: Resp =
     Resp::static_error("ERR not published, because a command of the transaction has failed");
@@ -25,7 +25,7 @@ const CHANGED_BETWEEN_SEGMENTS: Resp = Resp::static_error(
     "ERR not run, because a watched key has changed after the first commands of the transaction",
 );
 
-/// The answer to `EXEC`.
+/// Runs the queued commands and returns the reply to `EXEC`.
 pub(super) async fn run_queued(
     session: &mut RedisSession,
     queued: &[QueuedCommand],
@@ -48,21 +48,20 @@ pub(super) async fn run_queued(
     Resp::Array(exec.replies)
 }
 
-/// Why a transaction doesn't go on.
+/// Why a transaction stops early.
 enum AbortReason {
-    /// A watched key has changed.
     WatchedKeyChanged,
     /// The cluster couldn't run the commands that a watched key guards.
     Failed(Resp),
 }
 
-/// A transaction that runs.
+/// A running transaction.
 struct Exec<'a> {
     session: &'a mut RedisSession,
-    /// The watched keys that it hasn't written yet.
+    /// The watched keys that the transaction hasn't written yet.
     watched: WatchedKeys,
     replies: Vec<Resp>,
-    /// The bytes of the answers.
+    /// The total size of the replies.
     bytes: usize,
 }
 
@@ -77,7 +76,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Runs the commands on values, and then the others.
+    /// Runs the key-value commands of a segment, and then its other commands.
     async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
         let plans = self.plans(segment);
         let guards = self.guards(segment, &plans);
@@ -93,7 +92,7 @@ impl Exec<'_> {
                     let Some(reply) = plan_replies.next() else { continue };
                     reply
                 }
-                // The message may announce a write that has failed.
+                // The message might announce a write that has failed.
                 CommandKind::Publish(_) if failure.is_some() => NOT_PUBLISHED,
                 CommandKind::Script => {
                     let script_reply =
@@ -113,7 +112,7 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// A plan for each command on values.
+    /// Builds a plan for each key-value command.
     fn plans(&self, segment: &[QueuedCommand]) -> Vec<ValuePlan> {
         let (mut call, mut plans) = (self.session.value_call(&[]), Vec::new());
         for queued in segment {
@@ -129,7 +128,7 @@ impl Exec<'_> {
         plans
     }
 
-    /// The guards of the next part, which has these plans.
+    /// Returns the guards of the next segment, which has these plans.
     fn guards(&self, segment: &[QueuedCommand], plans: &[ValuePlan]) -> Vec<ValueGuard> {
         let watched: BTreeMap<_, _> = match self.replies.is_empty() {
             true => self.watched.iter().collect(),
@@ -158,7 +157,7 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// Notes the next answer. Once all are too large, errors take the place of the long ones.
+    /// Adds the next reply. Once the total size exceeds the limit, errors replace large replies.
     fn push(&mut self, reply: Resp) {
         let bytes = reply.encoded_size();
         self.bytes += bytes;

@@ -1,5 +1,5 @@
-//! Runs the plans of a transaction, or one plan with several keys. The work on one slot is atomic. Slots that a watch or
-//! a computed plan ties together go first; then all others run side by side.
+//! Runs the plans of a transaction, or one multi-key plan. The operations on one slot are atomic. Slots that are
+//! coupled by a `WATCH` or by a computed plan run first. All other slots then run concurrently.
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
@@ -14,17 +14,17 @@ use crate::redis::errors::{REPLY_BYTES_MAX, is_try_again, reply_too_large};
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
-/// What plans have come to.
+/// The results of a batch of plans.
 pub(in crate::redis) struct PlanReplies {
-    /// The answer of each.
+    /// The reply of each plan.
     pub replies: Vec<Resp>,
-    /// The first reason for which the cluster didn't do a part of them.
+    /// The first error that kept the cluster from executing a part of the plans.
     pub failure: Option<Resp>,
-    /// The keys that they are known to have changed.
+    /// The keys that are known to have been written.
     pub written: Vec<ValueKey>,
 }
 
-/// The smallest part of a plan that can run by itself.
+/// An operation: the smallest part of a plan that can run on its own.
 #[derive(Clone, Copy)]
 enum Op<'a> {
     Step(&'a ValueStep),
@@ -34,20 +34,20 @@ enum Op<'a> {
 #[derive(Clone)]
 enum OpResult {
     Step(StepOutcome),
-    /// With those of its keys that are changed by then.
+    /// The reply, and those of the plan's keys that have been written so far.
     Computed(Resp, Vec<ValueKey>),
     Failed(Resp),
 }
 
-/// Chores that run together.
+/// Operations that run together.
 #[derive(Default)]
 struct OpGroup<'a> {
     ops: Vec<Op<'a>>,
-    /// The place of each among all.
+    /// The index of each operation in the whole batch.
     indexes: Vec<usize>,
 }
 
-/// Runs plans if no watched key has changed. Otherwise it returns `None`, and nothing is written.
+/// Runs the plans. Returns `None` and writes nothing if a watched key has changed.
 pub(in crate::redis) async fn run_plans(
     store: &Store,
     plans: &[ValuePlan],
@@ -72,7 +72,7 @@ pub(in crate::redis) async fn run_plans(
     Ok(Some(op_results.into_replies(plans)))
 }
 
-/// The chores of each slot; those of tied slots stand under `None`.
+/// Groups the operations by slot. Those on coupled slots are grouped under `None`.
 fn group_by_slot<'a>(
     store: &Store,
     plans: &'a [ValuePlan],
@@ -125,7 +125,7 @@ impl<'a> Op<'a> {
     }
 }
 
-/// The end of each chore of a group; `None` if a watched key has changed.
+/// The result of each operation in a group; `None` if a watched key has changed.
 type GroupResult = Result<Option<Vec<OpResult>>, Resp>;
 
 impl OpGroup<'_> {
@@ -166,10 +166,10 @@ impl OpGroup<'_> {
     }
 }
 
-/// The ends of all chores, in their order.
+/// The results of all operations, in order.
 struct OpResults {
     op_results: Vec<OpResult>,
-    /// The bytes of the values in them.
+    /// The total size of the values in the results.
     bytes: usize,
     written: Vec<ValueKey>,
 }
@@ -212,7 +212,7 @@ impl OpResults {
     }
 }
 
-/// The answer of a plan, whose ends come next.
+/// Builds the reply of a plan from the next results of the iterator.
 fn build_reply(plan: &ValuePlan, op_results: &mut impl Iterator<Item = OpResult>) -> Resp {
     if plan.keys().next().is_none() {
         return plan.run_on(&mut ValueOverlay::default());
@@ -223,7 +223,7 @@ fn build_reply(plan: &ValuePlan, op_results: &mut impl Iterator<Item = OpResult>
         match op_result {
             OpResult::Step(outcome) => outcomes.push(outcome),
             OpResult::Computed(reply, _) | OpResult::Failed(reply) => {
-                // If one slot has refused, the outcome in another may still be unknown.
+                // Prefer other errors to `TRYAGAIN`: if one slot refused, the outcome in another may still be unknown.
                 final_reply = final_reply.filter(|first| !is_try_again(first)).or(Some(reply));
             }
         }

@@ -1,5 +1,5 @@
-//! Runs steps under guards, on keys of any slots. One slot is one transaction. With several, all guards are checked
-//! before the first write, and again with the steps of their slot.
+//! Runs steps under version guards, on keys in any slots. Each slot is one transaction. With several slots, all guards
+//! are checked before the first write, and again with the steps of their slot.
 use std::collections::BTreeMap;
 
 use crate::protocol::ids::Slot;
@@ -9,11 +9,11 @@ use crate::protocol::value::{
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
-/// Requests of one command that are under way together.
+/// Maximum number of concurrent store requests per command.
 pub(super) const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 const CHANGED_BETWEEN_SLOTS: Resp = Resp::static_error(
-    "ERR another client changed a key between the writes to two slots; keys with the same {tag} change together",
+    "ERR another client changed a key between the writes to two slots; use the same {tag} to update keys atomically",
 );
 
 /// The outcome of a step, or why its slot didn't run it.
@@ -23,12 +23,12 @@ pub(super) type StepResult = Result<StepOutcome, Resp>;
 #[derive(Default)]
 struct SlotBatch {
     transaction: Transaction,
-    /// The place of each step among all.
+    /// The index of each step in the caller's list.
     indexes: Vec<usize>,
 }
 
-/// The result of each step; `None` if a guard didn't hold before anything was written. After an error of the whole, no
-/// slot but the first has run.
+/// Returns the result of each step, or `None` if a guard failed before anything was written. After an outer `Err`, no
+/// slot other than the first has run.
 pub(super) async fn commit(
     store: &Store,
     guards: Vec<ValueGuard>,
@@ -41,8 +41,8 @@ pub(super) async fn commit(
         return Ok(None);
     }
     batches.retain(|batch| !batch.indexes.is_empty());
-    // A value that moves is written before it is deleted. Apart from that, all clients go through the slots in one order,
-    // so that those with the same keys meet in the first.
+    // A moved value is written before its source is deleted. Otherwise all clients visit the slots in the same order,
+    // so that clients with the same keys conflict in the first slot.
     batches.sort_by_key(|batch| {
         let Transaction { guards, steps } = &batch.transaction;
         (!steps.iter().any(|step| step.edit.may_grow()), guards.is_empty())
@@ -90,7 +90,7 @@ async fn guards_hold(store: &Store, batches: &[SlotBatch]) -> Result<bool, Resp>
     Ok(hold)
 }
 
-/// Reads keys, many together, and hands each over in their order.
+/// Reads keys in concurrent batches, and passes each to the callback in order.
 pub(in crate::redis) async fn read_keys(
     store: &Store,
     keys: Vec<ValueKey>,
@@ -108,13 +108,13 @@ pub(in crate::redis) async fn read_keys(
     Ok(())
 }
 
-/// The outcome of a step that only reads.
+/// The outcome of a read-only step.
 pub(in crate::redis) fn outcome_of_read(state: ValueState) -> StepOutcome {
     StepOutcome { status: StepStatus::Done(0), previous: state.value }
 }
 
-/// An error of a command that has written to other slots. It begins with `ERR`, because libraries repeat a command after
-/// `TRYAGAIN`.
+/// The error of a command that has already written to other slots. It starts with `ERR`, because client libraries retry
+/// a command after `TRYAGAIN`.
 pub(super) fn partial_write_error(error: Resp) -> Resp {
     let Resp::Error(text) = &error else { return error };
     let cause = text.strip_prefix("ERR ").unwrap_or(text);
@@ -135,7 +135,7 @@ mod tests {
             StoreError::OutcomeUnknown,
         ] {
             let Resp::Error(text) = partial_write_error(error.into()) else {
-                panic!("an error stays one")
+                panic!("expected an error")
             };
             assert!(text.starts_with("ERR ") && !text.starts_with("ERR ERR"), "{text}");
         }

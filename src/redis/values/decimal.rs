@@ -1,13 +1,12 @@
-//! The sum of `INCRBYFLOAT`. Redis adds floats of 80 bits and writes 17 places, so that 0.1 + 0.2 gives 0.3. Floats of 64
-//! bits wouldn't, so this adds decimal numbers with 17 places, as long as they fit.
+//! The arithmetic of `INCRBYFLOAT`. Redis adds 80-bit floats and prints 17 decimal places, so 0.1 + 0.2 gives 0.3. With
+//! 64-bit floats it wouldn't, so this module uses fixed-point numbers with 17 places unless they overflow.
 use crate::redis::resp::Resp;
 
-/// The places behind the point.
 const DECIMAL_PLACES: usize = 17;
-/// Longest number, as in Redis.
+/// Maximum length of a number, as in Redis.
 const NUMBER_BYTES_MAX: usize = 5 << 10;
 
-/// The sum of two numbers, without an exponent.
+/// Returns the sum of two numbers, formatted without an exponent.
 pub(super) fn sum(left: &[u8], right: &[u8]) -> Result<String, Resp> {
     let approximate = parse_float(left)? + parse_float(right)?;
     if !approximate.is_finite() {
@@ -29,7 +28,7 @@ fn parse_float(arg: &[u8]) -> Result<f64, Resp> {
     number.ok_or(Resp::static_error("ERR value is not a valid float"))
 }
 
-/// A number in units of the last place.
+/// Parses a number into units of the last decimal place.
 fn parse_fixed_point(arg: &[u8]) -> Option<i128> {
     let text = str::from_utf8(arg).ok()?;
     let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));

@@ -1,18 +1,18 @@
-//! The commands on the end of a value. The cluster knows only how long a value has left, so this node's clock
-//! translates points in time.
+//! Expiry commands: `TTL`, `EXPIRE`, `PERSIST` and their variants. The cluster stores only the remaining TTL, so this
+//! node's clock converts absolute times.
 use super::{ReplyKind, ValueCall, ValuePlan};
 use crate::protocol::value::{Condition, Ttl, ValueEdit, ValueKey, ValueStep};
 use crate::redis::errors::{integer_arg, quoted};
 use crate::redis::resp::Resp;
 
-/// What [`Condition::TtlWithin`] takes for the time of a value without an end.
+/// The TTL that [`Condition::TtlWithin`] assumes for a value without expiry.
 const NO_EXPIRY_MS: u64 = u64::MAX;
 
-/// How a client writes a time.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::redis) struct TimeFormat {
     unit_ms: i64,
-    /// Whether it counts from 1970, and not from now.
+    /// Whether the time is a Unix timestamp rather than a duration.
     is_absolute: bool,
 }
 
@@ -22,14 +22,14 @@ pub(in crate::redis) const EXAT: TimeFormat = TimeFormat { unit_ms: 1_000, is_ab
 pub(in crate::redis) const PXAT: TimeFormat = TimeFormat { unit_ms: 1, is_absolute: true };
 
 impl TimeFormat {
-    /// The scale that an option of `SET` names.
+    /// Returns the format that a `SET` option names.
     pub(super) fn from_option(arg: &[u8]) -> Option<Self> {
         let formats = [("ex", EX), ("px", PX), ("exat", EXAT), ("pxat", PXAT)];
         let found = formats.iter().find(|(name, _)| arg.eq_ignore_ascii_case(name.as_bytes()));
         found.map(|(_, format)| *format)
     }
 
-    /// The lifespan that a time above 0 gives.
+    /// Parses a time argument, which must be positive, into a TTL.
     pub(super) fn parse_positive_ttl(self, arg: &[u8], call: &ValueCall<'_>) -> Result<Ttl, Resp> {
         match integer_arg(arg)? {
             ..=0 => Err(invalid_time(call)),
@@ -37,7 +37,7 @@ impl TimeFormat {
         }
     }
 
-    /// 0 if the time has passed.
+    /// Returns 0 if the time is in the past.
     fn ms_until(self, time: i64, call: &ValueCall<'_>) -> Result<u64, Resp> {
         let base_ms = if self.is_absolute { 0 } else { call.now_ms };
         let expires_at_ms = time.checked_mul(self.unit_ms).and_then(|ms| ms.checked_add(base_ms));
@@ -77,7 +77,7 @@ pub(in crate::redis) fn expire(
         return Err(Resp::error(conflict("GT and LT")));
     }
     let ms = format.ms_until(call.integer(2)?, call)?;
-    // A value that is there has at least 1 ms left.
+    // An existing value has a TTL of at least 1 ms.
     let min_ms = if nx {
         NO_EXPIRY_MS
     } else if lt {
@@ -95,7 +95,7 @@ pub(in crate::redis) fn persist(call: &ValueCall<'_>) -> Result<ValuePlan, Resp>
     Ok(ValuePlan::step(persist_step(call.key(1)?), ReplyKind::WriteCount))
 }
 
-/// Takes the end of a value away, if it has one.
+/// Builds a step that removes the TTL of a value, if it has one.
 pub(super) fn persist_step(key: ValueKey) -> ValueStep {
     let has_ttl = Condition::TtlWithin { min_ms: 0, max_ms: NO_EXPIRY_MS - 1 };
     ValueStep::new(key, ValueEdit::SetTtl(Ttl::Infinite)).only_if(has_ttl)

@@ -1,4 +1,4 @@
-//! The commands on keys, whatever their values are: finding, deleting, renaming and copying them.
+//! Generic key commands: `EXISTS`, `TYPE`, `DEL`, `RENAME`, `COPY` and `MOVE`.
 use super::{ReplyKind, ValueCall, ValueOverlay, ValuePlan, parse_database};
 use crate::protocol::value::{KeySpace, Ttl, ValueEdit, ValueKey, ValueStep};
 use crate::redis::errors::SYNTAX;
@@ -18,18 +18,18 @@ pub(in crate::redis) fn type_of(call: &ValueCall<'_>) -> PlanResult {
     Ok(ValuePlan::step(call.step(ValueEdit::ReadOnly)?, ReplyKind::Type))
 }
 
-/// A value that goes to another key, with its end.
+/// Moves or copies a value to another key, with its TTL.
 struct KeyMove {
     from: ValueKey,
     to: ValueKey,
-    /// Whether it replaces a value there.
+    /// Whether an existing value at the destination is overwritten.
     replace: bool,
-    /// Whether it also stays where it was.
+    /// Whether the source key is kept.
     keep_source: bool,
 }
 
 impl KeyMove {
-    /// Returns whether the value has arrived.
+    /// Returns whether the destination was written.
     fn apply(&self, values: &mut ValueOverlay) -> bool {
         let may_write = self.from != self.to && (self.replace || values.value(&self.to).is_none());
         let Some(value) = values.value(&self.from).filter(|_| may_write) else { return false };
@@ -46,7 +46,7 @@ impl KeyMove {
         vec![self.from.clone(), self.to.clone()]
     }
 
-    /// The plan of `COPY` and `MOVE`.
+    /// Builds the plan of `COPY` or `MOVE`.
     fn into_plan(self) -> PlanResult {
         if self.from == self.to {
             return Err(Resp::static_error("ERR source and destination objects are the same"));

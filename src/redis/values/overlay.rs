@@ -1,5 +1,5 @@
-//! Values that were read from their owners, and the changes that commands have made to them here. The changes count only
-//! once they are committed, and that fails if one of the values has changed meanwhile.
+//! Optimistic concurrency control: values read from their owners, plus local uncommitted writes to them. The writes
+//! take effect only on commit, which fails if one of the values has changed meanwhile.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,21 +13,22 @@ use crate::protocol::value::{
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
-/// Bytes of an overlay. It has room for several of the largest values.
+/// Maximum size of an overlay. It allows several of the largest values.
 const OVERLAY_BYTES_MAX: usize = 64 << 20;
-/// Bytes that the steps on one overlay may copy. A step on a long value copies all of it, and holds a thread meanwhile.
+/// Maximum bytes that the steps on one overlay may copy. A step on a large value copies all of it and blocks a thread
+/// meanwhile.
 const COPIED_BYTES_MAX: u64 = 512 << 20;
-/// For so long, a command is tried again while others change its keys.
+/// How long a command is retried while other clients keep changing its keys.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
-/// So many tries follow each other at once. After them, clients make way for each other by pauses.
+/// The number of retries without delay. After them, clients back off to let each other finish.
 const IMMEDIATE_RETRIES: u32 = 2;
-/// The longest of these pauses.
+/// Upper bound of the random backoff.
 const BACKOFF_MS_MAX: u32 = 16;
 
-/// The keys that a client watches, with the versions that they had then.
+/// The keys that a client watches, with their versions at the time of `WATCH`.
 pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
 
-/// The watched keys that guard these keys: those in the same slots.
+/// Returns the watched keys that are in the same slots as `keys`, and therefore guard them.
 pub fn watched_in_same_slots<'w, 'k>(
     watched: &'w WatchedKeys,
     keys: impl Iterator<Item = &'k ValueKey>,
@@ -37,31 +38,31 @@ pub fn watched_in_same_slots<'w, 'k>(
     watched.iter().filter(|(key, _)| slots.contains(&store.slot(key))).collect()
 }
 
-/// See the module.
+/// A local copy of some values, with uncommitted writes.
 #[derive(Clone, Debug, Default)]
 pub struct ValueOverlay {
     keys: BTreeMap<ValueKey, OverlayEntry>,
-    /// Roughly the bytes of the keys and their values.
+    /// Approximate size of the keys and their values.
     size_bytes: usize,
-    /// The bytes of all values that steps have made.
+    /// Total size of all values that steps have produced.
     copied_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 struct OverlayEntry {
-    /// The value as it is now, and the version that was read.
+    /// The current value in the overlay, and the version that was read.
     state: ValueState,
-    /// The end that the changes have given it; `None` = there was no change.
+    /// The TTL that the writes have set; `None` if the key wasn't written.
     written: Option<Ttl>,
 }
 
 impl ValueOverlay {
-    /// Whether a key wasn't read yet.
+    /// Whether a key hasn't been loaded yet.
     pub fn is_missing(&self, key: &ValueKey) -> bool {
         !self.keys.contains_key(key)
     }
 
-    /// Reads those of these keys that it lacks.
+    /// Loads those of the keys that are missing.
     pub fn load<'a>(
         &mut self,
         store: &Store,
@@ -70,7 +71,7 @@ impl ValueOverlay {
         self.read(store, keys, |state| state)
     }
 
-    /// The same without their values, for keys that only guard the commit. No step may run after this.
+    /// Like [`Self::load`], but loads only versions, for keys that only guard the commit. No step may run afterwards.
     pub fn load_versions<'a>(
         &mut self,
         store: &Store,
@@ -101,21 +102,21 @@ impl ValueOverlay {
             let text = format!("ERR the commands copy more than {COPIED_BYTES_MAX} bytes together");
             return Err(Resp::error(text));
         }
-        let text = || format!("ERR the keys and values have more than {OVERLAY_BYTES_MAX} bytes");
+        let text = || format!("ERR the keys and values exceed {OVERLAY_BYTES_MAX} bytes");
         (self.size_bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
     }
 
-    /// The value of a key that was read.
+    /// The value of a loaded key.
     pub fn value(&self, key: &ValueKey) -> Option<&StoredValue> {
         self.keys.get(key)?.state.value.as_ref()
     }
 
-    /// Whether a key was read in the version that a guard wants.
+    /// Whether a key was loaded with the version that a guard expects.
     pub(super) fn satisfies(&self, guard: &ValueGuard) -> bool {
         self.keys.get(&guard.key).is_some_and(|key| key.state.version == guard.version)
     }
 
-    /// Whether one of these keys was read in another version.
+    /// Whether a watched key was loaded with a different version.
     pub fn conflicts_with(&self, watched: &WatchedKeys) -> bool {
         let differs = |(key, read): (_, &OverlayEntry)| {
             watched.get(key).is_some_and(|it| *it != read.state.version)
@@ -123,22 +124,22 @@ impl ValueOverlay {
         self.keys.iter().any(differs)
     }
 
-    /// The keys that were changed.
+    /// The keys that were written.
     pub fn written(&self) -> impl Iterator<Item = &ValueKey> {
         self.keys.iter().filter(|(_, it)| it.written.is_some()).map(|(key, _)| key)
     }
 
-    /// Whether a key was changed.
+    /// Whether a key was written.
     pub(super) fn has_written(&self, key: &ValueKey) -> bool {
         self.keys.get(key).is_some_and(|it| it.written.is_some())
     }
 
-    /// Roughly the bytes of its keys and values.
+    /// Approximate size of the keys and values in bytes.
     pub fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 
-    /// Runs a step. A key that was not read counts as one that never had a value.
+    /// Runs a step. A key that wasn't loaded is treated as one that never existed.
     pub fn run(&mut self, step: &ValueStep) -> StepOutcome {
         let key = self.keys.entry(step.key.clone()).or_default();
         self.size_bytes -= value_len(&key.state);
@@ -156,7 +157,7 @@ impl ValueOverlay {
         outcome
     }
 
-    /// Has the owners make the changes. Returns `false` if a key that was read has changed, and then nothing is written.
+    /// Commits the writes on the owners. Returns `false` and writes nothing if a loaded key has changed.
     pub async fn commit(self, store: &Store) -> Result<bool, Resp> {
         self.check_size()?;
         let (mut guards, mut steps) = (Vec::new(), Vec::new());
@@ -167,7 +168,7 @@ impl ValueOverlay {
                 steps.push(ValueStep::new(key, edit.unwrap_or(ValueEdit::Delete)));
             }
         }
-        // One read alone is true for the moment in which it was made.
+        // A single read is already linearizable and needs no validation.
         if steps.is_empty() && guards.len() <= 1 {
             return Ok(true);
         }
@@ -181,7 +182,7 @@ fn value_len(state: &ValueState) -> usize {
     state.value.as_ref().map_or(0, |value| value.bytes.len())
 }
 
-/// Counts the tries of a command whose keys others change.
+/// The retry state of a command whose keys other clients keep changing.
 #[derive(Debug, Default)]
 pub struct ConflictRetry {
     failures: u32,
@@ -189,7 +190,7 @@ pub struct ConflictRetry {
 }
 
 impl ConflictRetry {
-    /// Waits for the time of the next try. Fails if there were enough.
+    /// Waits before the next attempt. Fails once the conflict timeout has expired.
     pub async fn backoff(&mut self) -> Result<(), Resp> {
         if self.first_failure.get_or_insert_with(Instant::now).elapsed() > CONFLICT_TIMEOUT {
             let text = "TRYAGAIN other clients keep changing the keys; nothing was written";

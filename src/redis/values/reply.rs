@@ -1,42 +1,42 @@
-//! How the outcomes of a command's steps become its answer.
+//! Builds the reply of a command from the outcomes of its steps.
 use bytes::Bytes;
 
 use crate::protocol::value::{StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX};
 use crate::redis::errors::NOT_AN_INTEGER;
 use crate::redis::resp::Resp;
 
-/// What a command answers.
+/// What a command replies with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplyKind {
-    /// `OK` if all changes were made, else nothing.
+    /// `OK` if all writes were applied, otherwise nil.
     OkOrNil,
-    /// How many changes were made.
+    /// The number of writes that were applied.
     WriteCount,
-    /// How many keys had a value.
+    /// The number of keys that existed.
     ExistingCount,
     /// The value before the step.
     Value,
-    /// The values before all steps.
+    /// The value before each step.
     Values,
     /// The sum, or the new length.
     Number,
     /// The length of the value.
     Length,
-    /// The bytes from one place to another, both included. A negative place counts from the end.
+    /// The bytes between two offsets, inclusive. A negative offset counts from the end.
     Range(i64, i64),
     /// The type of the value.
     Type,
-    /// When the value ends.
+    /// The TTL or expiry time of the value.
     Expiry {
-        /// The unit of the answer.
+        /// The unit of the reply, in milliseconds.
         unit_ms: i64,
-        /// The present time, on the scale of the answer.
+        /// The current Unix time for an absolute reply, or 0 for a TTL.
         now_ms: i64,
     },
 }
 
 impl ReplyKind {
-    /// The answer, after all steps.
+    /// Builds the reply from the outcomes of all steps.
     pub(in crate::redis) fn build(self, outcomes: impl Iterator<Item = StepOutcome>) -> Resp {
         match self {
             Self::OkOrNil => match outcomes.filter(|outcome| !outcome.is_done()).count() {

@@ -1,4 +1,4 @@
-//! The commands on strings: `GET`, `SET`, counters, and their relatives.
+//! String commands: `GET`, `SET`, counters and their variants.
 use bytes::Bytes;
 
 use super::expiry::TimeFormat;
@@ -31,7 +31,7 @@ pub(in crate::redis) fn getrange(call: &ValueCall<'_>) -> PlanResult {
     Ok(ValuePlan::step(read_step(call.key(1)?), range))
 }
 
-/// The options of `SET` and `GETEX`. Each may stand twice, but not beside one that contradicts it.
+/// The options of `SET` and `GETEX`. An option may be repeated, but not combined with a conflicting one.
 #[derive(Default)]
 struct SetOptions<'a> {
     condition: Option<Condition>,
@@ -103,7 +103,7 @@ pub(in crate::redis) fn setex(call: &ValueCall<'_>, format: TimeFormat) -> PlanR
     Ok(ValuePlan::step(call.step(edit)?, ReplyKind::OkOrNil))
 }
 
-/// Sets the key at a place to the word behind it.
+/// Builds a step that sets the key at an argument index to the following argument.
 fn set_step(call: &ValueCall<'_>, index: usize) -> Result<ValueStep, Resp> {
     Ok(ValueStep::new(call.key(index)?, ValueEdit::Set(call.value(index + 1)?, Ttl::Infinite)))
 }
@@ -126,7 +126,7 @@ pub(in crate::redis) fn getex(call: &ValueCall<'_>) -> PlanResult {
         Ok(_) if options.expiry.is_none() => return get(call),
         Ok(Ttl::Infinite) => super::expiry::persist_step(key),
         Ok(ttl) => ValueStep::new(key, ValueEdit::SetTtl(ttl)),
-        // Redis looks at the time only if there is a value.
+        // Redis validates the expiry time only if the key exists.
         Err(error) => {
             return Ok(ValuePlan::computed(vec![key.clone()], move |values| {
                 values.value(&key).map_or(Ok(Resp::Nil), |_| Err(error.clone()))

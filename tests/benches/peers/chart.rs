@@ -1,4 +1,4 @@
-//! Draws the figures of a run: bars for each scenario, which has a scale of its own.
+//! Renders benchmark results as an SVG bar chart. Each scenario has its own scale.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -6,16 +6,16 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
 const WIDTH: u32 = 720;
-/// Where bars begin; names stand left of it.
+/// The x coordinate at which bars start. The system names are to the left of it.
 const BAR_START_X: u32 = 110;
-/// The space for the figures, right of the bars.
+/// The space for the value labels, to the right of the bars.
 const LABEL_WIDTH: u32 = 150;
 const BAR_HEIGHT: u32 = 16;
 const ROW_HEIGHT: u32 = 22;
 const TITLE_HEIGHT: u32 = 30;
 const GAP: u32 = 14;
 const MARGIN: u32 = 16;
-/// The longest title that has room above the bars.
+/// The longest title that fits above the bars.
 const TITLE_CHARS_MAX: usize = 100;
 
 #[derive(Deserialize)]
@@ -38,17 +38,17 @@ struct Bar {
     exact: bool,
 }
 
-/// Draws what `--json` wrote, one file below the other.
+/// Renders the result files that `--json` wrote, one below the other.
 pub(crate) fn draw(svg: &Path, results: &[PathBuf]) -> Result<()> {
     let mut groups = Vec::new();
     for file in results {
         let name = || file.display().to_string();
         let text = std::fs::read_to_string(file).with_context(name)?;
         let results: Results = serde_json::from_str(&text)
-            .with_context(|| format!("{} isn't what --json writes", name()))?;
+            .with_context(|| format!("{} isn't a result file written by --json", name()))?;
         groups.extend(results.scenarios);
     }
-    ensure!(!groups.is_empty(), "there is no scenario in it");
+    ensure!(!groups.is_empty(), "the result files contain no scenario");
     std::fs::write(svg, render_svg(&groups)?).with_context(|| format!("{}", svg.display()))
 }
 

@@ -1,5 +1,5 @@
-//! All clients of a run: raw sockets on one thread, so that the generator takes as little of the
-//! machine as it can. Knows nothing of what systems wrap around a publication.
+//! The load generator's clients. They use raw sockets on one thread, to take as little CPU as possible. This module
+//! knows nothing about the systems' message formats.
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -10,29 +10,29 @@ use memchr::memmem;
 use crate::frame::{Stamp, StampScanner};
 use crate::poller::Poller;
 
-/// How many clients connect at the same time: fewer than servers let wait.
+/// How many clients connect concurrently. This is below the servers' listen backlogs.
 const CONCURRENT_HANDSHAKES_MAX: usize = 64;
-/// How long to wait for any answer while clients connect.
+/// How long to wait for any response while clients connect.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 64 * 1024;
-/// A longer answer isn't the one that was asked for.
+/// A longer response can't be the expected one.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// A message of a client, and how the client recognises the answer.
+/// One handshake step: a message to send, and the bytes that identify its response.
 pub(crate) struct Step {
     pub(crate) send: Outgoing,
     pub(crate) expect: &'static [u8],
 }
 
-/// The words of a client.
+/// The message that a client sends in a handshake step.
 pub(crate) enum Outgoing {
-    /// They are always the same. Without any, the client only waits.
+    /// Fixed bytes. If they are empty, the client only waits.
     Fixed(Vec<u8>),
-    /// They are made of the answer before.
+    /// A message built from the previous response.
     FromResponse(MessageBuilder),
 }
 
-/// Makes words of an answer.
+/// Builds a message from a response.
 type MessageBuilder = Box<dyn Fn(&[u8]) -> Vec<u8>>;
 
 impl From<Vec<u8>> for Outgoing {
@@ -41,33 +41,33 @@ impl From<Vec<u8>> for Outgoing {
     }
 }
 
-/// The server that a client connects to, and what the client says until it is in its room.
+/// The server that a client connects to, and the steps by which the client joins its room.
 pub(crate) struct Handshake {
     pub(crate) address: SocketAddr,
     pub(crate) steps: Vec<Step>,
 }
 
-/// The clients.
+/// All clients of a run.
 pub(crate) struct ClientPool {
     clients: Vec<Client>,
     poller: Poller,
     scanner: StampScanner,
     buffer: Vec<u8>,
     started: Instant,
-    /// Clients whose connection the server ended.
+    /// The number of connections that the server closed.
     pub(crate) closed: usize,
 }
 
 struct Client {
     socket: TcpStream,
-    /// The end of what was read: perhaps half a stamp.
+    /// The tail of the last read, which may contain a partial stamp.
     partial: Vec<u8>,
-    /// Bytes that the socket has no room for yet.
+    /// Bytes that didn't fit into the socket's send buffer.
     unsent: Vec<u8>,
     open: bool,
 }
 
-/// A delivery, as it came in.
+/// A delivery that a client received.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delivery {
     pub(crate) client: usize,
@@ -76,7 +76,7 @@ pub(crate) struct Delivery {
 }
 
 impl ClientPool {
-    /// Connects all clients, some at a time, and takes the steps of each.
+    /// Connects all clients, a limited number at a time, and runs their handshakes.
     pub(crate) fn connect_all(
         handshakes: impl ExactSizeIterator<Item = Handshake>,
     ) -> Result<Self> {
@@ -105,7 +105,7 @@ impl ClientPool {
 
     fn connect(&mut self, handshake: Handshake, pending: &mut PendingHandshakes) -> Result<()> {
         let index = self.clients.len();
-        let socket = TcpStream::connect(handshake.address).context("a client's connection")?;
+        let socket = TcpStream::connect(handshake.address).context("cannot connect a client")?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
         self.poller.add(&socket, index)?;
@@ -115,7 +115,7 @@ impl ClientPool {
         self.send_next_step(index, &[], pending)
     }
 
-    /// Takes the next step. `received`: the answer to the last one.
+    /// Sends the next handshake step. `received` is the response to the previous one.
     fn send_next_step(
         &mut self,
         index: usize,
@@ -138,7 +138,11 @@ impl ClientPool {
 
     fn poll_handshakes(&mut self, pending: &mut PendingHandshakes) -> Result<()> {
         let ready = self.poller.wait(Some(HANDSHAKE_TIMEOUT))?.to_vec();
-        ensure!(!ready.is_empty(), "{} clients wait for an answer in vain", pending.in_progress);
+        ensure!(
+            !ready.is_empty(),
+            "{} clients timed out waiting for a handshake response",
+            pending.in_progress
+        );
         for ready in ready {
             if ready.writable {
                 self.flush(ready.token)?;
@@ -150,7 +154,9 @@ impl ClientPool {
             let read = match client.socket.read(&mut self.buffer) {
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
-                Err(error) => return Err(error).context("a client on its way in"),
+                Err(error) => {
+                    return Err(error).context("a read failed during a client's handshake");
+                }
             };
             client.partial.extend_from_slice(&self.buffer[..read]);
             let eof = read == 0;
@@ -159,7 +165,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Goes on to the next step for each answer that is there.
+    /// Advances the handshake by one step for each buffered response.
     fn handle_responses(
         &mut self,
         index: usize,
@@ -171,25 +177,25 @@ impl ClientPool {
             let Some(at) = memmem::find(received, expected) else {
                 if eof || received.len() > RESPONSE_BYTES_MAX {
                     let (received, expected) = (received.escape_ascii(), expected.escape_ascii());
-                    bail!("a client on its way in heard '{received}' and waited for '{expected}'");
+                    bail!("a client's handshake received '{received}' but expected '{expected}'");
                 }
                 return Ok(());
             };
             let response: Vec<u8> = received.drain(..at + expected.len()).collect();
             self.send_next_step(index, &response, pending)?;
         }
-        // Nothing else that comes before the first publication matters.
+        // Anything else that arrives before the first publication is irrelevant.
         self.clients[index].partial = Vec::new();
-        ensure!(!eof, "a server ended the connection of a client that was in");
+        ensure!(!eof, "a server closed a connection after its handshake");
         Ok(())
     }
 
-    /// Nanoseconds since the crowd was made: the clock of stamps.
+    /// Nanoseconds since the pool was created. Stamps use this clock.
     pub(crate) fn now_ns(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// Sends as much as there is room for, and the rest when there is.
+    /// Writes as much as the socket accepts, and buffers the rest until the socket is writable.
     pub(crate) fn send(&mut self, index: usize, bytes: &[u8]) -> Result<()> {
         let client = &mut self.clients[index];
         if !client.open {
@@ -215,7 +221,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Waits until something comes, this long at most, and hands each delivery to `on_delivery`.
+    /// Waits up to `limit` for data, and calls `on_delivery` for each delivery.
     pub(crate) fn receive(
         &mut self,
         timeout: Duration,
@@ -259,7 +265,7 @@ impl ClientPool {
     }
 }
 
-/// Clients that aren't in yet, by number.
+/// The handshakes in progress, by client index.
 #[derive(Default)]
 struct PendingHandshakes {
     steps: Vec<std::vec::IntoIter<Step>>,
@@ -267,14 +273,14 @@ struct PendingHandshakes {
     in_progress: usize,
 }
 
-/// Writes to a socket. Returns how many bytes there was room for.
+/// Writes to a socket without blocking. Returns how many bytes it accepted.
 fn try_write(mut socket: &TcpStream, bytes: &[u8]) -> Result<usize> {
     match socket.write(bytes) {
         Ok(sent) => Ok(sent),
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
-        // The end is found when the socket is read.
+        // The next read detects the closed connection.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(bytes.len()),
         Err(error) if error.kind() == ErrorKind::ConnectionReset => Ok(bytes.len()),
-        Err(error) => Err(error).context("a client's write"),
+        Err(error) => Err(error).context("cannot write to a client's socket"),
     }
 }

@@ -1,6 +1,6 @@
-//! The floor: a server that does nothing but what every server must. It reads a publication and
-//! writes one ready-made frame to each socket of the room, one `write` each; a TCP connection
-//! carries publications to the other node. It checks nothing, asks nobody and answers nothing.
+//! The `floor` system: a baseline server that does only what every server must do. It reads a publication and writes
+//! one pre-encoded frame to each socket in the room, with one `write` each. A TCP connection forwards publications to
+//! the other node. There is no validation, coordination or acknowledgement.
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,19 +13,19 @@ use crate::poller::Poller;
 
 const LISTENER: usize = 0;
 const LINK: usize = 1;
-/// Numbers from here on are clients'.
+/// Poll tokens from this one on belong to clients.
 const FIRST_CLIENT: usize = 2;
 const READ_BYTES: usize = 64 * 1024;
 const UPGRADE_RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
     Connection: Upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
 
-/// Serves until it is killed. One of the two nodes has `join`: the `mesh` address of the other.
+/// Serves until the process is killed. One of the two nodes has `join`, which is the `mesh` address of the other.
 pub(crate) fn serve(
     clients: SocketAddr,
     mesh: Option<SocketAddr>,
     join: Option<SocketAddr>,
 ) -> Result<()> {
-    // Bound before the clients' port, which shows that this node is ready.
+    // Bind this first, because an open client port signals that the node is ready.
     let mesh = mesh.map(TcpListener::bind).transpose()?;
     let listener = TcpListener::bind(clients)?;
     let link = match (mesh, join) {
@@ -59,7 +59,7 @@ struct Floor {
 
 struct Connection {
     socket: TcpStream,
-    /// A frame that isn't whole yet.
+    /// The bytes of an incomplete frame.
     unread: Vec<u8>,
 }
 
@@ -71,7 +71,7 @@ struct Client {
 #[derive(Clone, Copy)]
 struct Rooms {
     subscribed: u32,
-    /// The room that it publishes to.
+    /// The room that the client publishes to.
     target: u32,
 }
 
@@ -123,8 +123,7 @@ impl Floor {
         Ok(())
     }
 
-    /// Answers the upgrade; the path of its request names the client's room, and the one that it
-    /// publishes to.
+    /// Responds to the WebSocket upgrade. The request path names the client's room and the room that it publishes to.
     fn handle_upgrade(&mut self, index: usize) -> Result<()> {
         let Some(client) = &mut self.clients[index] else { return Ok(()) };
         if memmem::find(&client.connection.unread, b"\r\n\r\n").is_none() {
@@ -132,8 +131,9 @@ impl Floor {
         }
         let request = String::from_utf8_lossy(&client.connection.unread).into_owned();
         let path = request.split(' ').nth(1).and_then(|path| path.strip_prefix('/'));
-        let (subscribed, target) =
-            path.and_then(|path| path.split_once('/')).context("the path is short")?;
+        let (subscribed, target) = path
+            .and_then(|path| path.split_once('/'))
+            .context("the path must be /ROOM/TARGET_ROOM")?;
         let rooms = Rooms { subscribed: subscribed.parse()?, target: target.parse()? };
         client.rooms = Some(rooms);
         client.connection.unread.clear();
@@ -143,7 +143,7 @@ impl Floor {
     }
 
     fn read_link(&mut self) -> Result<()> {
-        ensure!(self.link.read(&mut self.buffer), "the other node is gone");
+        ensure!(self.link.read(&mut self.buffer), "the other node closed the connection");
         while let Some((room, data)) = take_forwarded(&mut self.link.unread) {
             self.deliver(room, &data);
         }
@@ -154,7 +154,7 @@ impl Floor {
         let frame = server_frame(data);
         for &member in self.rooms.get(&room).into_iter().flatten() {
             if let Some(client) = &mut self.clients[member] {
-                // A full socket misses the frame; the measurement shows that.
+                // If the send buffer is full, the frame is dropped. The measurement reports the loss.
                 let _ = client.connection.write(&frame);
             }
         }
@@ -162,7 +162,7 @@ impl Floor {
 }
 
 impl Connection {
-    /// Takes what there is; false at the end.
+    /// Reads the available bytes. Returns false if the connection is closed.
     fn read(&mut self, buffer: &mut [u8]) -> bool {
         match self.socket.read(buffer) {
             Ok(0) => false,
@@ -176,12 +176,12 @@ impl Connection {
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let sent = self.socket.write(bytes)?;
-        ensure!(sent == bytes.len(), "a socket is full");
+        ensure!(sent == bytes.len(), "a socket's send buffer is full");
         Ok(())
     }
 }
 
-/// The payload of a masked frame, if it is whole.
+/// Removes a masked frame from the buffer and returns its payload, or `None` if the frame is incomplete.
 fn take_frame(unread: &mut Vec<u8>) -> Option<Vec<u8>> {
     let (length, header_len) = match unread.get(1)? & 0x7f {
         126 => (usize::from(u16::from_be_bytes(*unread.get(2..)?.first_chunk()?)), 4),
@@ -195,7 +195,7 @@ fn take_frame(unread: &mut Vec<u8>) -> Option<Vec<u8>> {
     Some(data)
 }
 
-/// A publication of the other node, if it is whole: room, length, payload.
+/// Removes a publication that the other node forwarded, if it is complete. The format is: room, length, payload.
 fn take_forwarded(unread: &mut Vec<u8>) -> Option<(u32, Vec<u8>)> {
     let room = u32::from_be_bytes(*unread.first_chunk()?);
     let length = u32::from_be_bytes(*unread.get(4..)?.first_chunk()?) as usize;

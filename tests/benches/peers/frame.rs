@@ -1,30 +1,30 @@
-//! WebSocket frames of a client, and the stamp by which a delivery is found, whatever a system wraps around
-//! it.
+//! WebSocket framing, and the stamp: a marker and timestamp in the payload that identifies a delivery in any system's
+//! message format.
 use memchr::memmem::Finder;
 
 const MARKER: &[u8] = b"~owb~";
-/// The mark, the number of the phase and a time in nanoseconds, both in hexadecimal.
+/// The size of a stamp: the marker, then the phase number and a time in nanoseconds, both in hexadecimal.
 pub(crate) const STAMP_BYTES: usize = 5 + 4 + 16;
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
-/// The kind of a frame.
+/// The opcode of a WebSocket frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Opcode {
     Text = 1,
     Binary = 2,
 }
 
-/// The content of a stamp.
+/// The phase and timestamp embedded in a publication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Stamp {
-    /// The part of a run that it belongs to.
+    /// The phase of the run that the publication belongs to.
     pub(crate) phase: u16,
-    /// When it was due, in nanoseconds of the generator's clock.
+    /// The scheduled send time, in nanoseconds on the generator's clock.
     pub(crate) due_ns: u64,
 }
 
 impl Stamp {
-    /// Data of this many bytes with the stamp in it: a JSON string.
+    /// Returns a JSON string of `bytes` bytes that contains the stamp.
     pub(crate) fn to_payload(self, bytes: usize) -> Vec<u8> {
         let stamp = format!("\"~owb~{:04x}{:016x}", self.phase, self.due_ns);
         let mut data = stamp.into_bytes();
@@ -34,7 +34,7 @@ impl Stamp {
     }
 }
 
-/// Finds stamps in what is read.
+/// Finds stamps in received bytes.
 pub(crate) struct StampScanner {
     finder: Finder<'static>,
 }
@@ -44,7 +44,7 @@ impl StampScanner {
         Self { finder: Finder::new(MARKER) }
     }
 
-    /// Hands each whole stamp to `on_stamp`. Returns how many bytes at the end may be the beginning of another.
+    /// Calls `on_stamp` for each complete stamp. Returns how many trailing bytes may be the start of another one.
     pub(crate) fn scan(&self, bytes: &[u8], mut on_stamp: impl FnMut(Stamp)) -> usize {
         let mut from = 0;
         while let Some(found) = self.finder.find(&bytes[from..]) {
@@ -66,7 +66,7 @@ fn parse_hex(digits: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// A masked frame, whole and final, as clients send them.
+/// Encodes a masked, unfragmented client frame.
 pub(crate) fn client_frame(opcode: Opcode, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(payload.len() + 14);
     write_header(&mut frame, opcode, 0x80, payload.len());
@@ -75,7 +75,7 @@ pub(crate) fn client_frame(opcode: Opcode, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A frame as servers send them.
+/// Encodes an unmasked server frame.
 pub(crate) fn server_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(payload.len() + 10);
     write_header(&mut frame, Opcode::Text, 0, payload.len());
@@ -98,8 +98,7 @@ fn write_header(frame: &mut Vec<u8>, opcode: Opcode, masked: u8, length: usize) 
     }
 }
 
-/// The request that makes a connection a WebSocket. Its key is always the same, because the answer's key
-/// isn't checked.
+/// Builds a WebSocket upgrade request. Its key is constant, because the client doesn't check the key in the response.
 pub(crate) fn upgrade_request(path: &str, protocol: Option<&str>) -> Vec<u8> {
     let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n"));
     format!(

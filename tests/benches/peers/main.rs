@@ -1,14 +1,16 @@
-//! Compares Orbweb with what people use today, by the same work in the same run: what does a delivery cost?
+//! Compares Orbweb's cost per delivery with that of other systems, under the same workload in the same run.
 //!
-//!     tests/benches/peers/setup                          installs the peers
-//!     .ci/dist                                           builds what is measured
-//!     cargo bench --bench peers                          measures everything
-//!     cargo bench --bench peers -- --help                tells the options
-//!     cargo bench --bench peers -- chart FILE.svg FILE.json…
+//! ```text
+//! tests/benches/peers/setup                          installs the other systems
+//! .ci/dist                                           builds the binary to measure
+//! cargo bench --bench peers                          measures everything
+//! cargo bench --bench peers -- --help                lists the options
+//! cargo bench --bench peers -- chart FILE.svg FILE.json…
+//! ```
 //!
-//! One load generator speaks raw WebSocket to two nodes of each system, one system after the other, in
-//! rounds. It counts deliveries by a stamp in the payload, and reads from `/proc` what the system's processes
-//! used. Latencies depend on what else a machine does; the CPU time for a delivery hardly does.
+//! One load generator speaks raw WebSocket to two nodes of each system. The systems take turns, in rounds. The
+//! generator counts deliveries by a stamp in the payload, and reads each system's resource usage from `/proc`.
+//! Latencies depend on the machine's other load; the CPU time per delivery hardly does.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a bench prints")]
 
 mod affinity;
@@ -69,7 +71,7 @@ fn compare(options: &Options) -> Result<()> {
             }
         }
         println!("{}", report.table(&scenario));
-        // Written after each scenario, so that a later failure doesn't lose these figures.
+        // Write after each scenario, so that a later failure doesn't lose these results.
         if let Some(file) = &options.json {
             std::fs::write(file, report.json()?).with_context(|| format!("{}", file.display()))?;
         }

@@ -1,4 +1,4 @@
-//! One run: starts a system, connects its clients, does the work, and reads what that took.
+//! One benchmark run: starts a system, connects its clients, applies the workload and measures the cost.
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,33 +14,32 @@ use crate::scenario::{DATA_BYTES, Member, Scenario, Workload};
 use crate::systems::{System, SystemKind};
 use crate::usage;
 
-/// Work that isn't measured, so that caches, compilers and connections are warm.
+/// The duration of the unmeasured load that warms up caches, JIT compilers and connections.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// How long to wait for a publication that only tests whether all clients are reached.
+/// How long to wait for a probe: a publication that tests whether all clients are reachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBES_MAX: u16 = 10;
-/// After so long without a delivery, those that are missing count as lost.
+/// After this long without a delivery, the missing deliveries count as lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Files that a process has open beside its clients.
+/// File descriptors that a process needs besides its client sockets.
 const RESERVED_FILES: u64 = 200;
 
-/// A system bears a rate if nothing is lost and the 99th percentile of latency is below this. The search
-/// begins at `SATURATE_START_RATE`. It raises the rate by a quarter each `SATURATE_STEP`, until two tries at one
-/// rate fail.
+/// A system sustains a rate if it loses nothing and its p99 latency is below this. The search starts at `SATURATE_START_RATE`
+/// and raises the rate by a quarter every `SATURATE_STEP`, until two attempts at one rate fail.
 const SATURATED_P99_US: u32 = 50_000;
 const SATURATE_START_RATE: u32 = 1_000;
 const SATURATE_STEP: Duration = Duration::from_secs(2);
 
-/// How often memory is read in a run of churn.
+/// How many times a churn run samples memory usage.
 const CHURN_MEMORY_SAMPLES: u32 = 12;
 
-/// The result of one run. Times in microseconds, memory in bytes.
+/// The result of one run. The suffix of a field gives its unit; memory is in bytes.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Run {
     pub(crate) publications: u64,
     pub(crate) expected: u64,
     pub(crate) received: u64,
-    /// Deliveries that clients should have had and hadn't, and those that they had too often.
+    /// Deliveries that clients expected but didn't receive. `extra` counts those beyond the expected number.
     pub(crate) missing: u64,
     pub(crate) extra: u64,
     pub(crate) closed: u64,
@@ -48,19 +47,19 @@ pub(crate) struct Run {
     pub(crate) generator_cpu_us: f64,
     pub(crate) elapsed_s: f64,
     pub(crate) latency: Option<Latency>,
-    /// How much later than due the generator sent.
+    /// How far behind schedule the generator sent.
     pub(crate) send_lag: Option<Latency>,
     pub(crate) clients: u64,
     pub(crate) memory_bytes: Option<u64>,
-    /// The memory at the ends of equal parts of the run.
+    /// Memory usage, sampled at equal intervals.
     pub(crate) memory_samples: Vec<u64>,
-    /// The highest rate that the system bore, in publications a second.
+    /// The highest rate that the system sustained, in publications per second.
     pub(crate) highest_rate: Option<u32>,
     pub(crate) load: f64,
 }
 
-/// The time from when a publication was due until a client read it. So a generator that was held up hides
-/// nothing.
+/// Percentiles of the time from a publication's scheduled send until a client reads it. Measuring from the schedule
+/// avoids coordinated omission when the generator stalls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Latency {
     pub(crate) p50_us: u32,
@@ -69,7 +68,7 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// `None` if there are no values.
+    /// Returns `None` if there are no samples.
     fn from_samples(mut samples_us: Vec<u32>) -> Option<Self> {
         samples_us.sort_unstable();
         let last = samples_us.len().checked_sub(1)?;
@@ -78,7 +77,7 @@ impl Latency {
     }
 }
 
-/// Does the scenario's work on a system that is started for it.
+/// Starts a system and runs the scenario on it.
 pub(crate) fn run(
     kind: SystemKind,
     scenario: &Scenario,
@@ -99,7 +98,7 @@ pub(crate) fn run(
         }
         Workload::Saturate => {
             let highest = Traffic::new(&*start()?, scenario, members.clone())?.saturate()?;
-            // Start anew, because some systems disconnect clients that don't keep up.
+            // Restart the system, because some systems disconnect slow consumers.
             let system = start()?;
             let mut half = Traffic::new(&*system, scenario, members)?;
             let run = half.measure((highest / 2).max(1), duration)?;
@@ -109,7 +108,7 @@ pub(crate) fn run(
         Workload::Connect => connect(&*start()?, &members),
         Workload::Churn { rate } => churn(&*start()?, scenario, rate, duration),
     };
-    // Kept if something went wrong: the logs are in it.
+    // After a failure, keep the directory: it contains the logs.
     if run.is_ok() {
         directory.remove();
     }
@@ -138,7 +137,7 @@ fn idle(system: &dyn System, members: &[Member], duration: Duration) -> Result<R
 fn connect(system: &dyn System, members: &[Member]) -> Result<Run> {
     let (warm, members) = members.split_at(members.len() / 10);
     let warm_pool = ClientPool::connect_all(handshakes(system, warm)?)?;
-    // Made before the clock runs, because signing tokens is the generator's work.
+    // Build the handshakes before the measurement starts, because signing tokens is the generator's work.
     let handshakes = handshakes(system, members)?;
     let pids = system.pids();
     let (cpu, own_cpu, started_at) = (usage::cpu_us(&pids)?, usage::own_cpu_us()?, Instant::now());
@@ -155,14 +154,14 @@ fn connect(system: &dyn System, members: &[Member]) -> Result<Run> {
     })
 }
 
-/// All clients connect, publish once, are heard and leave. Then others with new names come.
+/// In each round, clients with new names connect, publish once, receive the deliveries and disconnect.
 fn churn(system: &dyn System, scenario: &Scenario, rate: u32, duration: Duration) -> Result<Run> {
     let (pids, started_at) = (system.pids(), Instant::now());
     let (cpu, own_cpu) = (usage::cpu_us(&pids)?, usage::own_cpu_us()?);
     let mut run = Run::default();
     let interval = Duration::from_secs(1) * scenario.members as u32 / rate;
     for round in 0_u32.. {
-        // Each round begins at its time, or as soon as the one before is done.
+        // A round starts on schedule, or as soon as the previous one is done.
         let due = interval * round;
         while due > started_at.elapsed() {
             std::thread::sleep(due - started_at.elapsed());
@@ -203,7 +202,7 @@ fn churn(system: &dyn System, scenario: &Scenario, rate: u32, duration: Duration
     Ok(run)
 }
 
-/// The messages by which each member gets in.
+/// Builds the handshake of each member.
 fn handshakes(
     system: &dyn System,
     members: &[Member],
@@ -215,7 +214,7 @@ fn handshakes(
     Ok(members.iter().map(handshake).collect::<Result<Vec<_>>>()?.into_iter())
 }
 
-/// Clients that publish.
+/// Connected clients that publish.
 struct Traffic<'a> {
     system: &'a dyn System,
     scenario: &'a Scenario,
@@ -232,14 +231,14 @@ impl<'a> Traffic<'a> {
         Ok(Self { system, scenario, members, pool, phase: 0, sent: 0 })
     }
 
-    /// Does work that isn't measured, and then work that is.
+    /// Warms up, then measures.
     fn measure(&mut self, rate: u32, duration: Duration) -> Result<Run> {
         self.await_subscriptions()?;
         self.publish(rate, WARM_UP.min(duration))?;
         self.publish(rate, duration)
     }
 
-    /// The highest rate that the system bears; 0 if it bears none.
+    /// Returns the highest rate that the system sustains, or 0 if it sustains none.
     fn saturate(&mut self) -> Result<u32> {
         self.await_subscriptions()?;
         let (mut sustained, mut rate, mut failed) = (0, SATURATE_START_RATE, false);
@@ -256,8 +255,8 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Publishes to every room from each node that has a publisher for it, until all members have got it.
-    /// Nodes tell each other of new subscribers only after the answer to a subscription.
+    /// Publishes to every room from each node that has a publisher for it, until all members receive the publications.
+    /// This is needed because nodes propagate a subscription only after they acknowledge it.
     fn await_subscriptions(&mut self) -> Result<()> {
         let mut publishers = BTreeMap::new();
         for (number, member) in self.members.iter().enumerate() {
@@ -290,7 +289,7 @@ impl<'a> Traffic<'a> {
                 return Ok(());
             }
         }
-        anyhow::bail!("publications still don't reach everybody after {PROBES_MAX} times")
+        anyhow::bail!("publications still don't reach every client after {PROBES_MAX} attempts")
     }
 
     /// All members publish once.
@@ -307,7 +306,7 @@ impl<'a> Traffic<'a> {
         Ok(Run { publications: self.members.len() as u64, ..tracker.into_run() })
     }
 
-    /// Publishes at this rate for this long, and waits for the deliveries.
+    /// Publishes at `rate` for the given duration, and waits for the deliveries.
     fn publish(&mut self, rate: u32, duration: Duration) -> Result<Run> {
         self.phase += 1;
         let pids = self.system.pids();
@@ -358,7 +357,7 @@ impl<'a> Traffic<'a> {
         self.pool.send(publisher, &frame)
     }
 
-    /// How many deliveries each member should have of so many publications.
+    /// Returns how many deliveries each member should receive for this number of publications.
     fn expected(&self, publications: usize) -> Vec<u64> {
         let mut to_room: BTreeMap<usize, u64> = BTreeMap::new();
         let mut own = vec![0; self.members.len()];
@@ -372,10 +371,10 @@ impl<'a> Traffic<'a> {
     }
 }
 
-/// The deliveries of a phase.
+/// Counts the deliveries of one phase.
 struct DeliveryTracker {
     phase: u16,
-    /// How many each member still has to get; below zero if it got more.
+    /// How many deliveries each member still expects; negative if it received too many.
     outstanding: Vec<i64>,
     expected: u64,
     received: u64,
@@ -406,7 +405,7 @@ impl DeliveryTracker {
         }
     }
 
-    /// How long to wait for more, when the last publication was due at `since_ns`; `None` = no longer.
+    /// Returns how long to keep waiting for deliveries, or `None` to stop. The last publication was due at `since_ns`.
     fn remaining_wait(&self, since_ns: u64, now_ns: u64) -> Option<Duration> {
         let idle_ns = now_ns.saturating_sub(self.last_ns.max(since_ns));
         let remaining = DELIVERY_TIMEOUT.checked_sub(Duration::from_nanos(idle_ns))?;
@@ -436,13 +435,13 @@ fn check_file_limit(clients: usize) -> Result<()> {
     let limit = file_limit().unwrap_or(u64::MAX);
     ensure!(
         required <= limit,
-        "{clients} connections need {required} open files, and the limit is {limit}: raise it by \
-         `ulimit -n {required}`, or take fewer (--connections, --connects)"
+        "{clients} connections need {required} open files, and the limit is {limit}: raise it with \
+         `ulimit -n {required}`, or use fewer connections (--connections, --connects)"
     );
     Ok(())
 }
 
-/// Where the servers of one run keep what they write.
+/// The working directory of one run's servers.
 struct RunDirectory(PathBuf);
 
 impl RunDirectory {
@@ -454,7 +453,7 @@ impl RunDirectory {
     }
 
     fn remove(self) {
-        // Leaving it behind does no harm.
+        // A leftover directory does no harm.
         let _ = std::fs::remove_dir_all(self.0);
     }
 }

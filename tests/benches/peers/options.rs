@@ -1,4 +1,4 @@
-//! The options of the command line.
+//! Command-line options.
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use crate::scenario::{Scenario, Workload};
 use crate::systems::SystemKind;
 
-/// Measures Orbweb and its peers on the same work, in turns.
+/// Measures Orbweb and other systems under the same workload, in turns.
 #[derive(Parser, Debug)]
 #[command(name = "cargo bench --bench peers --", args_conflicts_with_subcommands = true)]
 pub(crate) struct Options {
@@ -20,32 +20,32 @@ pub(crate) struct Options {
         default_value = "floor,orbweb,nats,socketio,mosquitto"
     )]
     pub(crate) system: Vec<SystemKind>,
-    /// Scenarios by name, or by the first part of it, such as direct; all but churn if none is given
+    /// Scenarios, by name or by the first part of the name, such as direct; defaults to all except churn
     #[arg(long, value_delimiter = ',', value_parser = parse_scenario)]
     pub(crate) scenario: Vec<String>,
-    /// How long each run lasts
+    /// Duration of each run
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seconds: u32,
-    /// How often each system has its turn
+    /// Number of runs per system
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Connections of `idle`; the limit of open files must allow for them
+    /// Number of connections in `idle`; the open file limit must allow for them
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) connections: u32,
-    /// Connections that `connect` makes
+    /// Number of connections that `connect` opens
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) connects: u32,
-    /// Subscribers of `fanout`, for a quick look; figures of others don't compare
+    /// Number of subscribers in `fanout`, for a quick check; results with different numbers aren't comparable
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) subscribers: u32,
-    /// Gives the load generator the last core for itself, and the servers the others, as if they were
-    /// machines apart; figures of runs without it don't compare
+    /// Pins the load generator to the last core and the servers to the others, to approximate separate machines;
+    /// results aren't comparable with runs without it
     #[arg(long)]
     pub(crate) apart: bool,
-    /// Writes all figures into this file
+    /// Writes all results to this file
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
-    /// What `cargo bench` adds
+    /// The flag that `cargo bench` passes
     #[arg(long, hide = true, global = true)]
     bench: bool,
     #[command(subcommand)]
@@ -54,21 +54,21 @@ pub(crate) struct Options {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Draws the figures that --json wrote, of one or several runs
+    /// Draws a chart from the result files that --json wrote
     Chart {
-        /// The picture to write
+        /// The SVG file to write
         svg: PathBuf,
-        /// What --json wrote
+        /// Result files written by --json
         #[arg(required = true)]
         figures: Vec<PathBuf>,
     },
-    /// Becomes another program that ends with the one that started it
+    /// Executes a program that is killed when its parent exits
     #[command(hide = true)]
     Hold {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         words: Vec<OsString>,
     },
-    /// One node of the floor
+    /// Runs one node of the baseline server
     #[command(hide = true)]
     Floor {
         #[arg(long)]
@@ -81,7 +81,7 @@ pub(crate) enum Command {
 }
 
 impl Options {
-    /// The scenarios that are asked for, sized as asked.
+    /// Returns the selected scenarios, with the requested numbers of clients.
     pub(crate) fn scenarios(&self) -> Vec<Scenario> {
         let is_selected = |scenario: &Scenario| {
             let named = |name: &String| scenario.name == name || scenario.family() == name;
@@ -109,5 +109,5 @@ fn parse_scenario(name: &str) -> Result<String, String> {
         return Ok(name.to_owned());
     }
     let names: Vec<_> = all.iter().map(|scenario| scenario.name).collect();
-    Err(format!("scenarios are {}", names.join(", ")))
+    Err(format!("expected one of {}", names.join(", ")))
 }

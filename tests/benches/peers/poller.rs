@@ -1,4 +1,4 @@
-//! Readiness of many sockets: epoll, level-triggered, by number.
+//! A level-triggered epoll wrapper. A numeric token identifies each socket.
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 /// How many ready sockets are reported at once.
 const EVENTS_MAX: usize = 256;
 
-/// A socket that can be read or written.
+/// A readiness event for one socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Ready {
     pub(crate) token: usize,
@@ -19,7 +19,7 @@ pub(crate) struct Ready {
     pub(crate) writable: bool,
 }
 
-/// The sockets that are watched.
+/// A set of sockets that are polled for readiness.
 pub(crate) struct Poller {
     epoll: OwnedFd,
     ready: Vec<Ready>,
@@ -30,12 +30,12 @@ impl Poller {
         Ok(Self { epoll: epoll::create(CreateFlags::CLOEXEC)?, ready: Vec::new() })
     }
 
-    /// Watches a socket for something to read.
+    /// Registers a socket for read readiness.
     pub(crate) fn add(&self, socket: impl AsFd, token: usize) -> Result<()> {
         Ok(epoll::add(&self.epoll, socket, EventData::new_u64(token as u64), EventFlags::IN)?)
     }
 
-    /// Watches a socket for room to write, too, or no longer.
+    /// Enables or disables write readiness events for a socket.
     pub(crate) fn set_write_interest(
         &self,
         socket: impl AsFd,
@@ -50,9 +50,9 @@ impl Poller {
         Ok(epoll::delete(&self.epoll, socket)?)
     }
 
-    /// Waits until something is ready, this long at most; for ever without a limit. The limit is exact to the
-    /// microsecond. With milliseconds, publications would leave in bursts, and these would be larger when
-    /// fewer answers wake the generator. Then each system would have other work.
+    /// Waits until a socket is ready or the timeout, if any, expires. The timeout has microsecond precision. With
+    /// millisecond precision, the generator would publish in bursts, and they would be larger when fewer responses wake
+    /// it. Each system would then get a different workload.
     pub(crate) fn wait(&mut self, timeout: Option<Duration>) -> Result<&[Ready]> {
         let timeout = timeout.map(|timeout| Timespec {
             tv_sec: timeout.as_secs() as i64,
@@ -73,7 +73,7 @@ fn ready(event: &Event) -> Ready {
     let (flags, data) = (event.flags, event.data);
     Ready {
         token: data.u64() as usize,
-        // An end or an error is found when the socket is read.
+        // The next read detects a hang-up or an error.
         readable: flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR),
         writable: flags.contains(EventFlags::OUT),
     }

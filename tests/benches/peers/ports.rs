@@ -1,18 +1,18 @@
-//! Ports for servers that must be told theirs.
+//! Finds free ports for servers that need an explicit port.
 use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::{Context as _, Result};
 
-/// Below the ports that Linux gives to outgoing connections. The generator makes many of those.
+/// Below Linux's ephemeral port range, because the generator opens many outgoing connections.
 const RANGE: std::ops::Range<u16> = 15_000..30_000;
 
 thread_local! {
     static NEXT: Cell<u16> = Cell::new(rand::random_range(RANGE));
 }
 
-/// A port on which no program listens, by TCP or UDP, and that wasn't given before. Another program can still
-/// take it before the server does. Then the caller must try again with other ports.
+/// Returns an address whose port is free for TCP and UDP and wasn't returned before. Another program can still take it
+/// before the server binds it. The caller must then retry with other ports.
 pub(crate) fn free() -> Result<SocketAddr> {
     let mut candidates = RANGE.map(|_| {
         let port = NEXT.get();

@@ -1,4 +1,4 @@
-//! Servers as child processes that end with this one, however it ends.
+//! Runs servers as child processes that are killed when this process exits, for whatever reason.
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::net::{SocketAddr, TcpStream};
@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
-/// How long a server may take until it answers.
+/// How long a server may take to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often it is asked.
+/// How often to check whether a server is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How many lines of its log are shown if it fails.
+/// How many lines of a server's log are shown if it fails.
 const LOG_TAIL_LINES: usize = 15;
 
-/// A server that runs; killed when dropped.
+/// A running server. Dropping it kills the process.
 pub(crate) struct Server {
     child: Child,
     name: String,
@@ -26,7 +26,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a program. Its output goes into a file of this folder.
+    /// Starts a program, and redirects its output to a log file in the directory.
     pub(crate) fn start<S: AsRef<OsStr>>(
         directory: &Path,
         name: &str,
@@ -52,12 +52,12 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until something listens there.
+    /// Waits until `address` accepts connections.
     pub(crate) fn wait_until_listening(&mut self, address: SocketAddr) -> Result<()> {
-        self.wait_until("listens", || TcpStream::connect(address).is_ok())
+        self.wait_until("listening", || TcpStream::connect(address).is_ok())
     }
 
-    /// Waits until `condition` returns true. Fails if the server ends first, or takes too long.
+    /// Waits until `condition` returns true. Fails if the server exits first, or on a timeout.
     pub(crate) fn wait_until(
         &mut self,
         description: &str,
@@ -66,10 +66,14 @@ impl Server {
         let deadline = Instant::now() + START_TIMEOUT;
         while !condition() {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended at its start with {status}:\n{}", self.name, self.log_tail());
+                bail!("{} exited during startup with {status}:\n{}", self.name, self.log_tail());
             }
             if Instant::now() > deadline {
-                bail!("{} still isn't so far: {description}\n{}", self.name, self.log_tail());
+                bail!(
+                    "{} isn't {description} after the startup timeout:\n{}",
+                    self.name,
+                    self.log_tail()
+                );
             }
             sleep(POLL_INTERVAL);
         }
@@ -85,31 +89,31 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Becomes the program; the kernel kills it when the process that started it is gone.
+/// Replaces this process with the program. The kernel kills it when the parent process exits.
 pub(crate) fn exec_tied_to_parent(args: &[OsString]) -> Result<()> {
     let parent = rustix::process::getppid();
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     if rustix::process::getppid() != parent {
-        bail!("what started this is gone already");
+        bail!("the parent process has already exited");
     }
-    let (program, args) = args.split_first().context("a program is needed")?;
+    let (program, args) = args.split_first().context("expected a program to run")?;
     Err(Command::new(program).args(args).exec()).with_context(|| format!("{}", program.display()))
 }
 
-/// Raises the limit of open files as far as possible, for this process and the servers.
+/// Raises the open file limit to the hard limit, for this process and the servers.
 pub(crate) fn raise_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
     Ok(())
 }
 
-/// The limit of open files; none if there isn't one.
+/// Returns the open file limit, or `None` if it is unlimited.
 pub(crate) fn file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }

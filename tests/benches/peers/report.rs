@@ -1,4 +1,4 @@
-//! The results of all runs: medians over the rounds, ratios within them, as a table and as JSON.
+//! Reports the results as a table and as JSON: medians over the rounds, and ratios within each round.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -16,9 +16,9 @@ pub(crate) struct Report {
     systems: Vec<SystemKind>,
     seconds: u32,
     rounds: u32,
-    /// The cores of the machine that may be used.
+    /// The number of available cores.
     cores: usize,
-    /// Whether one of them is for the generator alone.
+    /// Whether the generator has a dedicated core.
     generator_isolated: bool,
     load_before: f64,
     scenarios: Vec<Scenario>,
@@ -43,9 +43,9 @@ impl Report {
         self.runs.entry((scenario.name, system)).or_default().push(run);
     }
 
-    /// The table of one scenario.
+    /// Formats the table of one scenario.
     pub(crate) fn table(&self, scenario: &Scenario) -> String {
-        let mut header = vec!["".to_owned(), unit(scenario).to_owned(), "from – to".to_owned()];
+        let mut header = vec!["".to_owned(), unit(scenario).to_owned(), "min – max".to_owned()];
         header.extend(self.systems.iter().map(|system| format!("÷ {system}")));
         header.extend(columns(scenario).map(str::to_owned));
         let mut rows = vec![header];
@@ -71,11 +71,11 @@ impl Report {
 
     fn title(&self, scenario: &Scenario) -> String {
         let suffix =
-            if self.generator_isolated { "; the generator has a core for itself" } else { "" };
+            if self.generator_isolated { "; the generator has a dedicated core" } else { "" };
         format!("{}{suffix}", scenario.title)
     }
 
-    /// All results, with each run.
+    /// Serializes all results, including each run.
     pub(crate) fn json(&self) -> Result<String> {
         let done = |scenario: &&Scenario| !self.costs(scenario, self.systems[0]).is_empty();
         let scenarios = self.scenarios.iter().filter(done).map(|scenario| {
@@ -110,7 +110,7 @@ impl Report {
         Ok(serde_json::to_string_pretty(&all)? + "\n")
     }
 
-    /// The scenarios in which Orbweb's deliveries weren't exactly those expected; empty if there is none.
+    /// Describes the scenarios in which Orbweb's deliveries differed from the expected ones. Empty if there are none.
     pub(crate) fn delivery_mismatches(&self) -> String {
         let describe = |(key, runs): (&(&str, SystemKind), &Vec<Run>)| {
             let inexact = runs.iter().find(|run| !is_exact(run))?;
@@ -138,7 +138,7 @@ impl Report {
         self.runs(scenario, system).iter().map(|run| cost(scenario, run)).collect()
     }
 
-    /// The median of the rounds' ratios: anything that slows the machine down slows the whole round.
+    /// The median of the per-round ratios. Other load on the machine slows down a whole round, so it cancels out.
     fn ratio(&self, scenario: &Scenario, system: SystemKind, other: SystemKind) -> f64 {
         let (own, others) = (self.costs(scenario, system), self.costs(scenario, other));
         median(&own.iter().zip(&others).map(|(own, other)| own / other).collect::<Vec<_>>())
@@ -149,7 +149,7 @@ fn is_exact(run: &Run) -> bool {
     run.missing == 0 && run.extra == 0 && run.closed == 0
 }
 
-/// The figure that is compared.
+/// The metric by which systems are compared.
 fn cost(scenario: &Scenario, run: &Run) -> f64 {
     match scenario.workload {
         Workload::Traffic { .. } if scenario.is_one_to_one() => {
@@ -165,11 +165,11 @@ fn cost(scenario: &Scenario, run: &Run) -> f64 {
 
 fn unit(scenario: &Scenario) -> &'static str {
     match scenario.workload {
-        Workload::Traffic { .. } if scenario.is_one_to_one() => "CPU µs a message",
-        Workload::Traffic { .. } => "CPU µs a delivery",
-        Workload::Saturate => "messages a second, more is better",
-        Workload::Idle => "KiB a connection",
-        Workload::Connect => "CPU µs a connect",
+        Workload::Traffic { .. } if scenario.is_one_to_one() => "CPU µs per message",
+        Workload::Traffic { .. } => "CPU µs per delivery",
+        Workload::Saturate => "messages/s, higher is better",
+        Workload::Idle => "KiB per connection",
+        Workload::Connect => "CPU µs per connect",
         Workload::Churn { .. } => "MiB at the end",
     }
 }
@@ -180,8 +180,8 @@ fn columns(scenario: &Scenario) -> impl Iterator<Item = &'static str> {
             &["p50 ms", "p99 ms", "p99.9 ms", "received", "expected", ""]
         }
         Workload::Idle => &["% of a core", ""],
-        Workload::Connect => &["a second", "a second a core", ""],
-        Workload::Churn { .. } => &["connections", "MiB at the ends of twelfths", ""],
+        Workload::Connect => &["per second", "per second per core", ""],
+        Workload::Churn { .. } => &["connections", "MiB over time (12 samples)", ""],
     };
     columns.iter().copied()
 }
@@ -286,7 +286,7 @@ fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }
 
-/// A number with three digits that mean something.
+/// Formats a number with about three significant digits.
 fn format_number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
@@ -295,7 +295,7 @@ fn format_number(value: f64) -> String {
     }
 }
 
-/// Columns side by side: the first and the last to the left, figures to the right.
+/// Aligns the columns: the first and the last to the left, numbers to the right.
 fn format_table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or_default();
     let width = |column: usize| {
@@ -314,7 +314,7 @@ fn format_table(rows: &[Vec<String>]) -> String {
             };
             line.push_str(&padded);
         }
-        // Writing into a string doesn't fail.
+        // Writing to a string can't fail.
         let _ = writeln!(text, "{}", line.trim_end());
     }
     text

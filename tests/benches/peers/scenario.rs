@@ -1,9 +1,9 @@
-//! The work that every system gets: which clients are on which node, and what they publish.
+//! Benchmark scenarios: which clients connect to which node, and what they publish. All systems run the same ones.
 
-/// Bytes of a publication's data, quotes included.
+/// The size of a publication's payload, including the quotes.
 pub(crate) const DATA_BYTES: usize = 128;
 
-/// One kind of work.
+/// A named workload with its clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
@@ -15,22 +15,22 @@ pub(crate) struct Scenario {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Workload {
-    /// Members publish, so many times a second in all.
+    /// Members publish, at a total of `rate` publications per second.
     Traffic { rate: u32 },
-    /// As traffic, at the highest rate that the system bears, then at half of it.
+    /// Like `Traffic`: first at the highest rate that the system sustains, then at half of it.
     Saturate,
     /// Members are connected and subscribed, and publish nothing.
     Idle,
     /// Members connect, one after the other.
     Connect,
-    /// New users connect, subscribe, publish to each other and leave, so many a second, all the time.
+    /// New users continuously connect, subscribe, publish to each other and disconnect, at `rate` users per second.
     Churn { rate: u32 },
 }
 
-/// The clients that get a publication.
+/// The clients that receive a publication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Recipients {
-    /// Everybody in the publisher's room; there are so many rooms. `history` says whether Orbweb keeps their
+    /// All members of the publisher's room, which is one of `rooms`. `history` says whether Orbweb keeps the rooms'
     /// history; other systems never do.
     Rooms { rooms: usize, history: bool },
     /// One user, on the other node. Orbweb publishes to that user's inbox. `history` says whether the inbox
@@ -38,7 +38,7 @@ pub(crate) enum Recipients {
     User { history: bool },
 }
 
-/// One client, on one node. It is in a room; where users publish to users, it is alone there.
+/// One client on one node. It is a member of one room; in user-to-user scenarios it is the only member.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) user: String,
@@ -66,43 +66,43 @@ impl Scenario {
         vec![
             traffic("fanout-30", "one room, 30/s", 1000, room, 30),
             traffic("fanout-150", "one room, 150/s", 1000, room, 150),
-            // Two nodes beside a generator can't deliver so many one by one, so waiting publications leave
-            // together.
+            // Two nodes that share a machine with the generator can't send this many one by one, so they batch queued
+            // publications.
             traffic("fanout-800", "one room, 800/s", 1000, room, 800),
             traffic("rooms", "100 rooms, 3,000/s", 1000, rooms, 3000),
-            // A rate that all systems bear, so that latencies compare.
+            // All systems sustain this rate, so their latencies are comparable.
             traffic("rooms-10000", "100 rooms, 10,000/s", 1000, rooms, 10_000),
             traffic("direct-1000", "users to users across nodes, 1,000/s", 200, direct, 1000),
             traffic("direct-4000", "users to users across nodes, 4,000/s", 200, direct, 4000),
             traffic(
                 "history-fanout",
-                "one room, 30/s; Orbweb with history, 2 copies",
+                "one room, 30/s; Orbweb with history, 2 replicas",
                 1000,
                 stream,
                 30,
             ),
             traffic(
                 "history-1000",
-                "users to users, 1,000/s; Orbweb with history, 2 copies",
+                "users to users, 1,000/s; Orbweb with history, 2 replicas",
                 200,
                 history,
                 1000,
             ),
             traffic(
                 "history-4000",
-                "users to users, 4,000/s; Orbweb with history, 2 copies",
+                "users to users, 4,000/s; Orbweb with history, 2 replicas",
                 200,
                 history,
                 4000,
             ),
             Self {
                 name: "saturate",
-                title: "100 rooms, the most with a p99 below 50 ms; latencies at half of it",
+                title: "100 rooms, top rate with a p99 below 50 ms; latencies at half that rate",
                 members: 1000,
                 recipients: rooms,
                 workload: Workload::Saturate,
             },
-            // Ten members in a room. The number of rooms follows from that of the members.
+            // Ten members per room. The number of rooms follows from the number of members.
             Self::without_traffic("idle", "connected and subscribed", Workload::Idle),
             Self::without_traffic(
                 "connect",
@@ -113,7 +113,7 @@ impl Scenario {
                 name: "churn",
                 title: "users that connect, subscribe, publish to each other and leave",
                 members: 100,
-                // Two in a room, one on each node.
+                // Two members per room, one on each node.
                 recipients: Recipients::Rooms { rooms: 50, history: true },
                 workload: Workload::Churn { rate: 50 },
             },
@@ -139,17 +139,17 @@ impl Scenario {
         }
     }
 
-    /// Whether it runs only when it is named, because a short run of it says nothing.
+    /// Whether the scenario runs only when selected by name, because a short run of it is meaningless.
     pub(crate) fn is_long_running(&self) -> bool {
         matches!(self.workload, Workload::Churn { .. })
     }
 
-    /// The name's first part.
+    /// The part of the name before the first hyphen.
     pub(crate) fn family(&self) -> &str {
         self.name.split('-').next().unwrap_or(self.name)
     }
 
-    /// Whether a publication is one delivery.
+    /// Whether each publication has exactly one recipient.
     pub(crate) fn is_one_to_one(&self) -> bool {
         matches!(self.recipients, Recipients::User { .. })
     }
@@ -162,7 +162,7 @@ impl Scenario {
                     let room = index / self.members.div_ceil(rooms);
                     (room, room)
                 }
-                // The neighbour, who is on the other node.
+                // The adjacent user, who is on the other node.
                 Recipients::User { .. } => (index, index ^ 1),
             };
             Member { user: format!("u{index}"), node: index % 2, room, target_room }
@@ -170,8 +170,7 @@ impl Scenario {
         (0..self.members).map(member).collect()
     }
 
-    /// The member that sends the publication of this number. Rooms take turns, and so do the members of a
-    /// room.
+    /// Returns the member that sends publication `number`: round-robin over the rooms, and over each room's members.
     pub(crate) fn publisher(&self, number: usize) -> usize {
         let rooms = match self.recipients {
             Recipients::Rooms { rooms, .. } => rooms,

@@ -1,10 +1,10 @@
-//! The CPU and memory of processes, as `/proc` tells them.
+//! Reads the CPU time and memory usage of processes from `/proc`.
 use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context as _, Result};
 
-/// CPU time of processes and all that they started, user and system, in microseconds.
+/// User and system CPU time of the processes and their descendants, in microseconds.
 pub(crate) fn cpu_us(roots: &[u32]) -> Result<f64> {
     let all = processes()?;
     Ok(ticks_to_micros(with_descendants(&all, roots).iter().map(|pid| all[pid].ticks).sum()))
@@ -21,12 +21,12 @@ fn ticks_to_micros(ticks: u64) -> f64 {
     ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// Proportional memory of processes and all that they started, in bytes.
+/// Proportional set size (PSS) of the processes and their descendants, in bytes.
 pub(crate) fn pss_bytes(roots: &[u32]) -> Result<u64> {
     with_descendants(&processes()?, roots).iter().map(|&pid| pss_of(pid)).sum()
 }
 
-/// The machine's load over the last minute.
+/// The one-minute load average.
 pub(crate) fn load() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
@@ -42,18 +42,18 @@ fn processes() -> Result<BTreeMap<u32, Process>> {
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-        // It may have ended meanwhile.
+        // The process may have exited in the meantime.
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
         found.insert(pid, parse_stat(&stat).with_context(|| format!("/proc/{pid}/stat: {stat}"))?);
     }
     Ok(found)
 }
 
-/// Reads one line of `stat`. Field 3 and the others come after the name, which may hold anything.
+/// Parses a `stat` line. Fields 3 and up follow the process name, which may contain any character.
 fn parse_stat(stat: &str) -> Option<Process> {
     let fields: Vec<_> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
     let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    // Its own time, and that of children that have ended and were waited for.
+    // The process's own time, plus that of its reaped children.
     let ticks = number(14)? + number(15)? + number(16)? + number(17)?;
     Some(Process { parent: number(4)?.try_into().ok()?, ticks })
 }

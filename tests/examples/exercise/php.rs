@@ -1,11 +1,11 @@
-//! The part of the exercise for applications of GatewayWorker: the nodes have one address for PHP, and a worker beside
-//! the first one serves the browsers of both.
+//! The GatewayWorker part of the PGO workload. The nodes advertise one address to PHP, and a worker connected to the
+//! first node serves the browsers of both.
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::{Node, ROOM_SIZE, Result, TEXT, TIMEOUT, USERS, WebSocket};
 
-/// Bytes before `ext` and the body.
+/// The size of the header, which precedes `ext` and the body.
 const HEADER_BYTES: usize = 28;
 // Events and commands, by their numbers in GatewayWorker's protocol.
 const ON_CONNECT: u8 = 1;
@@ -17,7 +17,8 @@ const JOIN_GROUP: u8 = 20;
 const SEND_TO_GROUP: u8 = 22;
 const WORKER_CONNECT: u8 = 200;
 
-/// In each round, each browser gets one message in each way. Returns how many messages came.
+/// In each round, each browser receives one message by user ID, one by group and one by connection. Returns the number
+/// of messages received.
 pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
     let mut worker = Worker::connect(nodes[0])?;
     let mut browsers = Vec::new();
@@ -47,11 +48,11 @@ pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
     Ok(3 * rounds * USERS)
 }
 
-/// Waits until each has got a message.
+/// Waits until each browser has received a message.
 fn receive(browsers: &mut [WebSocket]) -> Result<()> {
     for browser in browsers {
         if browser.read_frame()? != TEXT.as_bytes() {
-            return Err("a browser got another message".into());
+            return Err("a browser received an unexpected message".into());
         }
     }
     Ok(())
@@ -82,7 +83,7 @@ impl Worker {
         Ok(self.0.get_mut().write_all(&frame)?)
     }
 
-    /// Waits for an event of a kind, and returns the number of its client.
+    /// Waits for an event of this kind, and returns its client's ID.
     fn wait_for_event(&mut self, kind: u8) -> Result<u32> {
         loop {
             let mut header = [0; HEADER_BYTES];

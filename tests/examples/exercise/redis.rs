@@ -1,16 +1,16 @@
-//! The part of the exercise for clients of Redis: at each node, one writes values, reads them and publishes, with single
-//! commands and with pipelines. A subscriber at the other node hears it.
+//! The Redis part of the PGO workload. On each node, a client writes values, reads them and publishes, with single
+//! commands and with pipelines. A subscriber on the other node receives the messages.
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::{Node, Result, TEXT, TIMEOUT};
 
-/// Commands in a pipeline.
+/// The number of commands in a pipeline.
 const PIPELINE_DEPTH: usize = 16;
-/// Different keys.
+/// The number of distinct keys.
 const KEY_COUNT: usize = 2_000;
 
-/// Returns how many commands were answered.
+/// Returns the number of completed commands.
 pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
     let mut commands = 0;
     for (local, remote) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
@@ -70,6 +70,6 @@ fn expect_reply(socket: &mut TcpStream, expected: &str) -> Result<()> {
     socket.read_exact(&mut received)?;
     match received == expected.as_bytes() {
         true => Ok(()),
-        false => Err(format!("a node said {}", received.escape_ascii()).into()),
+        false => Err(format!("unexpected reply: {}", received.escape_ascii()).into()),
     }
 }

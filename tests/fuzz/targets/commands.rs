@@ -1,10 +1,10 @@
-//! Frames of clients: each command is read, or refused for a reason that names it.
+//! Fuzzes JSON client frames. Each command is either parsed or refused with an error that identifies it.
 use orbweb::protocol::client::json_commands;
 use serde_json::Value;
 
 use super::{outcome, seeds::string_literals, size_bucket};
 
-/// The longest reason in bytes. It goes into an answer, however long the command is.
+/// The maximum size of an error reason. The reason is sent in the reply, so it must not grow with the command.
 const REASON_BYTES_MAX: usize = 600;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
@@ -33,11 +33,11 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     }
     let values: Result<Vec<Value>, _> =
         serde_json::Deserializer::from_str(&frame).into_iter().collect();
-    // If there is anything else than an object, the rest of its line is refused with it.
+    // If a value isn't an object, the parser refuses the rest of its line with it.
     if let Ok(values) = values
         && values.iter().all(Value::is_object)
     {
-        assert_eq!(ids.len(), values.len(), "a command was passed over, or read twice");
+        assert_eq!(ids.len(), values.len(), "a command was skipped or parsed twice");
         ids.iter()
             .zip(&values)
             .for_each(|(&(id, refused), value)| check_reply_id(id, refused, value));
@@ -49,11 +49,11 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     outcome((methods, size_bucket(ids.len()), refused))
 }
 
-/// An answer goes to the command that it is about, or to none.
+/// A reply has the ID of its own command, or no ID.
 fn check_reply_id(id: u32, refused: bool, command: &Value) {
     let sent_id = command.get("id").and_then(Value::as_u64).and_then(|id| u32::try_from(id).ok());
     if let Some(sent_id) = sent_id {
-        assert!(id == sent_id || (refused && id == 0), "{command} is answered as {id}");
+        assert!(id == sent_id || (refused && id == 0), "{command} gets a reply with ID {id}");
     }
 }
 

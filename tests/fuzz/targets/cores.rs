@@ -1,5 +1,5 @@
-//! Frames between nodes. Three cores get them while they serve clients. An input is a list of steps in
-//! MessagePack, one after the other: frames that no sound node sends, among requests and time.
+//! Fuzzes the frames between nodes. Three state machines receive them while they serve clients. An input is a sequence
+//! of steps in MessagePack: frames that no correct node sends, mixed with client requests and clock ticks.
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
@@ -32,24 +32,25 @@ const SETTINGS: Settings = Settings {
     copies: 2,
     sessions: SessionTimeouts { offline_after_ms: 500, ttl_ms: 2_000 },
 };
-/// Most steps of an input that are taken.
+/// The maximum number of steps that run per input.
 const STEPS_MAX: usize = 64;
-/// Frames that one step may lead to: three nodes say all that they know of 16 slots in far fewer.
+/// The maximum number of frames that one step may cause. Three nodes exchange their whole state of 16 slots in far
+/// fewer.
 const FRAMES_MAX: usize = 20_000;
-/// Frames of each kind that become seeds.
+/// How many frames of each kind become seeds.
 const SEEDS_PER_KIND: usize = 3;
 
-/// The next event.
+/// One step of an input.
 #[derive(Serialize, Deserialize)]
 enum Step {
-    /// A node gets a frame.
+    /// A node receives a frame.
     Frame { from: u8, to: u8, frame: Box<PeerFrame> },
-    /// A client of a node asks for something in a channel.
+    /// A client of a node makes a request for a channel.
     #[serde(rename = "Ask")]
     Request { node: u8, channel: u8, what: u8 },
-    /// Ticks pass.
+    /// The clock advances by this many ticks.
     Wait(u8),
-    /// These nodes are the cluster from now on; there is one bit for each.
+    /// The view changes to the nodes in this bitmask.
     #[serde(rename = "See")]
     SetView(u8),
 }
@@ -75,7 +76,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     ))
 }
 
-/// The cluster of each set of nodes; there is one bit for each node.
+/// The cluster state for each subset of the nodes, indexed by bitmask.
 static CLUSTER_STATES: LazyLock<[Arc<ClusterState>; 8]> = LazyLock::new(|| {
     std::array::from_fn(|bits| {
         let nodes: Vec<_> =
@@ -113,9 +114,9 @@ struct Cluster {
     last_request: u64,
     replies: usize,
     delivered: usize,
-    /// The kinds of the input's frames that cores accepted.
+    /// The kinds of the input frames that passed validation.
     valid: Vec<std::mem::Discriminant<PeerFrame>>,
-    /// Some frames of each kind that cores sent each other, if they are to be kept.
+    /// A few frames of each kind that the state machines sent to each other; `None` unless recording.
     recorded: Option<Vec<Step>>,
 }
 
@@ -144,7 +145,7 @@ impl Cluster {
                 if check(&frame, SLOTS).is_ok() {
                     self.valid.push(std::mem::discriminant(&frame));
                 }
-                // The greatest number is a node that nobody knows.
+                // The maximum value stands for an unknown node.
                 let from = if from == u8::MAX { Incarnation(9) } else { node(from) };
                 self.dispatch(node(to), Event::Frames { from, frames: vec![*frame] });
             }
@@ -172,13 +173,13 @@ impl Cluster {
         nodes.iter().for_each(|node| self.dispatch(*node, Event::ClusterState(state.clone())));
     }
 
-    /// Hands an event to a node, and then everything that follows from it, until no node sends anything more.
+    /// Dispatches an event to a node, then delivers the resulting frames until no node sends any more.
     fn dispatch(&mut self, node: Incarnation, event: Event) {
         let mut queue = VecDeque::from([(node, event)]);
         let (mut handled, mut actions) = (0, Vec::new());
         while let Some((node, event)) = queue.pop_front() {
             handled += 1;
-            assert!(handled < FRAMES_MAX, "nodes never stop talking");
+            assert!(handled < FRAMES_MAX, "the nodes never stop sending frames");
             let Some(machine) = self.machines.get_mut(&node) else { continue };
             machine.handle(event, Millis(self.now), &mut actions);
             for action in actions.drain(..) {
@@ -265,7 +266,7 @@ impl Cluster {
         self.dispatch(node, Event::Request(Request { id, channel, options, kind }));
     }
 
-    /// How much the cores hold.
+    /// The bucketed size of each state machine's state.
     fn sizes(&self) -> Vec<[u32; 4]> {
         let sizes_of = |machine: &StateMachine| {
             let status = machine.status();
@@ -276,12 +277,12 @@ impl Cluster {
     }
 }
 
-/// Frames between cores while clients ask for everything and a node leaves and comes back; and
-/// golden frames.
+/// The seeds are the golden frames, and frames recorded while clients make every kind of request and a node leaves and
+/// rejoins.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new();
     let owned: u32 = cluster.machines.values().map(|machine| machine.status().slots_owned).sum();
-    assert_eq!(owned, u32::from(SLOTS), "frames must find owners");
+    assert_eq!(owned, u32::from(SLOTS), "every slot must have an owner");
     cluster.recorded = Some(vec![]);
     let requests = |channel: u8| {
         (0..11).map(move |selector| Step::Request { node: selector, channel, what: selector })
@@ -291,7 +292,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         || serve().chain([Step::SetView(3), Step::Wait(30), Step::SetView(7)]).chain(serve());
     scenario().chain([Step::Wait(60)]).for_each(|step| cluster.apply(step));
 
-    let encode = |step: &Step| rmp_serde::to_vec(step).expect("our own types");
+    let encode = |step: &Step| rmp_serde::to_vec(step).expect("a step is serializable");
     let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();
     let frames = cluster.recorded.take().unwrap_or_default();
     let golden = golden(include_str!("../../golden/frames-1.txt"), &[]);

@@ -1,4 +1,4 @@
-//! The facts that members gossip of themselves: a key and a value on each line.
+//! Fuzzes the metadata that members gossip about themselves. Each input line has a key and a value.
 use std::collections::BTreeMap;
 
 use orbweb::membership::metadata::{
@@ -18,7 +18,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
             assert!((1..=WEIGHT_MAX).contains(&metadata.weight));
             let encoded: BTreeMap<String, String> = metadata.to_pairs().into_iter().collect();
             let reparsed = MemberMetadata::parse(|key| encoded.get(key).map(String::as_str));
-            assert_eq!(reparsed.as_ref(), Ok(&metadata), "others would be told something else");
+            assert_eq!(reparsed.as_ref(), Ok(&metadata), "the metadata doesn't round-trip");
             outcome((
                 metadata.state as u8,
                 size_bucket(metadata.links.len()),
@@ -27,7 +27,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
         }
         Err(MetadataError::Missing(key)) => outcome(key),
         Err(MetadataError::Invalid { key, value }) => {
-            assert!(value.chars().count() <= 40, "a log line as long as its sender likes");
+            assert!(value.chars().count() <= 40, "the sender controls the length of a log line");
             outcome((key, size_bucket(value.len())))
         }
     }

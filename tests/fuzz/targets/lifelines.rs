@@ -1,5 +1,5 @@
-//! The bytes on a lifeline. An input is either what a stranger sends, or it tells which bytes of an honest
-//! conversation are changed on their way. Then one end must notice.
+//! Fuzzes the handshake of liveness connections. An input is either the bytes that an unauthenticated peer sends, or a
+//! list of bit flips to apply to a valid handshake. One side must detect the flips.
 use std::io;
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::outcome;
 
-/// More than either end ever says.
+/// More than either side ever sends.
 const BUFFER_BYTES: usize = 4_096;
 const UNAUTHENTICATED: u8 = 0;
 const TO_ACCEPTOR: u8 = 1;
@@ -32,7 +32,7 @@ static KEYS: LazyLock<ProofKeys> = LazyLock::new(|| {
 });
 
 thread_local! {
-    /// Its clock jumps ahead when both ends wait: for each other, or for bytes that never come.
+    /// The clock is paused. It jumps ahead when both sides wait, for each other or for bytes that never arrive.
     static RUNTIME: Runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -52,12 +52,12 @@ fn node(name: &str, incarnation: u128) -> NodeId {
     NodeId { name: name.parse().expect("a name"), incarnation: Incarnation(incarnation) }
 }
 
-/// Neither end believes a stranger, who doesn't know the secret.
+/// Neither side accepts a peer that doesn't know the secret.
 async fn unauthenticated_peer(input: &[u8]) -> u64 {
     let input = &input[..input.len().min(BUFFER_BYTES)];
     let stream_pair = async || {
         let (mut own, other) = duplex(BUFFER_BYTES);
-        own.write_all(input).await.expect("there is room for it");
+        own.write_all(input).await.expect("the buffer is large enough");
         own.shutdown().await.expect("an open stream");
         (own, other)
     };
@@ -68,7 +68,7 @@ async fn unauthenticated_peer(input: &[u8]) -> u64 {
     let to_dialler =
         authenticate_as_dialler(&mut other, &KEYS, &node("a", 1), &node("b", 2), Purpose::Liveness)
             .await;
-    assert!(to_acceptor.is_err() && to_dialler.is_err(), "a stranger is believed");
+    assert!(to_acceptor.is_err() && to_dialler.is_err(), "an unauthenticated peer is accepted");
     outcome((error_kind(to_acceptor.err()), error_kind(to_dialler.err())))
 }
 
@@ -81,13 +81,13 @@ fn error_kind(error: Option<AuthError>) -> u8 {
     }
 }
 
-/// Changes are pairs: how many bytes after the change before, and which bits are flipped there.
+/// Each flip is a pair of bytes: the distance from the previous flip, and the bits to flip there.
 async fn tampered_handshake(to_acceptor: bool, flips: &[u8]) -> u64 {
     let (one, other) = duplex(BUFFER_BYTES);
     let (to_a, to_b) = if to_acceptor { (&[][..], flips) } else { (flips, &[][..]) };
     let (mut stream_a, mut stream_b) =
         (TamperedStream::new(one, to_a), TamperedStream::new(other, to_b));
-    // An end drops its stream when it is done, as the product does.
+    // Each side drops its stream when it is done, as in production.
     let dialler = async move {
         let result = authenticate_as_dialler(
             &mut stream_a,
@@ -111,19 +111,19 @@ async fn tampered_handshake(to_acceptor: bool, flips: &[u8]) -> u64 {
     };
     let (dialler_result, acceptor_result): (DiallerResult, AcceptorResult) =
         (dialler_result, acceptor_result);
-    assert!(!tampered_a || dialler_result.is_err(), "the dialler believes a changed answer");
-    assert!(!tampered_b || acceptor_result.is_err(), "the acceptor believes a changed claim");
+    assert!(!tampered_a || dialler_result.is_err(), "the dialler accepts a tampered response");
+    assert!(!tampered_b || acceptor_result.is_err(), "the acceptor accepts a tampered proof");
     if !tampered_a && !tampered_b {
         assert_eq!(dialler_result.as_ref().ok(), Some(&(node("b", 2), Purpose::Liveness)));
-        assert!(acceptor_result.is_ok(), "an honest caller is refused");
+        assert!(acceptor_result.is_ok(), "a legitimate dialler is refused");
     }
     outcome((error_kind(dialler_result.err()), error_kind(acceptor_result.err())))
 }
 
-/// A stream in which some bytes are changed when they are read.
+/// A stream that flips bits in some of the bytes that are read from it.
 struct TamperedStream {
     stream: DuplexStream,
-    /// Where the next change is, counted from here, and what is flipped.
+    /// The distance to each flip, and its bits. The next flip is last, and counts from the current position.
     flips: Vec<(usize, u8)>,
     tampered: bool,
 }

@@ -1,4 +1,4 @@
-//! The bytes on links: control frames, refusals, and the frames of a lane.
+//! Fuzzes the bytes on links: control frames, refusals and lane frames.
 use bytes::{Bytes, BytesMut};
 use orbweb::peers::frames::{FrameError, LaneFrame, split_frame};
 use orbweb::protocol::link::{LinkFrame, PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
@@ -12,8 +12,8 @@ pub(crate) fn run(input: &[u8]) -> u64 {
 
 fn control(input: &[u8]) -> Option<u16> {
     let frame = LinkFrame::decode(input).ok()?;
-    let encoded = frame.encode().expect("a frame that was read can be written");
-    assert_eq!(LinkFrame::decode(&encoded).expect("and read again"), frame);
+    let encoded = frame.encode().expect("a decoded frame can be encoded");
+    assert_eq!(LinkFrame::decode(&encoded).expect("an encoded frame can be decoded"), frame);
     match frame {
         LinkFrame::Hello(hello) => {
             let common = hello.common_version(PROTOCOL_MIN, PROTOCOL_MAX);
@@ -40,13 +40,13 @@ fn refusal(input: &[u8]) -> String {
 fn lane(input: &[u8]) -> u8 {
     match LaneFrame::parse(Bytes::copy_from_slice(input)) {
         Ok(LaneFrame::Direct(frame)) => {
-            let encoded = rmp_serde::to_vec(&frame).expect("a frame that was read can be written");
+            let encoded = rmp_serde::to_vec(&frame).expect("a decoded frame can be encoded");
             let decoded = rmp_serde::from_slice(&encoded);
-            assert_eq!(frame, decoded.expect("and read again"));
+            assert_eq!(frame, decoded.expect("an encoded frame can be decoded"));
             1
         }
         Ok(LaneFrame::Relay { frame, .. }) => {
-            assert!(input.ends_with(&frame), "what is passed on isn't what came");
+            assert!(input.ends_with(&frame), "the relayed frame differs from the received one");
             2
         }
         Err(FrameError::Decode(_)) => 3,
@@ -54,8 +54,8 @@ fn lane(input: &[u8]) -> u8 {
     }
 }
 
-/// Checks that the input, as the content of a frame, comes out of a stream as it went in. Also checks that
-/// reading the input as a stream ends.
+/// Checks that the input survives framing unchanged, and that parsing the input itself as a stream of frames
+/// terminates.
 fn stream(input: &[u8]) -> usize {
     let length = u32::try_from(input.len()).expect("a short input").to_le_bytes();
     let mut stream = BytesMut::from(&[&length, input, &length[..2]].concat()[..]);

@@ -1,4 +1,4 @@
-//! Protobuf frames of clients: each command is read, or refused for a reason that names it.
+//! Fuzzes Protobuf client frames. Each command is either parsed or refused with an error that identifies it.
 use orbweb::protocol::client::command::PublishRequest;
 use orbweb::protocol::client::{
     Content, EmulationRequest, Format, Method, PublicationFields, Push, message_len,
@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{outcome, seeds::golden, size_bucket};
 
-/// The longest reason in bytes. It goes into an answer, however long the command is.
+/// The maximum size of an error reason. The reason is sent in the reply, so it must not grow with the command.
 const REASON_BYTES_MAX: usize = 200;
 
 const GOLDEN: &str = include_str!("../../golden/client-messages.txt");
@@ -21,7 +21,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     while let Some(command) = commands.next() {
         count += 1;
         let end = commands.byte_offset();
-        assert_eq!(end, start + message_len(&input[start..]), "a message is cut, or passed over");
+        assert_eq!(end, start + message_len(&input[start..]), "a message is truncated or skipped");
         start = end;
         match command {
             Ok(command) => {
@@ -42,7 +42,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
             }
         }
     }
-    assert_eq!(start, input.len(), "the rest isn't read");
+    assert_eq!(start, input.len(), "trailing bytes aren't parsed");
     let emulation = EmulationRequest::decode(input).is_ok();
     methods.truncate(8);
     refused.truncate(4);
@@ -53,7 +53,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     outcome((methods, size_bucket(count), refused, emulation))
 }
 
-/// A payload is JSON on its way, and Protobuf clients get what was published.
+/// A payload is JSON inside the cluster, and Protobuf clients receive the bytes that were published.
 fn check_round_trip(published: Payload<'_>) {
     let Payload::Bytes(bytes) = published else { panic!("JSON in a Protobuf frame") };
     let Ok(data) = published.to_internal() else { return };

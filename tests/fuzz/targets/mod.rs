@@ -1,5 +1,5 @@
-//! The fuzzed code: readers of bytes and texts from clients, peers and operators. Each target reads an
-//! input as the product does, and panics if something doesn't hold that must hold for every input.
+//! The fuzz targets: parsers of input from clients, peers and operators. Each target parses an input as production code
+//! does, and panics if an invariant is violated.
 mod commands;
 mod cores;
 mod gossip;
@@ -24,28 +24,28 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::mutate::InputFormat;
 
-/// CPU time that one input may take, without optimisation. Sound inputs take milliseconds; work that
-/// grows faster than its input gets here.
+/// The CPU time limit per input, in an unoptimised build. Normal inputs take milliseconds; the limit catches
+/// superlinear work.
 const INPUT_CPU_MAX: Duration = Duration::from_secs(4);
 
-/// Resident memory of the process after any input.
+/// The limit on the resident memory of the process after any input.
 #[cfg(target_os = "linux")]
 const MEMORY_KB_MAX: u64 = 1 << 20;
 
-/// A reader and what to feed it with.
+/// A fuzz target and its seeds.
 pub(crate) struct Target {
     /// Its name in tests and for `.ci/fuzz`.
     pub(crate) name: &'static str,
-    /// Reads an input and returns its outcome. Inputs with a new outcome are worth changing again.
+    /// Parses an input and returns a hash of its outcome. Inputs with a new outcome are added to the corpus.
     run: fn(&[u8]) -> u64,
-    /// Inputs to begin with.
+    /// Returns the initial corpus.
     pub(crate) seeds: fn() -> Vec<Vec<u8>>,
-    /// The kind of its inputs.
+    /// The format of its inputs.
     pub(crate) form: InputFormat,
 }
 
 impl Target {
-    /// Runs it on an input. Panics also if that takes too much memory or, with `ORBWEB_TIMING=1`, too long.
+    /// Runs the target on an input. Also panics if that takes too much memory or, with `ORBWEB_TIMING=1`, too long.
     pub(crate) fn run(&self, input: &[u8]) -> u64 {
         let before = cpu_time();
         let outcome = (self.run)(input);
@@ -55,10 +55,14 @@ impl Target {
             elapsed,
             format_args!("an input of {} bytes", input.len()),
         );
-        // Filling so much memory takes longer than this.
+        // A faster run can't have filled that much memory.
         #[cfg(target_os = "linux")]
         if elapsed > Duration::from_millis(20) {
-            assert!(resident_kb() < MEMORY_KB_MAX, "fills memory with {} bytes", input.len());
+            assert!(
+                resident_kb() < MEMORY_KB_MAX,
+                "an input of {} bytes exceeds the memory limit",
+                input.len()
+            );
         }
         outcome
     }
@@ -71,7 +75,7 @@ fn cpu_time() -> Duration {
 
 #[cfg(target_os = "linux")]
 fn resident_kb() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let status = std::fs::read_to_string("/proc/self/status").expect("/proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).expect("a number")
 }
@@ -128,20 +132,20 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "resp", run: resp::run, seeds: resp::seeds, form: InputFormat::Text },
 ];
 
-/// The target of this name.
+/// Returns the target with this name.
 pub(crate) fn find(name: &str) -> &'static Target {
     let found = TARGETS.iter().find(|target| target.name == name);
     found.unwrap_or_else(|| panic!("no fuzz target is named {name:?}"))
 }
 
-/// An outcome as a number.
+/// Hashes an outcome.
 fn outcome(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// How large a number is, for outcomes. Otherwise each number would be a new outcome.
+/// Maps a number to its power-of-two bucket. Otherwise each number would be a new outcome.
 fn size_bucket(number: usize) -> u32 {
     usize::BITS - number.leading_zeros()
 }

@@ -1,4 +1,4 @@
-//! Names from outside: channels, users, nodes, incarnations, epochs, addresses.
+//! Fuzzes the parsers of names: channels, users, nodes, incarnations, epochs and addresses.
 use std::fmt::Display;
 use std::str::FromStr;
 
@@ -8,7 +8,7 @@ use orbweb::protocol::ids::{ClientId, Incarnation, NodeName, StreamEpoch};
 
 use super::{outcome, seeds::string_literals};
 
-/// An odd number of slots shows a slot that isn't made of the whole key.
+/// An odd number of slots exposes a slot that isn't computed from the whole key.
 const SLOTS: u16 = 1_021;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
@@ -30,7 +30,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     }
 }
 
-/// A name that was read is written in a form that is read as the same name.
+/// Checks that a parsed name is formatted to a string that parses to the same name.
 fn round_trips<T: FromStr<Err: Display> + Display + PartialEq>(text: &str) -> bool {
     match text.parse::<T>() {
         Ok(name) => {
@@ -44,15 +44,16 @@ fn round_trips<T: FromStr<Err: Display> + Display + PartialEq>(text: &str) -> bo
     }
 }
 
-/// IP addresses may be written in several ways, and are shown in one.
+/// An IP address has several notations, and is formatted in the canonical one.
 fn address_round_trips(text: &str) -> bool {
     let Ok(address) = text.parse::<HostPort>() else { return false };
-    let reparsed = address.to_string().parse::<HostPort>().expect("what is shown can be read");
+    let reparsed =
+        address.to_string().parse::<HostPort>().expect("a formatted address can be parsed");
     assert_eq!((address.literal(), address.port), (reparsed.literal(), reparsed.port));
     address.literal().is_some() || address == reparsed
 }
 
-/// Every user id has an inbox, for that user alone.
+/// Every user ID has an inbox that admits only that user.
 fn check_inbox(user: &str) {
     let Ok(inbox) = Channel::inbox(user) else { return };
     if user.is_empty() {
@@ -67,7 +68,7 @@ fn check_inbox(user: &str) {
 
 fn check_channel(channel: &Channel, text: &str) -> [bool; 5] {
     assert_eq!(channel.as_str(), text);
-    // In a user id, a comma and a `&` count as one byte each, however they are written.
+    // In a user ID, a comma and a `&` count as one byte each, even when escaped.
     let unescaped = text.replace("&comma;", ",").replace("&amp;", "&");
     assert!(!text.is_empty() && unescaped.len() <= CHANNEL_BYTES_MAX, "{} bytes", unescaped.len());
     assert!(!channel.key().is_empty(), "the ring has nothing to hash");
@@ -76,19 +77,16 @@ fn check_channel(channel: &Channel, text: &str) -> [bool; 5] {
         assert!(!channel.allows_user(""), "an inbox is for its user");
         let status = channel.to_status_channel();
         assert_eq!(status.to_inbox(), *channel);
-        assert_eq!(status.slot(SLOTS), channel.slot(SLOTS), "both are kept by one owner");
+        assert_eq!(status.slot(SLOTS), channel.slot(SLOTS), "both must have the same owner");
     }
     if channel.status_user().is_some() {
-        assert!(
-            channel.allows_user("") && channel.allows_user(text),
-            "anybody may ask for a status"
-        );
+        assert!(channel.allows_user("") && channel.allows_user(text), "anybody may query a status");
     }
     assert!(channel.inbox_user().is_none() || channel.status_user().is_none());
     if let Some(namespace) = channel.namespace() {
         assert!(text.starts_with(&format!("{namespace}:")), "{namespace:?}");
     }
-    let json = serde_json::to_string(channel).expect("a text");
+    let json = serde_json::to_string(channel).expect("a channel is serializable");
     assert!(serde_json::from_str::<Channel>(&json).is_ok_and(|reparsed| reparsed == *channel));
     [
         channel.inbox_user().is_some(),

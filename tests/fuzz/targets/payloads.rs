@@ -1,4 +1,4 @@
-//! Payloads that clients pass on to each other. The quick check must find the same as reading byte by byte.
+//! Fuzzes the validation of client payloads. The fast check must agree with a byte-by-byte reference implementation.
 use orbweb::protocol::payload::{DIGITS_MAX, NESTING_MAX, check};
 use serde_json::value::RawValue;
 
@@ -6,7 +6,7 @@ use super::{outcome, seeds::string_literals, size_bucket};
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let text = String::from_utf8_lossy(input);
-    // The product checks only valid JSON, but the check mustn't fail over other texts.
+    // Production code checks only valid JSON, but the check must not panic on other input.
     let checked = check(&text);
     if serde_json::from_str::<&RawValue>(&text).is_err() {
         return outcome("not JSON");
@@ -17,7 +17,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     outcome((size_bucket(depth), size_bucket(digits)))
 }
 
-/// The deepest nesting and the most digits in a row, outside of texts.
+/// Returns the maximum nesting depth and the longest run of digits, outside of strings.
 fn measure(json: &str) -> (usize, usize) {
     let (mut depth, mut max_depth, mut digits, mut max_digits) = (0_usize, 0, 0, 0);
     let (mut in_string, mut escaped) = (false, false);

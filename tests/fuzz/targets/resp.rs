@@ -1,5 +1,5 @@
-//! Feeds the reader of RESP whole and in pieces, and runs each command on values that it finds. What is read must not
-//! depend on the pieces, and must be the same when it is written and read again.
+//! Feeds the RESP parser all at once and in chunks, and executes each parsed command on a set of values. The result
+//! must not depend on the chunking, and each request must round-trip.
 use bytes::BytesMut;
 use orbweb::redis::commands::{self, CommandKind};
 use orbweb::redis::glob;
@@ -12,16 +12,20 @@ use super::{outcome, size_bucket};
 
 const LIMITS: RespLimits = RespLimits { args_max: 12, bytes_max: 400 };
 const NO_LIMITS: RespLimits = RespLimits { args_max: usize::MAX, bytes_max: usize::MAX };
-/// Commands of one input that run. Each may make a value of megabytes.
+/// The maximum number of commands executed per input. Each may create a value of several megabytes.
 const COMMANDS_MAX: usize = 16;
 
-/// The words of each request; none for one that was too large.
+/// The arguments of each request; empty for a request that was too large.
 type Requests = Vec<Vec<Vec<u8>>>;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let whole = read(input, usize::MAX, LIMITS);
     for chunk_size in [1, 7] {
-        assert_eq!(read(input, chunk_size.max(input.len() / 1_024), LIMITS), whole, "in pieces");
+        assert_eq!(
+            read(input, chunk_size.max(input.len() / 1_024), LIMITS),
+            whole,
+            "chunking changes the result"
+        );
     }
     let (requests, error) = whole;
     let (mut values, mut replies) = (ValueOverlay::default(), Vec::new());
@@ -55,7 +59,7 @@ fn read(bytes: &[u8], chunk: usize, limits: RespLimits) -> (Requests, Option<Pro
     (requests, None)
 }
 
-/// The command, and the first byte of its answer.
+/// Returns the command's name and the first byte of its reply.
 fn execute(args: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
     let found = commands::lookup(args);
     let reply = match found.as_ref().map(|command| command.kind) {

@@ -1,8 +1,8 @@
-//! Seeds from our own tests: the texts that stand in their source, and golden files.
+//! Seeds for the fuzz targets: string literals from the source code, and golden files.
 use std::fs;
 use std::path::Path;
 
-/// Every text that stands between quotation marks below `src`, in the tests too.
+/// Returns the string literals under `src`, including those in tests, that pass the filter.
 pub(crate) fn string_literals(accept: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut |source| {
@@ -24,7 +24,7 @@ fn for_each_source(directory: &Path, visit: &mut impl FnMut(&str)) {
     }
 }
 
-/// The texts of a Rust source. A quotation mark in a comment may bring others: they are seeds, too.
+/// Extracts the string literals of a Rust source file. A quote in a comment may add other strings, which are seeds too.
 fn extract_literals(source: &str) -> Vec<String> {
     let (mut found, mut rest) = (Vec::new(), source);
     while let Some(at) = rest.find('"') {
@@ -55,7 +55,7 @@ fn parse_escaped_string(rest: &str) -> Option<(String, usize)> {
                 'n' => text.push('\n'),
                 't' => text.push('\t'),
                 'r' => text.push('\r'),
-                // The text goes on with the next line's first word.
+                // Line continuation: skip the next line's leading whitespace.
                 '\n' => while chars.next_if(|(_, next)| next.is_whitespace()).is_some() {},
                 other => text.push(other),
             },
@@ -65,7 +65,7 @@ fn parse_escaped_string(rest: &str) -> Option<(String, usize)> {
     None
 }
 
-/// The bytes of each line of a golden file that begins with one of `kinds`, or of all if there are none.
+/// Decodes each line of a golden file that starts with one of `kinds`, or every line if `kinds` is empty.
 pub(crate) fn golden(lines: &str, kinds: &[&str]) -> Vec<Vec<u8>> {
     let lines = lines.lines().filter(|line| !line.starts_with('#'));
     let of_kind = lines

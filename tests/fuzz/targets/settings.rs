@@ -1,4 +1,5 @@
-//! Settings: a file, with variables (`ORBWEB_…=…`) and flags (`--…=…`) on lines of their own.
+//! Fuzzes configuration loading. An input is a configuration file, with variables (`ORBWEB_…=…`) and flags (`--…=…`) on
+//! separate lines.
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,8 +16,8 @@ thread_local! {
         LazyCell::new(|| NamedTempFile::new().expect("a temporary file"));
 }
 
-/// How many bytes of an input are read. Operators' files are short, and an unknown key is compared with all
-/// known ones.
+/// How many bytes of an input are used. Real configuration files are short, and each unknown key is compared with all
+/// known keys.
 const FILE_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
@@ -61,8 +62,9 @@ fn check_round_trip(config: &Config) {
         return;
     }
     let reloaded = load(&shown, vec![], &ProcessEnv::default());
-    let reloaded =
-        reloaded.unwrap_or_else(|error| panic!("{error}\nis said of what was shown:\n{shown}"));
+    let reloaded = reloaded.unwrap_or_else(|error| {
+        panic!("{error}\nwas reported for this output of `config show`:\n{shown}")
+    });
     let without_origins = |config: Config| Config { origins: BTreeMap::new(), ..config };
     assert_eq!(without_origins(reloaded), without_origins(config.clone()), "shown as\n{shown}");
 }

@@ -1,4 +1,4 @@
-//! Connect tokens: a text of a stranger, or claims that are signed with the right key.
+//! Fuzzes connection tokens. An input is either an arbitrary token, or claims that are signed with the valid key.
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use orbweb::gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
@@ -22,10 +22,10 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     assert!(claims.user.len() <= USER_BYTES_MAX);
     assert!(
         claims.lifetime.expires_at.is_none_or(|time| time.saturating_add(LEEWAY_SECONDS) > NOW),
-        "accepted after its end"
+        "accepted after its expiry"
     );
     if !claims.info.is_empty() {
-        assert!(is_json(&claims.info), "others would be shown what isn't JSON");
+        assert!(is_json(&claims.info), "other clients would receive invalid JSON");
     }
     let shape = (
         claims.user.is_empty(),
@@ -35,7 +35,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     outcome((shape, size_bucket(claims.channels.len())))
 }
 
-/// Whether this is JSON other than `null`. `Value` has no room for numbers beyond `f64` and for half characters.
+/// Whether this is JSON other than `null`. `Value` can't represent numbers beyond `f64` or lone surrogates.
 fn is_json(text: &[u8]) -> bool {
     const UNREPRESENTABLE: [&str; 3] =
         ["number out of range", "lone leading surrogate", "unexpected end of hex"];

@@ -1,7 +1,8 @@
-//! Feeds the WebSocket codec in pieces, and compares it with tungstenite: same messages, same verdicts.
+//! Feeds the WebSocket decoder in chunks, and compares it with tungstenite. Both must produce the same messages and
+//! reject the same inputs.
 //!
-//! The first byte of an input says how long the pieces are, and whether the rest is what a client sent
-//! or describes frames: a first byte and a size each, as [`Frames::add`] reads them, and the payload.
+//! The first byte of an input selects the chunk size, and whether the rest is raw client bytes or a description of
+//! frames. Each described frame has a first byte, a size and a payload, as [`Frames::add`] reads them.
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 
 use orbweb::gateway::ws::{Decoder, Flow, Incoming, MESSAGE_BYTES_MAX, WsError};
@@ -13,9 +14,9 @@ use super::{outcome, size_bucket};
 
 const CHUNK_SIZES: [usize; 8] = [1, 2, 3, 7, 64, 1_000, 4_096, usize::MAX];
 const RAW: u8 = 0x80;
-/// Longest header of a frame, with its mask.
+/// The maximum size of a frame header, including the mask.
 const HEADER_BYTES_MAX: usize = 14;
-/// The mask of all frames that are described.
+/// The mask of all described frames.
 const MASK: [u8; 4] = [0x11, 0x52, 0xa3, 0xf4];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,15 +34,15 @@ pub(crate) fn run(input: &[u8]) -> u64 {
         0 => Frames::from_description(rest),
         _ => Frames { bytes: rest.to_vec(), may_differ: true },
     };
-    // Long inputs come in longer pieces: they take long enough.
+    // Use larger chunks for long inputs, to limit the run time.
     let chunk_size =
         CHUNK_SIZES[usize::from(mode) % CHUNK_SIZES.len()].max(frames.bytes.len() / 1_024);
-    // A header that isn't whole may be refused now or later: with these bytes behind it, it is whole.
+    // The decoder may reject an incomplete header early or late. The padding completes the header.
     let padded = [&frames.bytes[..], &[0; HEADER_BYTES_MAX]].concat();
     assert_eq!(
         read(&padded, chunk_size),
         read(&padded, usize::MAX),
-        "in pieces of {chunk_size} bytes, and whole"
+        "chunks of {chunk_size} bytes change the result"
     );
     let (received, decision) = read(&frames.bytes, usize::MAX);
     compare(&frames, &received, decision);
@@ -69,13 +70,13 @@ fn read(bytes: &[u8], chunk: usize) -> (Vec<Received>, Result<(), WsError>) {
         let buffered = decoder.buffered_bytes();
         assert!(
             buffered <= 4 * (MESSAGE_BYTES_MAX + chunk.len()) + 64,
-            "{buffered} bytes are held"
+            "{buffered} bytes are buffered"
         );
     }
     (received, Ok(()))
 }
 
-/// A stream that ends when all is read, and takes whatever is written.
+/// A stream that returns `WouldBlock` once all its bytes are read, and discards writes.
 struct MockStream(Cursor<Vec<u8>>);
 
 impl Read for MockStream {
@@ -96,7 +97,7 @@ impl Write for MockStream {
     }
 }
 
-/// The messages that tungstenite reads, and the error that ended it.
+/// Returns the messages that tungstenite reads, and the error that stopped it.
 fn oracle(bytes: &[u8]) -> (Vec<Received>, Option<Error>) {
     let config = WebSocketConfig::default()
         .max_message_size(Some(MESSAGE_BYTES_MAX))
@@ -114,7 +115,7 @@ fn oracle(bytes: &[u8]) -> (Vec<Received>, Option<Error>) {
                 received.push(Received::Close(close.map_or(1005, |close| close.code.into())));
                 return (received, None);
             }
-            Ok(Message::Frame(frame)) => panic!("a frame alone: {frame}"),
+            Ok(Message::Frame(frame)) => panic!("unexpected raw frame: {frame}"),
             Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => {
                 return (received, None);
             }
@@ -125,8 +126,8 @@ fn oracle(bytes: &[u8]) -> (Vec<Received>, Option<Error>) {
 
 fn compare(frames: &Frames, received: &[Received], decision: Result<(), WsError>) {
     let (mut expected, error) = oracle(&frames.bytes);
-    // Tungstenite answers a close code that mustn't be sent by this one. We refuse such a code, but accept
-    // 1014, which has been registered since.
+    // Tungstenite maps a forbidden close code to 1002. Orbweb rejects such a code, but accepts 1014, which was
+    // registered later.
     let invalid_close_code =
         expected.last() == Some(&Received::Close(1002)) && received.last() != expected.last();
     if invalid_close_code {
@@ -137,9 +138,9 @@ fn compare(frames: &Frames, received: &[Received], decision: Result<(), WsError>
         );
     }
     let common = received.len().min(expected.len());
-    assert_eq!(received[..common], expected[..common], "other messages than tungstenite's");
+    assert_eq!(received[..common], expected[..common], "the messages differ from tungstenite's");
     match error {
-        // Tungstenite checks a text before all of its fragments are here.
+        // Tungstenite validates UTF-8 before all fragments have arrived.
         Some(Error::Utf8(_)) => {
             let mut more = received[common..].iter();
             assert!(more.all(|received| matches!(
@@ -152,15 +153,15 @@ fn compare(frames: &Frames, received: &[Received], decision: Result<(), WsError>
         None => assert_eq!(
             (decision, received.len()),
             (Ok(()), expected.len()),
-            "tungstenite reads all"
+            "tungstenite accepts it"
         ),
     }
 }
 
-/// The bytes of a client.
+/// The bytes that a client sends.
 struct Frames {
     bytes: Vec<u8>,
-    /// Whether there may be something that tungstenite accepts and we don't.
+    /// Whether the bytes may contain something that tungstenite accepts and Orbweb rejects.
     may_differ: bool,
 }
 
@@ -173,13 +174,13 @@ impl Frames {
             rest = frames.add(*first, *size, after);
             count += 1;
         }
-        // We don't accept so many fragments.
+        // Orbweb rejects this many fragments.
         frames.may_differ |= count > 256;
         frames
     }
 
-    /// Adds a frame. Returns the bytes that its payload doesn't need. The greatest sizes stand for payloads
-    /// around the limits, and for lengths that aren't in their shortest form.
+    /// Adds a frame, and returns the bytes that remain after its payload. Some high values of `size_bucket` select payloads
+    /// near the limits, or lengths that aren't minimally encoded.
     fn add<'a>(&mut self, first: u8, size: u8, rest: &'a [u8]) -> &'a [u8] {
         let filled = |length: usize| vec![b'x'; length];
         let (payload, rest, width) = match size {

@@ -1,10 +1,10 @@
-//! Frames of Workerman's Channel and GlobalData, and the PHP values in them.
+//! Fuzzes the frames of Workerman's Channel and GlobalData, and the PHP values in them.
 use orbweb::workerman::fuzz_decode;
 
 use super::{outcome, size_bucket};
 
 pub(crate) fn run(input: &[u8]) -> u64 {
-    // As it is, the length in front is seldom right.
+    // A mutated length prefix is rarely correct, so also try the input with a correct one.
     let framed = [&(input.len() as u32 + 4).to_be_bytes()[..], input].concat();
     let values = [fuzz_decode(input), fuzz_decode(&framed)].concat();
     let references =

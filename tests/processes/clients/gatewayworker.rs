@@ -1,4 +1,4 @@
-//! A BusinessWorker of GatewayWorker: it asks the Register for the gateways, and exchanges binary frames with one.
+//! A GatewayWorker BusinessWorker. It queries the Register for the gateways, and exchanges binary frames with one.
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 

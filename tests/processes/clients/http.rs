@@ -49,7 +49,7 @@ impl From<Body> for Stream {
 impl MessageSource for Stream {
     fn receive(&mut self) -> Result<Value> {
         loop {
-            let line = self.0.next().context("the response has ended")??;
+            let line = self.0.next().context("the response stream is closed")??;
             let data = line.strip_prefix("data:").unwrap_or(&line).trim_start();
             if data.starts_with('{') {
                 return Ok(serde_json::from_str(data)?);

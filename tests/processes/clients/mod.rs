@@ -10,7 +10,7 @@ pub(crate) mod workerman;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long one read may block. It leaves a test the time for several attempts.
+/// How long one read may block. It leaves a test enough time for several attempts.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn connect(address: SocketAddr) -> std::io::Result<TcpStream> {

@@ -1,4 +1,4 @@
-//! A page and a service that speak Pusher's protocol.
+//! A browser client and a backend that speak the Pusher protocol.
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 

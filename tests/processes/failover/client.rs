@@ -88,7 +88,7 @@ impl Client {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    /// Waits for `last`, and returns the publications that came before it.
+    /// Waits for `last`, and returns the publications received before it.
     pub(super) fn received_before(
         &mut self,
         channel: &str,
@@ -162,7 +162,8 @@ impl Client {
 
     fn handle(&mut self, message: &Value) -> Result<()> {
         let Some(id) = message["id"].as_u64() else { return self.handle_push(&message["push"]) };
-        let (command, name) = self.pending.remove(&id).context("a reply to no command")?;
+        let (command, name) =
+            self.pending.remove(&id).context("a reply matches no pending command")?;
         let channel = self.channels.entry(name).or_default();
         match (command, message.get("error")) {
             (Command::Subscribe, None) => channel.handle_subscribed(&message["subscribe"])?,
@@ -195,7 +196,7 @@ impl Client {
 
 impl Channel {
     fn handle_subscribed(&mut self, reply: &Value) -> Result<()> {
-        // A panic, because errors are retried, and no retry brings these publications back.
+        // Panic, because errors are retried, and no retry can recover these publications.
         assert!(self.position.is_none() || reply["recovered"] == true, "not recovered: {reply}");
         self.position = Some((reply["epoch"].clone(), reply["offset"].as_u64().unwrap_or(0)));
         let mut missed = reply["publications"].as_array().into_iter().flatten();
@@ -203,7 +204,8 @@ impl Channel {
     }
 
     fn handle_publication(&mut self, publication: &Value) -> Result<()> {
-        let (epoch, offset) = self.position.as_mut().context("a publication came too early")?;
+        let (epoch, offset) =
+            self.position.as_mut().context("a publication arrived before the subscribe reply")?;
         *offset = publication["offset"].as_u64().context("a publication has no offset")?;
         if let Some(new) = publication.get("epoch") {
             epoch.clone_from(new);

@@ -1,4 +1,4 @@
-//! Stand-ins for the servers that a node connects to. They never answer; the kernel queues the connections.
+//! Mocks of the servers that a node connects to. They never respond; the kernel queues the connections.
 use std::net::TcpListener;
 
 use anyhow::Result;

@@ -1,4 +1,4 @@
-//! Starts processes of `orbweb`, and waits for what they do.
+//! Starts `orbweb` processes, and polls for conditions.
 mod backends;
 mod node;
 mod process;
@@ -10,9 +10,9 @@ pub(crate) use backends::MockBackends;
 pub(crate) use node::{API_KEY, MESH, Node, TOKEN_SECRET, cluster};
 pub(crate) use process::Process;
 
-/// How long a test waits for anything. Only a test that fails waits so long.
+/// How long a test waits for anything. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-/// The first and the longest pause between two polls of a log file or a node.
+/// The initial and the maximum backoff between two polls of a log file or a node.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
@@ -21,7 +21,7 @@ pub(crate) fn eventually<T>(attempt: impl FnMut() -> anyhow::Result<T>) -> anyho
     eventually_while(|| Ok(()), attempt)
 }
 
-/// Like [`eventually`], but gives up as soon as `precondition` fails.
+/// Like [`eventually`], but fails as soon as `precondition` fails.
 pub(crate) fn eventually_while<T>(
     precondition: impl Fn() -> anyhow::Result<()>,
     mut attempt: impl FnMut() -> anyhow::Result<T>,

@@ -10,7 +10,7 @@ use crate::clients::http;
 pub(crate) const API_KEY: &str = "api-key-of-the-process-tests";
 pub(crate) const TOKEN_SECRET: &str = "token-secret-of-the-process-tests-0123456789";
 
-/// The settings that give a node a mesh. With slow gossip, a starved node is rarely taken for dead.
+/// The settings that give a node a mesh. With slow gossip, a CPU-starved node is rarely declared dead.
 pub(crate) const MESH: &str = r#"
 secret = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 mesh_listen = "127.0.0.1:0"
@@ -67,7 +67,7 @@ impl Node {
     }
 
     fn spawn(flags: &str, settings: &str) -> Result<Self> {
-        // With `--stop-with-stdin`, the node also ends if the test process is killed.
+        // With `--stop-with-stdin`, the node also exits if the test process is killed.
         let serve = "serve --config orbweb.toml --listen 127.0.0.1:0 --stop-with-stdin";
         let process = Process::spawn(&format!("{serve} {flags}"), &Self::config(settings))?;
         let address = logged_address(&process, "node.listening", "clients")?;
@@ -96,7 +96,7 @@ impl Node {
     /// Sends SIGTERM. Fails unless the node ran until now and exits with 0.
     pub(crate) fn stop(self) -> Result<()> {
         let status = self.process.stop_with(Signal::TERM)?;
-        ensure!(status.success(), "after SIGTERM, the node ended with {status}");
+        ensure!(status.success(), "after SIGTERM, the node exited with {status}");
         Ok(())
     }
 }

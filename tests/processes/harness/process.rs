@@ -21,7 +21,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Runs `orbweb` with the words of `command_line`. Its working directory has `config` as `orbweb.toml`.
+    /// Runs `orbweb` with the arguments in `command_line`. Its working directory has `config` as `orbweb.toml`.
     pub(crate) fn spawn(command_line: &str, config: &str) -> Result<Self> {
         let directory = TempDir::new()?;
         let path = directory.path();
@@ -57,21 +57,21 @@ impl Process {
 
     pub(crate) fn ensure_running(&self) -> Result<()> {
         match self.child.borrow_mut().try_wait()? {
-            Some(status) => bail!("`orbweb {}` has ended with {status}", self.command_line),
+            Some(status) => bail!("`orbweb {}` has exited with {status}", self.command_line),
             None => Ok(()),
         }
     }
 
-    /// Sends a signal, and waits for the process to end.
+    /// Sends a signal, and waits for the process to exit.
     pub(crate) fn stop_with(&self, signal: Signal) -> Result<ExitStatus> {
-        // The id of a process that was waited for may belong to another one.
+        // The PID of a reaped process may have been reused.
         self.ensure_running()?;
         kill_process(Pid::from_child(&self.child.borrow()), signal)?;
         self.wait()
     }
 
     pub(crate) fn wait(&self) -> Result<ExitStatus> {
-        eventually(|| self.child.borrow_mut().try_wait()?.context("the process doesn't end"))
+        eventually(|| self.child.borrow_mut().try_wait()?.context("the process hasn't exited"))
     }
 }
 

@@ -16,18 +16,18 @@ use crate::chaos::redis::RedisClient;
 use crate::checkers::linearizable::{Completion, Operation};
 use crate::cluster::setup::node_name;
 
-/// The longest pause between two operations. All clients together are about as much load as the publishers.
+/// The maximum delay between operations. All these clients together cause about as much load as the publishers.
 const DELAY_MS_MAX: u64 = 600;
-/// Longer than the 4.5 s after which a node itself calls an outcome unknown.
+/// Longer than the 4.5 s after which a node itself reports an unknown outcome.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long the connection and the login may take.
+/// The timeout for connecting and authenticating.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may fail to answer a read after all nodes have agreed.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before such a read is repeated.
+/// The delay before such a read is retried.
 const FINAL_READ_BACKOFF: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// A client that runs operations on values against one node.
 pub(super) struct ValueClient {
     node: usize,
     connection: Option<RedisClient>,
@@ -44,7 +44,7 @@ impl ValueClient {
         Self { node, connection: None, recorder, observer }
     }
 
-    /// Runs the workload of a lane until it is stopped.
+    /// Runs the workload of a series until it is stopped.
     pub(super) async fn run(
         mut self,
         series: usize,
@@ -75,7 +75,7 @@ impl ValueClient {
                 }
                 ensure!(
                     Instant::now() < deadline,
-                    "I8: all agree, but {node} answers no read of {{h{history}}} for {FINAL_READ_TIMEOUT:?}"
+                    "I8: all nodes agree, but {node} answered no read of {{h{history}}} for {FINAL_READ_TIMEOUT:?}"
                 );
                 sleep(FINAL_READ_BACKOFF).await;
             }
@@ -91,7 +91,8 @@ impl ValueClient {
         }
     }
 
-    /// Returns whether the operation was acknowledged. Keeps the connection only if all replies came.
+    /// Runs and records an operation. Returns whether it was acknowledged. Keeps the connection only if all replies
+    /// arrived.
     async fn invoke(
         &mut self,
         mut connection: RedisClient,

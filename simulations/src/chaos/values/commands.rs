@@ -1,10 +1,10 @@
-//! Translates operations into commands of Redis, and replies into completions.
+//! Translates operations into Redis commands, and replies into completions.
 use anyhow::bail;
 use orbweb::redis::resp::Resp;
 
 use crate::checkers::linearizable::{Completion, Key, Operation, Response};
 
-/// The commands of an operation. The keys of one history have one tag, so they lie in one slot.
+/// The commands for an operation. The keys of a history share a hash tag, so they are in one slot.
 pub(super) fn encode(history: usize, operation: &Operation) -> Vec<String> {
     let name = |key: Key| format!("{{h{history}}}{key}");
     let add = |key: Key, amount: i64| format!("INCRBY {} {amount}", name(key));
@@ -19,7 +19,7 @@ pub(super) fn encode(history: usize, operation: &Operation) -> Vec<String> {
         Operation::Transfer { from, to, amount } => {
             transaction([add(from, -amount), add(to, amount)])
         }
-        Operation::LoseAll => unreachable!("no client asks for a loss"),
+        Operation::LoseAll => unreachable!("clients never invoke LoseAll"),
     }
 }
 
@@ -27,7 +27,7 @@ fn transaction(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
 }
 
-/// The result of an operation, by the replies to its commands. Fails if Redis never gives such replies.
+/// Decodes the replies to an operation's commands. Fails on replies that Redis would never send.
 pub(super) fn decode(
     operation: &Operation,
     replies: &[Resp],
@@ -55,7 +55,7 @@ pub(super) fn decode(
             Response::Changed(false)
         }
         (Operation::Delete(_), [Resp::Integer(1)]) => Response::Changed(true),
-        _ => bail!("I18: {replies:?} doesn't answer {operation:?}"),
+        _ => bail!("I18: {replies:?} is not a valid reply to {operation:?}"),
     };
     Ok(Completion::Ok(now_us, response))
 }

@@ -1,7 +1,7 @@
-//! Decides how much of a round's histories must be linearizable. It observes which nodes were killed, which links
-//! failed, and which nodes answered after that. It never asks the nodes.
+//! Decides which part of a round's histories must be linearizable. It tracks which nodes were killed, which links
+//! failed, and which nodes replied afterwards. It never queries the nodes.
 //!
-//! Nodes notice a fault and its end late. So a failed link or node counts as failed until the round ends.
+//! Nodes detect a fault and its end with a delay. So a failed link or node counts as failed until the round ends.
 use std::collections::BTreeSet;
 
 use orbweb::config::Partition;
@@ -11,7 +11,7 @@ use crate::checkers::linearizable::ValueHistory;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::setup::Setup;
 
-/// See the module. Times are those of the histories.
+/// Tracks the faults of a round. All times use the clock of the histories.
 #[derive(Debug)]
 pub(in crate::chaos) struct FaultObserver {
     nodes: usize,
@@ -25,13 +25,14 @@ struct RoundState {
     first_fault_at: Option<u64>,
     killed: BTreeSet<usize>,
     paused: BTreeSet<usize>,
-    /// Links from one node to another that were cut.
+    /// The directed links that were blocked.
     blocked: BTreeSet<(usize, usize)>,
-    /// Whether so many packets were lost that any link may have failed.
+    /// Whether packet loss was so high that any link may have failed.
     is_lossy: bool,
-    /// The times when all replicas of a slot may have lost their memory.
+    /// The times at which all replicas of a slot may have lost their data.
     data_loss_times: Vec<u64>,
-    /// From this time on, values needn't be linearizable: a second part may have served, or one without a replica.
+    /// From this time on, values needn't be linearizable: a second side of a partition may have served, or a side
+    /// without a replica.
     unchecked_since: Option<u64>,
 }
 
@@ -41,7 +42,7 @@ impl FaultObserver {
         Self { nodes, copies, partition: setup.partition, round: RoundState::default() }
     }
 
-    /// Notes that a node is about to be killed. Nodes have no disks.
+    /// Records that a node is about to be killed. Nodes have no disks.
     pub(in crate::chaos) fn observe_kill(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.killed.insert(node);
@@ -50,27 +51,27 @@ impl FaultObserver {
         }
     }
 
-    /// Notes that a node is about to be stopped.
+    /// Records that a node is about to be paused.
     pub(in crate::chaos) fn observe_pause(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.paused.insert(node);
     }
 
-    /// Notes the conditions that the network is about to have.
+    /// Records the network conditions that are about to be applied.
     pub(in crate::chaos) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.blocked.extend(&conditions.blocked);
         self.round.is_lossy |= u64::from(conditions.quality.loss) > 100 * TOLERATED_LOSS_PERCENT;
     }
 
-    /// Notes that a node has acknowledged an operation.
+    /// Records that a node has acknowledged an operation.
     pub(super) fn observe_ack(&mut self, node: usize) {
         if self.partition == Partition::Serve && self.may_fork(node) {
             self.round.unchecked_since = self.round.first_fault_at;
         }
     }
 
-    /// The part of a history that must be linearizable, with the losses that it may show.
+    /// The prefix of a history that must be linearizable, with the data losses that it may show.
     pub(super) fn linearizable_prefix(&self, history: &ValueHistory) -> ValueHistory {
         let mut history = history.before(self.round.unchecked_since.unwrap_or(u64::MAX));
         let started_at = history.calls().first().map_or(u64::MAX, |call| call.invoked);
@@ -82,13 +83,14 @@ impl FaultObserver {
         history
     }
 
-    /// Begins a new round. All nodes must agree, and have all copies.
+    /// Starts a new round. All nodes must agree, and all slots must be fully replicated.
     pub(super) fn reset(&mut self) {
         self.round = RoundState::default();
     }
 
-    /// Whether a node's part is large enough to serve, and lacks so many nodes that they may be a second part, or all
-    /// replicas of a slot. A smaller part commits nothing, so its answers must be linearizable.
+    /// Whether a node's side of the partition is large enough to serve, while the missing nodes are enough to form a
+    /// second side or to include all replicas of a slot. A smaller side commits nothing, so its replies must be
+    /// linearizable.
     fn may_fork(&self, node: usize) -> bool {
         let side_size = (0..self.nodes).filter(|other| self.reaches(node, *other)).count();
         let running = self.nodes - self.round.killed.len();

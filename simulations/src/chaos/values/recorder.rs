@@ -1,5 +1,5 @@
-//! The histories of a round, and their check. A lane is a sequence of histories of one workload: when a history gets
-//! too long for the checker, the lane's clients go on with new keys.
+//! Records and checks the histories of a round. A series is a sequence of histories of one workload: when a history
+//! gets too long for the checker, the clients of the series continue with new keys.
 use std::collections::BTreeMap;
 use std::{fmt, mem};
 
@@ -11,18 +11,19 @@ use super::workload::Workload;
 use crate::checkers::linearizable::{Call, Completion, Operation, Response, ValueHistory};
 use crate::cluster::setup::node_name;
 
-/// A history with so many calls gets no new ones, except for the last reads.
+/// A history with this many calls gets no new ones, except for the final reads.
 pub(super) const CALLS_MAX: usize = 300;
-/// The same for unknown writes. Each may double the states of the search, and each client may add one more.
+/// The same limit for writes with an unknown outcome. Each may double the states of the search, and each client may add
+/// one more.
 pub(super) const UNKNOWN_WRITES_MAX: usize = 6;
 
-/// See the module.
+/// The histories of the current round.
 #[derive(Default)]
 pub(super) struct Recorder {
-    /// By their numbers, which no later round uses again.
+    /// The histories by number. Later rounds never reuse a number.
     histories: BTreeMap<usize, History>,
     next_history: usize,
-    /// The current history of each lane.
+    /// The current history of each series.
     current_by_series: Vec<usize>,
 }
 
@@ -34,27 +35,27 @@ struct History {
     unknown_writes: usize,
 }
 
-/// Numbers of operations on values.
+/// Counts of operations on values.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(in crate::chaos) struct ValueCounts {
     acknowledged: usize,
     refused: usize,
     unknown: usize,
-    /// The acknowledged ones for which linearizability was demanded.
+    /// The acknowledged operations that had to be linearizable.
     checked: usize,
-    /// Those of them that have changed a value.
+    /// The checked operations that changed a value.
     checked_writes: BTreeMap<Workload, usize>,
 }
 
 impl Recorder {
-    /// Returns the number of the new lane.
+    /// Adds a series, and returns its number.
     pub(super) fn add_series(&mut self, workload: Workload) -> usize {
         let history = self.add_history(workload);
         self.current_by_series.push(history);
         self.current_by_series.len() - 1
     }
 
-    /// The history for the next operation of a lane.
+    /// The history for the next operation of a series.
     pub(super) fn current(&mut self, series: usize) -> (usize, Workload) {
         let history = &self.histories[&self.current_by_series[series]];
         let workload = history.workload;
@@ -68,7 +69,7 @@ impl Recorder {
         self.histories.iter().map(|(number, history)| (*number, history.workload)).collect()
     }
 
-    /// Returns the number of the call for [`Self::complete`].
+    /// Records an invocation. Returns the number of the call for [`Self::complete`].
     pub(super) fn invoke(
         &mut self,
         history: usize,
@@ -89,7 +90,8 @@ impl Recorder {
         history.calls.complete(call, completion);
     }
 
-    /// Checks all histories as far as the observer demands, and forgets them. Prints the first one that fails.
+    /// Checks the part of each history that the observer requires, and clears all histories. Prints the first one that
+    /// fails.
     pub(super) fn check_round(&mut self, observer: &FaultObserver) -> anyhow::Result<ValueCounts> {
         self.current_by_series.clear();
         let mut counts = ValueCounts::default();
@@ -137,12 +139,13 @@ impl ValueCounts {
         }
     }
 
-    /// Fails unless each workload has a write that was acknowledged and checked. Other histories prove nothing.
+    /// Fails unless each workload has a write that was acknowledged and checked. Without one, its histories prove
+    /// nothing.
     pub(in crate::chaos) fn check_coverage(&self) -> anyhow::Result<()> {
         for workload in Workload::ALL {
             ensure!(
                 self.checked_writes.contains_key(&workload),
-                "no write of {workload:?} was acknowledged and checked: nothing was shown"
+                "vacuous run: no write of {workload:?} was acknowledged and checked"
             );
         }
         Ok(())

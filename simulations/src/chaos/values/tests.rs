@@ -1,4 +1,4 @@
-//! Recorded histories pass or fail by what was observed.
+//! Tests that recorded histories pass or fail depending on the observed faults.
 use orbweb::config::Partition;
 use orbweb::redis::resp::Resp;
 
@@ -9,12 +9,12 @@ use crate::chaos::setup;
 use crate::checkers::linearizable::{Completion, Operation};
 use crate::cluster::conditions::{Conditions, Direction};
 
-/// Between the two additions of [`run_counter`].
+/// A time between the two increments of [`run_counter`].
 const FAULT_AT: u64 = 15;
 const REFUSAL: Resp = Resp::static_error("TRYAGAIN the node doesn't serve");
 const UNKNOWN: Resp = Resp::static_error("ERR the outcome is unknown");
 
-/// Of five nodes with two copies.
+/// An observer for five nodes with a replication factor of 2.
 fn observer(partition: Partition) -> FaultObserver {
     FaultObserver::new(&Setup { copies: 2, ..setup::generate(1, partition) })
 }

@@ -1,23 +1,23 @@
-//! The operations of clients on the keys of one history.
+//! The workloads: the operations that clients run on the keys of one history.
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::Serialize;
 
 use crate::checkers::linearizable::Operation;
 
-/// The keys of [`Workload::Accounts`].
+/// The number of keys in [`Workload::Accounts`].
 const ACCOUNTS: usize = 3;
-/// The share of reads among the operations.
+/// The fraction of operations that are reads.
 const READ_PROBABILITY: f64 = 0.4;
-/// Amounts are drawn up to this number, so that one write can hardly pass for another.
+/// The maximum amount. It is large, so that two writes are unlikely to be confused.
 const AMOUNT_MAX: i64 = 1_000_000;
 
-/// A use of values.
+/// A usage pattern of values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Workload {
     Counter,
-    /// Any client may release the lock, also one that doesn't hold it.
+    /// Any client may release the lock, even one that doesn't hold it.
     Lock,
     /// Transfers between accounts, each in a transaction.
     Accounts,

@@ -1,31 +1,31 @@
-//! Searches for an order of the operations that explains all responses: the search of Wing and Gong, with Lowe's
-//! memoisation of the states that were visited.
+//! Searches for an order of the operations that explains all responses: the algorithm of Wing and Gong, with Lowe's
+//! memoisation of visited states.
 use std::collections::{HashSet, VecDeque};
 
 use anyhow::bail;
 
 use super::{Call, Completion, Operation, Response, Values};
 
-/// The search gives up after so many states. Each unknown operation that differs from all others may double them.
+/// The search aborts after this many states. Each distinct unknown operation may double their number.
 const STATES_MAX: usize = 2_000_000;
 
-/// A prefix of an order.
+/// A prefix of a linearization.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Prefix {
-    /// All completed calls before this one are in it.
+    /// The prefix contains all completed calls before this index.
     first_pending: usize,
-    /// The later completed calls that are in it, sorted.
+    /// The later completed calls that it contains, sorted.
     ahead: Vec<usize>,
-    /// How many of each group of unknown calls are in it.
+    /// How many calls of each group of unknown calls it contains.
     unknown_used: Vec<usize>,
     values: Values,
 }
 
 struct Search<'a> {
-    /// The calls that have a response, by the time of their invocation.
+    /// The calls that have a response, sorted by invocation time.
     completed: Vec<&'a Call>,
-    /// Unknown writes, grouped by operation, and by the time of their invocation. Equal operations are
-    /// interchangeable, so only the first unused one of a group is tried.
+    /// Unknown writes, grouped by operation and sorted by invocation time. Equal operations are interchangeable, so
+    /// only the first unused one of a group is tried.
     unknown: Vec<Vec<&'a Call>>,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn linearize(calls: &[Call]) -> anyhow::Result<()> {
         }
         if visited.len() > STATES_MAX {
             bail!(
-                "I18: {STATES_MAX} states don't explain that {}",
+                "I18: no linearization found in {STATES_MAX} states: {}",
                 search.describe_conflict(&longest)
             );
         }
@@ -79,7 +79,8 @@ impl<'a> Search<'a> {
         search
     }
 
-    /// The completed calls that may come next, and the earliest of their responses. No later invocation may come next.
+    /// The completed calls that may come next, and the time of their earliest response. No call invoked after that time
+    /// may come next.
     fn candidates(&self, prefix: &Prefix) -> (Vec<usize>, u64) {
         let (mut candidates, mut deadline) = (Vec::new(), u64::MAX);
         for (index, call) in self.completed.iter().enumerate().skip(prefix.first_pending) {
@@ -104,7 +105,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             queue.push_front(prefix.with(index, values));
-            // A call that changes nothing is in no other call's way, so no other choice can be better.
+            // A call that changes nothing cannot affect other calls, so no other choice can be better.
             if matches!(call.operation, Operation::Read(_)) || response == Response::Changed(false)
             {
                 return;
@@ -122,7 +123,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Describes the response that a prefix can't get past.
+    /// Describes the response at which a prefix is stuck.
     fn describe_conflict(&self, prefix: &Prefix) -> String {
         let calls = self.candidates(prefix).0.into_iter().map(|index| self.completed[index]);
         let call = calls.min_by_key(|call| returned_at(call)).map(Call::to_string);
@@ -135,7 +136,7 @@ impl Prefix {
         self.first_pending + self.ahead.len()
     }
 
-    /// This prefix and one more completed call, which leaves these values.
+    /// This prefix extended by one completed call, which results in `values`.
     fn with(&self, index: usize, values: Values) -> Self {
         let (mut first_pending, mut ahead) = (self.first_pending, self.ahead.clone());
         ahead.insert(ahead.partition_point(|other| *other < index), index);

@@ -1,4 +1,4 @@
-//! The checker fails on spoiled histories, and accepts whatever unknown operations may cause.
+//! The checker rejects invalid histories, and accepts every effect that unknown operations may have.
 use std::ops::Range;
 
 use super::Operation::{Add, Delete, Set, SetIfAbsent, Transfer};

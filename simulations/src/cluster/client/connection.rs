@@ -16,15 +16,15 @@ use crate::cluster::endpoints::Endpoints;
 use crate::cluster::history::{AttributeState, Observation};
 use crate::cluster::websocket::{Frame, WebSocketClient};
 
-/// How long SDKs wait for a reply.
+/// The command timeout of the SDKs.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait before a subscription is tried again that was refused for now.
+/// The delay before a subscription is retried after a temporary error.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
 
-/// The share of a client's changes that set its attribute, if it keeps one.
+/// The fraction of writes that set the client's attribute, if it has one.
 const SET_PROBABILITY: f64 = 0.2;
 
-/// The purpose of a command that waits for its answer.
+/// A command that is waiting for its reply.
 enum PendingCommand {
     Connect,
     Subscribe(Channel),
@@ -37,20 +37,20 @@ enum PendingCommand {
 pub(super) struct Connection<'a, D: Endpoints> {
     client: &'a mut Client<D>,
     websocket: WebSocketClient<D::Socket>,
-    /// The node at the other end.
+    /// The node that the client is connected to.
     node: usize,
     number: u32,
     last_command_id: u32,
     pending: BTreeMap<u32, (Instant, PendingCommand)>,
     subscribed: Vec<Channel>,
-    /// Channels to subscribe to again, and when.
+    /// Channels to resubscribe to, and when.
     resubscribe: Vec<(Instant, Channel)>,
     publish_at: Instant,
-    /// The number of the last request to ask for presence.
+    /// The number of the last query round that this connection has handled.
     last_query_round: u64,
 }
 
-/// Why a connection ends.
+/// Why a connection closed.
 type CloseReason = String;
 
 impl<'a, D: Endpoints> Connection<'a, D> {
@@ -98,13 +98,13 @@ impl<'a, D: Endpoints> Connection<'a, D> {
                 biased;
                 () = severed.cancelled() => {
                     self.client.endpoints.abandon(self.websocket);
-                    return "it was cut off".to_owned();
+                    return "the connection was severed".to_owned();
                 }
                 changed = self.client.stalled_clients.changed() => {
-                    changed.map_err(|_| "the run is over".to_owned())
+                    changed.map_err(|_| "the run has finished".to_owned())
                 }
                 changed = self.client.paused_nodes.changed() => {
-                    changed.map_err(|_| "the run is over".to_owned())
+                    changed.map_err(|_| "the run has finished".to_owned())
                 }
                 frame = self.websocket.read(), if !stalled && !node_paused => self.handle_frame(frame).await,
                 () = sleep_until(deadline), if !stalled => self.tick().await,
@@ -126,12 +126,12 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         let now = Instant::now();
         let timed_out =
             self.pending.extract_if(.., |_, (sent_at, _)| *sent_at + COMMAND_TIMEOUT <= now);
-        // A change without a reply stays unknown. If another reply is missing, the client connects again.
+        // The outcome of a write without a reply stays unknown. If any other command times out, the client reconnects.
         let needs_reply = |pending: &PendingCommand| {
             !matches!(pending, PendingCommand::Publish(_) | PendingCommand::Set(_))
         };
         if timed_out.filter(|(_, (_, pending))| needs_reply(pending)).count() > 0 {
-            return Err("no reply in time".to_owned());
+            return Err("a command timed out".to_owned());
         }
         let due: Vec<_> = self.resubscribe.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, channel) in due {
@@ -175,7 +175,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         self.send_command(PendingCommand::Publish(number), "publish", &command).await
     }
 
-    /// Gives the attribute its next value.
+    /// Sets the attribute to its next value.
     async fn set_attribute(&mut self) -> Result<(), CloseReason> {
         let client = self.client.number;
         let value = self.attribute_state().send();
@@ -234,7 +234,9 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         let text = match frame {
             Frame::Text(text) => text,
             Frame::Close(code) => return Err(self.record_close(format!("closed with {code}"))),
-            Frame::Disconnected => return Err(self.record_close("the connection ended".to_owned())),
+            Frame::Disconnected => {
+                return Err(self.record_close("the connection was lost".to_owned()));
+            }
         };
         for line in text.lines() {
             let reply: Reply =
@@ -259,7 +261,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
     }
 
     async fn handle_reply(&mut self, reply: Reply) -> Result<(), CloseReason> {
-        // A publication that was given up is forgotten, so its reply is ignored.
+        // A late reply to a publication that has timed out is ignored.
         let Some((_, pending)) = self.pending.remove(&reply.id) else { return Ok(()) };
         match (pending, reply.error) {
             (PendingCommand::Connect, None) => {
@@ -287,13 +289,13 @@ impl<'a, D: Endpoints> Connection<'a, D> {
                 self.client.history.borrow_mut().presence.insert((client, channel), present);
             }
             (PendingCommand::Set(value), None) => self.attribute_state().acknowledge(value),
-            // It may still be carried out.
+            // The write may still take effect.
             (PendingCommand::Set(_), Some(_)) => {}
             (PendingCommand::Get, None) => {
                 let read = reply.rpc.ok_or("a reply without a result")?.data.attributes;
                 self.attribute_state().last_read = Some(read.into_values().next());
             }
-            // The run asks again.
+            // The next query round retries.
             (PendingCommand::Presence(_) | PendingCommand::Get, Some(_)) => {}
             (PendingCommand::Subscribe(channel), None) => {
                 let subscribed = reply.subscribe.ok_or("a subscribe reply without a result")?;
@@ -301,10 +303,12 @@ impl<'a, D: Endpoints> Connection<'a, D> {
             }
             (PendingCommand::Subscribe(channel), Some(error)) if error.temporary => {
                 let client = self.client.number;
-                self.client.trace.log(format_args!("client {client}: not yet in {channel}"));
+                self.client
+                    .trace
+                    .log(format_args!("client {client}: temporary error subscribing to {channel}"));
                 self.resubscribe.push((Instant::now() + RESUBSCRIBE_DELAY, channel));
             }
-            (_, Some(error)) => return Err(format!("refused for good: {}", error.code)),
+            (_, Some(error)) => return Err(format!("permanent error: {}", error.code)),
         }
         Ok(())
     }
@@ -315,10 +319,10 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         RefMut::map(history, |history| history.attributes.entry(client).or_default())
     }
 
-    /// The server has subscribed the client to its inbox. If the client has no position there, the server
-    /// does so later.
+    /// Handles the connect reply, in which the server subscribes the client to its inbox. If the client has no position
+    /// in the inbox, the server subscribes it later.
     fn handle_connected(&mut self, reply: Connected) -> Result<(), CloseReason> {
-        // As SDKs do, forget the position in an inbox that the reply leaves out.
+        // Like the SDKs, forget the position of an inbox that the reply omits.
         let is_retained = |channel: &Channel| {
             channel.inbox_user().is_none() || reply.subs.contains_key(channel.as_str())
         };
@@ -330,8 +334,8 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         Ok(())
     }
 
-    /// The server subscribes the client after it has connected, or tells it that the stream goes on under
-    /// another name.
+    /// Handles a subscribe push. The server either subscribes the client after the connect reply, or announces that the
+    /// stream continues under a new epoch.
     fn handle_subscribe_push(
         &mut self,
         channel: Channel,
@@ -377,7 +381,9 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         }
         if let Some(unsubscribed) = push.unsubscribe {
             let (client, code) = (self.client.number, unsubscribed.code);
-            self.client.trace.log(format_args!("client {client} out of {channel}: {code}"));
+            self.client
+                .trace
+                .log(format_args!("client {client} unsubscribed from {channel}: {code}"));
             self.subscribed.retain(|other| *other != channel);
             self.subscribe(channel).await?;
         }
@@ -396,12 +402,12 @@ impl<'a, D: Endpoints> Connection<'a, D> {
     }
 }
 
-/// The name of the attribute that only this client sets for its user.
+/// The key of the user attribute that only this client sets.
 fn attribute_key(client: usize) -> String {
     format!("of client {client}")
 }
 
-/// The request to continue a channel from a position.
+/// The request fields that recover a channel from a position.
 fn recovery_request(position: &Position) -> serde_json::Value {
     let (epoch, offset) = (position.epoch.to_string(), position.offset);
     json!({ "recover": true, "epoch": epoch, "offset": offset })

@@ -1,4 +1,4 @@
-//! The JSON messages of servers of the Centrifuge protocol, as far as the virtual clients use them.
+//! The subset of the Centrifuge protocol's JSON server messages that the virtual clients use.
 use std::collections::BTreeMap;
 
 use orbweb::protocol::ids::StreamEpoch;
@@ -32,7 +32,7 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// The user of each connection, in order; empty for a connection without a user.
+    /// The user of each connection, sorted. An anonymous connection has an empty string.
     pub(super) fn users(self) -> Vec<String> {
         let mut users: Vec<String> = self.presence.into_values().map(|entry| entry.user).collect();
         users.sort_unstable();
@@ -40,7 +40,7 @@ impl Presence {
     }
 }
 
-/// The result of a method.
+/// The result of an RPC.
 #[derive(Deserialize)]
 pub(super) struct Rpc {
     pub(super) data: Attributes,
@@ -104,7 +104,7 @@ pub(super) struct Publication {
 pub(super) enum Payload {
     /// The publication's number in the run.
     Number(u64),
-    /// The same, with text that makes it large.
+    /// The number, and padding that makes the payload large.
     Padded(u64, String),
 }
 

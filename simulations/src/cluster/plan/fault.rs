@@ -1,4 +1,4 @@
-//! The faults that a step may be, and what each does to the network while it lasts.
+//! The faults of a plan, and their effect on the network while they are active.
 use std::fmt;
 
 use crate::cluster::conditions::{Conditions, DirectedLink, Direction, NetworkQuality};
@@ -6,36 +6,36 @@ use crate::cluster::disks::DiskDamage;
 use crate::cluster::setup::node_name;
 use crate::disk::Fault;
 
-/// See the module.
+/// The fault that a step injects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum PlannedFault {
-    /// A machine loses its power. At the end, a new process of the same name starts.
+    /// A machine loses power. The node restarts at the end of the step.
     Kill(usize),
-    /// A node leaves. A new process of its name starts at the end, or when the node has left.
+    /// A node drains. It restarts at the end of the step, or after the drain if that takes longer.
     Drain(usize),
-    /// One more node joins, and leaves at the end.
+    /// An extra node joins, and drains at the end of the step.
     Join(usize),
-    /// All machines lose their power, and the disk of one of them is harmed. At the end, new processes start.
+    /// All machines lose power, and one disk may be damaged. The nodes restart at the end of the step.
     PowerLoss { damaged: Option<(usize, DiskDamage)> },
     /// The disk of a machine has a fault.
     Disk(usize, Fault),
-    /// Some nodes are cut off from all others.
+    /// Some nodes are partitioned from all others.
     Partition(Vec<usize>, Direction),
-    /// The link between two nodes is cut and whole, in turn.
+    /// The link between two nodes alternates between down and up.
     Flap { one: usize, other: usize, interval_ms: u64 },
-    /// Datagrams between two nodes take longer.
+    /// The link between two nodes has additional latency.
     SlowLink { one: usize, other: usize, extra_ms: u64 },
-    /// The weather is bad for all datagrams.
+    /// The network quality is degraded on all links.
     BadNetwork(NetworkQuality),
-    /// A machine's sockets stand still. At the end, they go on with what has waited.
+    /// A machine's sockets stall. The queued datagrams are released at the end of the step.
     Stall(usize),
-    /// A process is stopped, and goes on at the end.
+    /// A process is paused until the end of the step.
     Pause(usize),
-    /// All clients lose their connections. Nodes see that, or (`half_open`) they don't.
+    /// All client connections are severed. With `half_open`, the nodes don't notice.
     SeverClients { half_open: bool },
 }
 
-/// The classes of parts. A seed draws some of them, and shrinking leaves out a class as a whole.
+/// The classes of faults. A plan uses some of them, and shrinking tries to remove whole classes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FaultClass {
     Kill,
@@ -76,13 +76,13 @@ impl PlannedFault {
         }
     }
 
-    /// Whether a process ends and its copies are gone.
+    /// Whether a node's replicas are lost.
     pub(crate) fn loses_node(&self) -> bool {
         let damaged = matches!(self, Self::PowerLoss { damaged: Some(_) });
         damaged || matches!(self, Self::Kill(_) | Self::Drain(_) | Self::Join(_))
     }
 
-    /// The process that ends or begins.
+    /// The node whose process exits or starts.
     pub(crate) fn process(&self) -> Option<usize> {
         match self {
             Self::Kill(node) | Self::Drain(node) | Self::Join(node) => Some(*node),
@@ -90,17 +90,17 @@ impl PlannedFault {
         }
     }
 
-    /// Whether nodes must make copies afterwards.
+    /// Whether nodes must replicate data afterwards.
     pub(crate) fn needs_replication(&self) -> bool {
         self.process().is_some() || matches!(self, Self::PowerLoss { .. } | Self::Disk(..))
     }
 
-    /// Whether some nodes can't be reached by any other, or can't reach any.
+    /// Whether some nodes are unreachable from all others, or can't reach any of them.
     pub(crate) fn isolates_nodes(&self) -> bool {
         matches!(self, Self::Partition(..) | Self::Stall(_) | Self::Pause(_))
     }
 
-    /// The link that is cut at times.
+    /// The link that flaps, if any.
     pub(crate) fn flapping_link(&self) -> Option<DirectedLink> {
         match self {
             Self::Flap { one, other, .. } => Some((*one.min(other), *one.max(other))),
@@ -108,7 +108,7 @@ impl PlannedFault {
         }
     }
 
-    /// Leaves only what can happen to so many nodes. Returns whether anything can.
+    /// Restricts the fault to a cluster of this size. Returns whether it still applies.
     pub(super) fn restrict_to(&mut self, nodes: usize) -> bool {
         match self {
             Self::Kill(node)
@@ -131,7 +131,7 @@ impl PlannedFault {
         }
     }
 
-    /// How often the network changes while it lasts, if it does.
+    /// The interval at which the fault toggles, if it does.
     pub(crate) fn toggle_interval_ms(&self) -> Option<u64> {
         match self {
             Self::Flap { interval_ms, .. } => Some(*interval_ms),
@@ -139,7 +139,7 @@ impl PlannedFault {
         }
     }
 
-    /// Adds what it does to the network after so much time.
+    /// Applies the fault to the network conditions, `elapsed_ms` after its start.
     pub(crate) fn apply(&self, elapsed_ms: u64, machines: usize, conditions: &mut Conditions) {
         match self {
             Self::Partition(side, direction) => conditions.partition(side, machines, *direction),
@@ -165,19 +165,19 @@ impl fmt::Display for PlannedFault {
             Self::Kill(node) => write!(f, "kill {}", node_name(*node)),
             Self::Drain(node) => write!(f, "drain {}", node_name(*node)),
             Self::Join(node) => write!(f, "join {}", node_name(*node)),
-            Self::PowerLoss { damaged: None } => write!(f, "power loss of all"),
+            Self::PowerLoss { damaged: None } => write!(f, "power loss of all nodes"),
             Self::PowerLoss { damaged: Some((node, damage)) } => {
-                write!(f, "power loss of all, and {} {damage}", node_name(*node))
+                write!(f, "power loss of all nodes, and {} {damage}", node_name(*node))
             }
             Self::Disk(node, fault) => write!(f, "the disk of {}: {fault:?}", node_name(*node)),
             Self::Partition(side, direction) => {
                 let names: Vec<String> = side.iter().map(|node| node_name(*node)).collect();
                 let suffix = match direction {
                     Direction::Both => "",
-                    Direction::Inbound => ", deaf",
-                    Direction::Outbound => ", mute",
+                    Direction::Inbound => ", inbound only",
+                    Direction::Outbound => ", outbound only",
                 };
-                write!(f, "cut off {}{suffix}", names.join(" "))
+                write!(f, "partition {}{suffix}", names.join(" "))
             }
             Self::Flap { one, other, interval_ms } => {
                 write!(f, "flap {}–{} every {interval_ms} ms", node_name(*one), node_name(*other))
@@ -196,13 +196,13 @@ impl fmt::Display for PlannedFault {
                     (percent(loss), percent(duplication), percent(reordering));
                 write!(
                     f,
-                    "{loss} % lost, {duplication} % twice, {reordering} % overtake, to {max} ms"
+                    "{loss} % lost, {duplication} % duplicated, {reordering} % reordered, up to {max} ms"
                 )
             }
-            Self::Stall(node) => write!(f, "still {}", node_name(*node)),
+            Self::Stall(node) => write!(f, "stall {}", node_name(*node)),
             Self::Pause(node) => write!(f, "pause {}", node_name(*node)),
-            Self::SeverClients { half_open: true } => write!(f, "cut clients, half open"),
-            Self::SeverClients { half_open: false } => write!(f, "cut clients"),
+            Self::SeverClients { half_open: true } => write!(f, "sever clients, half-open"),
+            Self::SeverClients { half_open: false } => write!(f, "sever clients"),
         }
     }
 }

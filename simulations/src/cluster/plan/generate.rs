@@ -1,4 +1,4 @@
-//! Draws a plan from a seed: some classes of faults, and steps of these within what is promised.
+//! Generates a plan from a seed: picks some fault classes, then steps of these classes that the guarantees cover.
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
@@ -9,7 +9,7 @@ use crate::cluster::disks::DiskDamage;
 use crate::cluster::setup::Setup;
 use crate::disk::Fault;
 
-/// The classes that seeds draw from. A power loss of all nodes and faults of disks come on top.
+/// The classes to pick from. A cluster-wide power loss and disk faults are added separately.
 const CLASSES: [FaultClass; 13] = [
     FaultClass::Kill,
     FaultClass::Drain,
@@ -25,25 +25,24 @@ const CLASSES: [FaultClass; 13] = [
     FaultClass::Pause,
     FaultClass::SeverClients,
 ];
-/// How many of them a seed draws.
+/// How many classes a plan uses.
 const CLASSES_MIN: usize = 2;
 const CLASSES_MAX: usize = 6;
 const ROUNDS_MAX: usize = 3;
-/// How many steps a round has.
 const STEPS_PER_ROUND: (usize, usize) = (2, 5);
-/// How many steps are drawn for a round at most. Some of them aren't allowed.
+/// The maximum number of candidate steps for a round. Some candidates are rejected.
 const ATTEMPTS_MAX: usize = 30;
-/// The latest time at which a step begins. A round is over before a view could become the stable membership.
+/// The latest start time of a step. A round finishes before a view can become the stable membership.
 const AT_MS_MAX: u64 = 3_000;
-/// How long a step lasts, in milliseconds.
+/// The duration of a step, in milliseconds.
 const DURATION_MS: (u64, u64) = (300, 6_000);
-/// In how many seeds all nodes lose their power, once.
+/// The fraction of plans that have one cluster-wide power loss.
 const POWER_LOSS_PROBABILITY: f64 = 0.25;
-/// How many milliseconds longer a sync of a slow disk takes.
+/// The additional sync time of a slow disk, in milliseconds.
 const EXTRA_SYNC_MS: (u64, u64) = (50, 3_000);
-/// How long a flapping link stays cut or whole.
+/// How long a flapping link stays up or down.
 const FLAP_INTERVAL_MS: (u64, u64) = (100, 2_000);
-/// How much longer each way of a slow link takes.
+/// The additional latency of a slow link in each direction.
 const EXTRA_LATENCY_MS: (u64, u64) = (30, 110);
 
 pub(super) fn steps(seed: u64, setup: &Setup) -> Vec<Step> {
@@ -82,8 +81,8 @@ fn round(round: usize, classes: &[FaultClass], setup: &Setup, rng: &mut StdRng) 
     steps
 }
 
-/// All nodes may lose their power in one of the rounds. This is drawn apart, so other seeds have the plans that they
-/// had before there were disks.
+/// May generate a cluster-wide power loss in one of the rounds. It has its own random number generator, so it doesn't
+/// affect the other steps of the plan.
 fn power_loss(seed: u64, rounds: usize, setup: &Setup, steps: &[Step]) -> Option<Step> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0xda4c);
     if !rng.random_bool(POWER_LOSS_PROBABILITY) {
@@ -96,12 +95,12 @@ fn power_loss(seed: u64, rounds: usize, setup: &Setup, steps: &[Step]) -> Option
     let may_damage = node_losses.count() + 1 < usize::from(setup.copies) && rng.random_bool(0.5);
     let damaged = may_damage.then(|| {
         let node = rng.random_range(0..setup.nodes);
-        (node, *DiskDamage::ALL.choose(&mut rng).expect("there are some"))
+        (node, *DiskDamage::ALL.choose(&mut rng).expect("the list is not empty"))
     });
     Some(Step { number: 0, round, at_ms, duration_ms, fault: PlannedFault::PowerLoss { damaged } })
 }
 
-/// Where nodes have disks, one of these may have a fault for a while. It still has what it had before.
+/// May generate a temporary disk fault, for a plan whose nodes have disks. The disk keeps its earlier data.
 fn disk_fault(seed: u64, rounds: usize, setup: &Setup) -> Option<Step> {
     let mut rng = StdRng::seed_from_u64(seed ^ 0xfa17);
     let slow = Fault::Slow(rng.random_range(EXTRA_SYNC_MS.0..=EXTRA_SYNC_MS.1));
@@ -113,8 +112,8 @@ fn disk_fault(seed: u64, rounds: usize, setup: &Setup) -> Option<Step> {
     rng.random_bool(0.5).then_some(Step { number: 0, round, at_ms, duration_ms, fault })
 }
 
-/// Promises hold only if fewer nodes die than there are copies before the others have repaired what these
-/// held. Also, a process ends only once.
+/// The guarantees hold only if the number of nodes lost before re-replication is below the replication factor. Also, a
+/// process can exit only once in a round.
 fn is_allowed(fault: &PlannedFault, before: &[Step], copies: u8) -> bool {
     let node_losses = before.iter().filter(|step| step.fault.loses_node());
     let Some(process) = fault.process() else { return true };

@@ -1,4 +1,4 @@
-//! Rows of a picture over an axis of time, as SVG.
+//! An SVG canvas with rows over a time axis.
 use std::fmt::Write as _;
 
 use super::span::TimeRange;
@@ -7,23 +7,22 @@ use super::span::TimeRange;
 const MARGIN_LEFT: f64 = 84.0;
 const MARGIN_RIGHT: f64 = 16.0;
 const WIDTH: f64 = 1_340.0;
-/// Heights of rows.
+/// Row heights, in pixels.
 pub(super) const THIN_ROW_HEIGHT: f64 = 15.0;
 pub(super) const ROW_HEIGHT: f64 = 24.0;
-/// The space between two rows.
 const ROW_GAP: f64 = 3.0;
-/// The width of a letter, about.
+/// The approximate width of a character.
 const CHAR_WIDTH: f64 = 6.2;
-/// The least distance between two ticks of the axis.
+/// The minimum distance between axis ticks.
 const TICK_SPACING_MIN: f64 = 60.0;
 const TICK_INTERVALS_MS: [u64; 7] = [500, 1_000, 2_000, 5_000, 10_000, 20_000, 60_000];
 
 pub(super) struct Canvas {
     end_ms: u64,
     y: f64,
-    /// Where there is room for the name of the next moment.
+    /// The smallest x at which the next marker label doesn't overlap the previous one.
     next_label_x: f64,
-    /// The lines of the axis, which are behind the rest.
+    /// The grid lines, which are drawn behind everything else.
     background: String,
     body: String,
 }
@@ -51,7 +50,7 @@ impl Canvas {
         (0..=self.end_ms).step_by(interval as usize)
     }
 
-    /// Draws the seconds.
+    /// Draws the time axis, in seconds.
     pub(super) fn axis(&mut self) {
         self.y += 12.0;
         for tick in self.ticks() {
@@ -62,7 +61,7 @@ impl Canvas {
         self.y += 6.0;
     }
 
-    /// Writes what the next rows are.
+    /// Draws the heading of the following rows.
     pub(super) fn title(&mut self, title: &str, subtitle: &str) {
         self.y += 16.0;
         let (title, subtitle) = (escape(title), escape(subtitle));
@@ -73,7 +72,7 @@ impl Canvas {
         self.y += 7.0;
     }
 
-    /// A row with a name, drawn from its upper edge.
+    /// Draws a named row. `draw` receives the row's top edge and height.
     pub(super) fn row(&mut self, name: &str, height: f64, draw: impl FnOnce(&mut Self, f64, f64)) {
         let (y, middle) = (self.y, self.y + height / 2.0 + 4.0);
         let right = MARGIN_LEFT - 8.0;
@@ -83,7 +82,7 @@ impl Canvas {
         self.y += height + ROW_GAP;
     }
 
-    /// A bar over some time. `what` shows under the pointer.
+    /// Draws a bar over a time range. `label` is its tooltip.
     pub(super) fn bar(
         &mut self,
         class: &str,
@@ -100,7 +99,7 @@ impl Canvas {
         ));
     }
 
-    /// Text in a bar, if there is room for it.
+    /// Draws text inside a bar, if it fits.
     pub(super) fn label_inside(&mut self, time: TimeRange, y: f64, text: &str) {
         let (x, to) = (self.x(time.0), self.x(time.1));
         if text.chars().count() as f64 * CHAR_WIDTH < to - x - 4.0 {
@@ -109,7 +108,7 @@ impl Canvas {
         }
     }
 
-    /// Text after a bar, or before it if there is no room after it.
+    /// Draws text after a bar, or before the bar if it doesn't fit there.
     pub(super) fn label_beside(&mut self, time: TimeRange, y: f64, text: &str) {
         let (x, to) = (self.x(time.0), self.x(time.1));
         let fits_after = text.chars().count() as f64 * CHAR_WIDTH + 8.0 < WIDTH - MARGIN_RIGHT - to;
@@ -120,7 +119,7 @@ impl Canvas {
         ));
     }
 
-    /// A mark at a moment of a row.
+    /// Draws a symbol at a point in time.
     pub(super) fn symbol(&mut self, class: &str, at_ms: u64, y: f64, symbol: &str, label: &str) {
         let (x, symbol, label) = (self.x(at_ms), escape(symbol), escape(label));
         self.push(&format!(
@@ -129,7 +128,7 @@ impl Canvas {
         ));
     }
 
-    /// A line through all rows so far, with its name on top.
+    /// Draws a labelled vertical line through all rows so far.
     pub(super) fn marker(&mut self, class: &str, at_ms: u64, name: &str) {
         let (x, y, name) = (self.x(at_ms), self.y, escape(name));
         let line = format!(
@@ -145,7 +144,7 @@ impl Canvas {
         }
     }
 
-    /// A curve of values, each for so many milliseconds, up to `max`.
+    /// Draws a step curve with one value for each interval, scaled to `max`.
     pub(super) fn curve(
         &mut self,
         class: &str,
@@ -183,7 +182,7 @@ impl Canvas {
     }
 }
 
-/// Stripes for what isn't as it should be, so that readers don't depend on colours alone.
+/// A stripe pattern for abnormal states, so that the report doesn't depend on colour alone.
 const PATTERNS: &str = "<defs><pattern id=\"stripes\" width=\"6\" height=\"6\" \
     patternUnits=\"userSpaceOnUse\" patternTransform=\"rotate(45)\"><rect width=\"6\" height=\"6\" \
     class=\"stripe-ground\"/><rect width=\"3\" height=\"6\" class=\"stripe\"/></pattern></defs>\n";

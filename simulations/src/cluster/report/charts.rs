@@ -1,13 +1,13 @@
-//! Curves over time of what clients did and saw.
+//! Time series charts of client traffic.
 use super::canvas::Canvas;
 use crate::cluster::history::{BUCKET_MS, Bucket, History};
 
 /// The height of a chart.
 const HEIGHT: f64 = 62.0;
-/// One point of a curve covers so many tallies.
+/// How many buckets one point of a curve covers.
 const BUCKETS_PER_POINT: usize = 2;
 
-/// One of the numbers of a tally, and how it looks.
+/// One counter of a bucket, and its CSS class.
 struct Curve {
     class: &'static str,
     counter: fn(&Bucket) -> u32,
@@ -22,7 +22,7 @@ struct Chart {
 const CHARTS: [Chart; 3] = [
     Chart {
         title: "publications",
-        subtitle: "a second; line: sent, filled: acknowledged, red: refused",
+        subtitle: "per second; line: sent, filled: acknowledged, red: refused",
         curves: &[
             Curve { class: "filled", counter: |bucket| bucket.acknowledged },
             Curve { class: "curve", counter: |bucket| bucket.sent },
@@ -31,12 +31,12 @@ const CHARTS: [Chart; 3] = [
     },
     Chart {
         title: "deliveries",
-        subtitle: "a second; what clients received, answers to those who came back included",
+        subtitle: "per second; publications that clients received, including recovered ones",
         curves: &[Curve { class: "filled", counter: |bucket| bucket.received }],
     },
     Chart {
         title: "clients",
-        subtitle: "a second; filled: positions resumed, line: connections, red: gaps announced",
+        subtitle: "per second; filled: positions resumed, line: connections, red: gaps announced",
         curves: &[
             Curve { class: "filled", counter: |bucket| bucket.resumed },
             Curve { class: "curve", counter: |bucket| bucket.connections },

@@ -1,5 +1,4 @@
-//! One row for each node: what it reports of itself, what is wrong with its network, and when it began and
-//! ended.
+//! One row for each node: its reported status, its network faults, and when it started and stopped.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb::api::{NodeState, ServingState};
@@ -10,12 +9,11 @@ use crate::cluster::conditions::Conditions;
 use crate::cluster::event_log::{Health, RunEvent};
 use crate::cluster::setup::{Setup, node_name};
 
-/// Parts of a row's height: at the top, faults of the network; at the bottom, slots that aren't as they
-/// should be.
+/// The heights of the strips in a row: network faults at the top, claimed and under-replicated slots at the bottom.
 const NETWORK_HEIGHT: f64 = 8.0;
 const SLOTS_HEIGHT: f64 = 4.0;
 
-/// The CSS class of something, and its text.
+/// A CSS class and a label.
 type Appearance = (&'static str, String);
 
 /// The state of a node over time.
@@ -28,7 +26,7 @@ struct NodeRow {
     symbols: Vec<(u64, &'static str, &'static str)>,
 }
 
-/// The nodes of a run, also those that joined later.
+/// The nodes of a run, including those that joined later.
 fn nodes(events: &[(u64, RunEvent)]) -> BTreeSet<usize> {
     let started = events.iter().filter_map(|(_, event)| match event {
         RunEvent::Started(node) => Some(*node),
@@ -40,8 +38,8 @@ fn nodes(events: &[(u64, RunEvent)]) -> BTreeSet<usize> {
 pub(super) fn draw(events: &[(u64, RunEvent)], setup: &Setup, canvas: &mut Canvas) {
     canvas.title(
         "nodes",
-        "green: serve; blue: catch up; yellow: serve nobody, or with fewer copies; violet: leave; \
-         striped above: network, or stopped; below, blue: claim slots, red: lack copies; ▲ started, ✕ lost its \
+        "green: serving; blue: catching up; yellow: not serving, or degraded; violet: draining; \
+         top stripes: network fault or pause; bottom, blue: claiming, red: under-replicated; ▲ started, ✕ lost \
          power, ▼ left",
     );
     for (node, row) in node_rows(events, setup) {
@@ -82,7 +80,7 @@ fn node_rows(events: &[(u64, RunEvent)], setup: &Setup) -> BTreeMap<usize, NodeR
             RunEvent::Started(node) => {
                 if let Some(row) = rows.get_mut(node) {
                     row.symbols.push((at_ms, "▲", "started"));
-                    row.health.set(at_ms, Some(("joining", "starts".to_owned())));
+                    row.health.set(at_ms, Some(("joining", "starting".to_owned())));
                 }
             }
             RunEvent::Status(node, health) => {
@@ -92,12 +90,12 @@ fn node_rows(events: &[(u64, RunEvent)], setup: &Setup) -> BTreeMap<usize, NodeR
             }
             RunEvent::Draining(node) => {
                 if let Some(row) = rows.get_mut(node) {
-                    row.health.set(at_ms, Some(("leaving", "leaves".to_owned())));
+                    row.health.set(at_ms, Some(("leaving", "draining".to_owned())));
                 }
             }
             RunEvent::Killed(node) | RunEvent::Left(node) => {
                 let symbol = match event {
-                    RunEvent::Killed(_) => ("✕", "lost its power"),
+                    RunEvent::Killed(_) => ("✕", "lost power"),
                     _ => ("▼", "left"),
                 };
                 if let Some(row) = rows.get_mut(node) {
@@ -116,24 +114,24 @@ fn node_rows(events: &[(u64, RunEvent)], setup: &Setup) -> BTreeMap<usize, NodeR
 impl NodeRow {
     fn set_health(&mut self, at_ms: u64, health: Health) {
         let appearance = match (health.state, health.serving) {
-            (NodeState::Joining | NodeState::Silent, _) => ("joining", "catches up"),
-            (NodeState::Leaving, _) => ("leaving", "leaves"),
-            (NodeState::Up, ServingState::Full) => ("full", "serves"),
-            (NodeState::Up, ServingState::Standalone) => ("less", "serves alone"),
-            (NodeState::Up, ServingState::Degraded) => ("less", "serves with fewer copies"),
-            (NodeState::Up, ServingState::No) => ("not", "doesn't serve"),
+            (NodeState::Joining | NodeState::Silent, _) => ("joining", "catching up"),
+            (NodeState::Leaving, _) => ("leaving", "draining"),
+            (NodeState::Up, ServingState::Full) => ("full", "serving"),
+            (NodeState::Up, ServingState::Standalone) => ("less", "standalone"),
+            (NodeState::Up, ServingState::Degraded) => ("less", "degraded"),
+            (NodeState::Up, ServingState::No) => ("not", "not serving"),
         };
         self.health.set(at_ms, Some((appearance.0, appearance.1.to_owned())));
         let if_any = |slots: u32, class, label| {
             (slots > 0).then(|| (class, format!("{label} {slots} slots")))
         };
-        self.claims.set(at_ms, if_any(health.claiming, "claims", "claims"));
+        self.claims.set(at_ms, if_any(health.claiming, "claims", "claiming"));
         self.under_replicated
-            .set(at_ms, if_any(health.under_replicated, "short", "lacks copies of"));
+            .set(at_ms, if_any(health.under_replicated, "short", "under-replicated:"));
     }
 }
 
-/// The worst thing that is wrong with a node's network.
+/// The most severe network fault of a node.
 fn network_fault(
     node: usize,
     all: &[usize],
@@ -157,13 +155,13 @@ fn network_fault(
         .filter(|other| conditions.extra_latency_ms.contains_key(&(node, *other)))
         .collect();
     Some(match (inbound, outbound) {
-        _ if conditions.paused.contains(&node) => ("cut", "stopped".to_owned()),
-        _ if conditions.stalled.contains(&node) => ("cut", "stands still".to_owned()),
-        (0, 0) => ("cut", "cut off".to_owned()),
-        (0, _) => ("cut", "hears nobody".to_owned()),
-        (_, 0) => ("cut", "is heard by nobody".to_owned()),
+        _ if conditions.paused.contains(&node) => ("cut", "paused".to_owned()),
+        _ if conditions.stalled.contains(&node) => ("cut", "stalled".to_owned()),
+        (0, 0) => ("cut", "isolated".to_owned()),
+        (0, _) => ("cut", "inbound blocked".to_owned()),
+        (_, 0) => ("cut", "outbound blocked".to_owned()),
         _ if !unreachable.is_empty() => {
-            ("apart", format!("apart from {}", format_names(unreachable)))
+            ("apart", format!("partitioned from {}", format_names(unreachable)))
         }
         _ if !slow.is_empty() => ("slow", format!("slow to {}", format_names(slow))),
         _ if conditions.quality != setup.network_quality => ("slow", "bad network".to_owned()),

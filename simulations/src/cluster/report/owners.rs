@@ -27,8 +27,8 @@ pub(super) fn draw(
 ) {
     canvas.title(
         "owners",
-        "of the slots of the busiest channels and of those that the failure names; who leaves owns \
-         until another does; striped: nobody; ✕ sent, acknowledged, and never seen by somebody",
+        "of the slots of the busiest channels and of those named in the failure; a draining node is the owner \
+         until another takes over; striped: no owner; ✕ acknowledged, but missed by a subscriber",
     );
     for channel in channels_to_show(history, failure) {
         let slot = channel.slot(setup.slots);
@@ -58,14 +58,14 @@ fn draw_owners(
         canvas.label_inside(time, y + bar_height / 2.0 + 8.0, &node_name(*node));
     }
     match owners.len() {
-        0 => canvas.bar("nobody", time, (y, height), "nobody owns it"),
+        0 => canvas.bar("nobody", time, (y, height), "no owner"),
         1 => {}
-        _ => canvas.bar("several", time, (y, height), "more than one own it"),
+        _ => canvas.bar("several", time, (y, height), "multiple owners"),
     }
 }
 
-/// The publications of a channel that some client should have seen and never saw: when each was sent, and who
-/// missed it.
+/// The publications of a channel that a subscriber should have received but didn't, by send time. Each label names the
+/// subscriber.
 fn missed_publications(history: &History, channel: &Channel) -> BTreeMap<u64, String> {
     let acknowledged = Acknowledged::from_history(history);
     let mut missed = BTreeMap::new();
@@ -80,7 +80,7 @@ fn missed_publications(history: &History, channel: &Channel) -> BTreeMap<u64, St
     missed
 }
 
-/// The channels that the failure names, then the busiest ones.
+/// The channels named in the failure message, then the busiest ones.
 fn channels_to_show(history: &History, failure: &str) -> Vec<Channel> {
     let tokens = || failure.split(|character: char| character.is_whitespace() || character == ';');
     let tokens = || tokens().map(|token| token.trim_end_matches([':', ',']));
@@ -120,7 +120,7 @@ fn owners(events: &[(u64, RunEvent)], slot: Slot) -> Track<Vec<usize>> {
             RunEvent::Started(node) => _ = draining.remove(node),
             _ => continue,
         }
-        // Before its first owner, the slot doesn't lack one.
+        // The time before the slot's first owner isn't shown as unowned.
         if !owning.is_empty() || track.has_started() {
             track.set(*at_ms, Some(owning.iter().copied().collect()));
         }

@@ -1,9 +1,9 @@
-//! Values that stay the same from one moment to another.
+//! Values that are constant over spans of time.
 
-/// From and to, in milliseconds.
+/// A start and an end time, in milliseconds.
 pub(super) type TimeRange = (u64, u64);
 
-/// A value over time. There may also be none.
+/// An optional value that changes over time.
 pub(super) struct Track<T> {
     current: Option<(u64, T)>,
     spans: Vec<(TimeRange, T)>,
@@ -16,7 +16,7 @@ impl<T> Default for Track<T> {
 }
 
 impl<T: PartialEq> Track<T> {
-    /// Sets the value from this moment on.
+    /// Sets the value from `at_ms` on.
     pub(super) fn set(&mut self, at_ms: u64, value: Option<T>) {
         if self.current.as_ref().map(|(_, current)| current) == value.as_ref() {
             return;
@@ -32,7 +32,7 @@ impl<T: PartialEq> Track<T> {
         self.current.is_some() || !self.spans.is_empty()
     }
 
-    /// All values with their times, until the end.
+    /// Closes the last span at `end_ms`, and returns all spans.
     pub(super) fn finish(mut self, end_ms: u64) -> Vec<(TimeRange, T)> {
         self.set(end_ms, None);
         self.spans

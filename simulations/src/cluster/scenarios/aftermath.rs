@@ -1,5 +1,5 @@
-//! One node after the other is cut off for a while. When the publications of that time are about to expire,
-//! an owner loses its power. No client misses anything, or is told of a gap.
+//! The nodes are isolated in turn. After each partition, an owner is killed at about the time when the publications
+//! from the partition expire. No client misses a publication or sees a gap.
 use std::time::Duration;
 
 use anyhow::ensure;

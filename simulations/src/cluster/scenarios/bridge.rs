@@ -1,5 +1,5 @@
-//! Two halves can't reach each other, but one node reaches both. Each node keeps links to half of the others,
-//! so all stay in the view. The halves reach each other through the node between them. No client notices.
+//! Two halves of the cluster can't reach each other, but one node reaches both. Each node keeps links to half of the
+//! others, so all stay in the view. The halves communicate through the bridge node. Clients are unaffected.
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 

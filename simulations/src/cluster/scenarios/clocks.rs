@@ -1,6 +1,6 @@
-//! The machines' clocks differ: monotonic clocks are up to a tenth fast or slow, and wall clocks are up to an
-//! hour off. Again and again, an owner is killed or leaves, its machine's wall clock is set anew, and the
-//! owner comes back at once or after repair. No client misses anything.
+//! Clock skew: monotonic clocks drift by up to 10 %, and wall clocks are off by up to an hour. In each round, an owner
+//! is killed or drained, its wall clock jumps, and it restarts immediately or after re-replication. No client misses a
+//! publication.
 use std::time::Duration;
 
 use rand::Rng;

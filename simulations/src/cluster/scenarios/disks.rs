@@ -1,6 +1,6 @@
-//! All nodes lose their power again and again, and something is wrong with one disk less than there are copies. Such disks
-//! have faults while the others serve, are harmed while their machines are off, or come back late. Nodes acknowledge only
-//! what is on disks, so nothing may be lost.
+//! Repeated cluster-wide power losses, with problems on `copies` - 1 disks. These disks fail while the other nodes
+//! serve, are damaged while their machines are off, or return late. Nodes acknowledge only synced writes, so nothing
+//! may be lost.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,17 +15,16 @@ use crate::cluster::disks::DiskDamage;
 use crate::cluster::setup::node_name;
 use crate::disk::Fault;
 
-/// How many milliseconds longer a sync of a slow disk takes. Some take so long that the node gives up waiting.
+/// The additional sync time of a slow disk, in milliseconds. The largest value exceeds the node's sync timeout.
 const EXTRA_SYNC_MS: [u64; 3] = [100, 1_000, 12_000];
-/// The most milliseconds for which all nodes are off.
+/// The maximum time for which all nodes are off, in milliseconds.
 const DOWNTIME_MS_MAX: u64 = 5_000;
-/// Nodes whose disks work are ready within this time after a power loss.
+/// Nodes with healthy disks must be ready within this time after a power loss.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two looks at them.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long they must then serve without refusing anything.
+/// How long these nodes must then serve without refusing a publication.
 const SERVING_DURATION: Duration = Duration::from_secs(3);
-/// How much longer than nodes wait for each other a late one is off.
+/// How long a late node stays off beyond `data_wait`.
 const EXTRA_DOWNTIME: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -37,7 +36,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     check_positions_recovered(cluster)
 }
 
-/// Some nodes: one less than there are copies.
+/// Picks `copies` - 1 random nodes.
 fn pick_victims(cluster: &mut Cluster) -> Vec<usize> {
     let mut nodes = cluster.running();
     nodes.shuffle(&mut cluster.rng);
@@ -50,7 +49,7 @@ async fn run_traffic(cluster: &mut Cluster) {
     sleep(Duration::from_millis(traffic_ms)).await;
 }
 
-/// Lets all nodes lose their power. Returns them.
+/// Kills all nodes and waits for a random downtime. Returns the nodes.
 async fn lose_power(cluster: &mut Cluster) -> anyhow::Result<Vec<usize>> {
     let nodes = cluster.running();
     nodes.iter().try_for_each(|node| cluster.kill(*node))?;
@@ -59,11 +58,11 @@ async fn lose_power(cluster: &mut Cluster) -> anyhow::Result<Vec<usize>> {
     Ok(nodes)
 }
 
-/// Disks have a fault while all nodes run, and work again.
+/// Some disks fail while all nodes are running, and then recover.
 async fn fail_temporarily(cluster: &mut Cluster) -> anyhow::Result<()> {
     let faulty = pick_victims(cluster);
     for node in &faulty {
-        let slow = *EXTRA_SYNC_MS.choose(&mut cluster.rng).expect("there are some");
+        let slow = *EXTRA_SYNC_MS.choose(&mut cluster.rng).expect("the list is not empty");
         let faults = [Fault::Full, Fault::Broken, Fault::ReadOnly, Fault::Slow(slow)];
         let fault = faults.choose(&mut cluster.rng).copied();
         cluster.set_disk_fault(*node, fault);
@@ -73,8 +72,8 @@ async fn fail_temporarily(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wait_until_ready().await
 }
 
-/// Disks fail just before a power loss, and go on failing. The other nodes serve without them, and these say why they
-/// don't.
+/// Some disks fail just before a power loss, and stay faulty. The other nodes must serve, and the affected nodes must
+/// report why they aren't ready.
 async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
     let faulty = pick_victims(cluster);
     for node in &faulty {
@@ -90,7 +89,7 @@ async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.running().into_iter().filter(|it| !faulty.contains(it)).collect();
     let deadline = Instant::now() + READY_TIMEOUT;
     while let Some(not_ready) = first_not_ready(cluster, &healthy).await? {
-        ensure!(Instant::now() < deadline, "I14: though their disks work, {not_ready}");
+        ensure!(Instant::now() < deadline, "I14: despite a healthy disk, {not_ready}");
         sleep(POLL_INTERVAL).await;
     }
     for node in &faulty {
@@ -98,7 +97,7 @@ async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
         let names_data_dir = reasons.iter().any(|reason| reason.contains("`data_dir`"));
         ensure!(
             names_data_dir,
-            "I14: the disk of {} fails, and it says {reasons:?}",
+            "I14: the disk of {} is faulty, but the node reports {reasons:?}",
             node_name(*node)
         );
     }
@@ -111,13 +110,13 @@ async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
     let now = count(cluster);
     ensure!(
         now.0 > acknowledged && now.1 == refused,
-        "I14: {now:?} after {acknowledged}, {refused}"
+        "I14: (acknowledged, refused) is {now:?}, and was ({acknowledged}, {refused})"
     );
     faulty.iter().for_each(|node| cluster.set_disk_fault(*node, None));
     cluster.wait_until_ready().await
 }
 
-/// What the first of these nodes that isn't ready waits for.
+/// Describes the first of these nodes that isn't ready, if any.
 async fn first_not_ready(cluster: &Cluster, nodes: &[usize]) -> anyhow::Result<Option<String>> {
     for node in nodes {
         if let Err(reasons) = cluster.node_context(*node)?.ready().await {
@@ -134,7 +133,7 @@ async fn damage_disks(cluster: &mut Cluster) -> anyhow::Result<()> {
     let damaged = pick_victims(cluster);
     let nodes = lose_power(cluster).await?;
     for node in damaged {
-        let damage = *DiskDamage::ALL.choose(&mut cluster.rng).expect("there are some");
+        let damage = *DiskDamage::ALL.choose(&mut cluster.rng).expect("the list is not empty");
         cluster.damage_disk(node, damage);
     }
     for node in nodes {
@@ -143,7 +142,7 @@ async fn damage_disks(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wait_until_ready().await
 }
 
-/// Disks come back when the others have gone on without them.
+/// Some nodes restart only after the others have stopped waiting for them.
 async fn restart_late(cluster: &mut Cluster) -> anyhow::Result<()> {
     run_traffic(cluster).await;
     let late = pick_victims(cluster);

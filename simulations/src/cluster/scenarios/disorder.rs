@@ -1,4 +1,4 @@
-//! Nothing is lost, but many datagrams come twice, and many overtake earlier ones. No client notices.
+//! Many datagrams are duplicated or reordered, but none is lost. Clients are unaffected.
 use std::time::Duration;
 
 use rand::Rng;
@@ -8,7 +8,6 @@ use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 use crate::cluster::conditions::NetworkQuality;
 
-/// How long it lasts.
 const FAULT_DURATION: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

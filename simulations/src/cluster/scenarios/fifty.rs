@@ -1,4 +1,4 @@
-//! Fifty nodes start at once. Then owners of channels lose their power, one after the other, and come back.
+//! Fifty nodes start at once. Then channel owners are killed and restarted, one at a time.
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -7,7 +7,7 @@ use super::kill_owner::{check_positions_recovered, kill_and_restart_owner};
 use crate::cluster::Cluster;
 
 const KILLS: usize = 2;
-/// How long clients publish before each.
+/// How long clients publish before each kill.
 const TRAFFIC_DURATION: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

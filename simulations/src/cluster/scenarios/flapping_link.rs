@@ -1,5 +1,5 @@
-//! The link between two nodes breaks and works, again and again. Others reach both, so both stay in the view.
-//! Meanwhile they reach each other through others. No client notices.
+//! The link between two nodes goes down and up repeatedly. The other nodes reach both, so both stay in the view and
+//! communicate through them. Clients are unaffected.
 use std::time::Duration;
 
 use rand::Rng;
@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
-/// How long it flaps.
+/// How long the link flaps.
 const FAULT_DURATION: Duration = Duration::from_secs(15);
-/// How long the link stays cut or whole, in milliseconds.
+/// How long the link stays down or up, in milliseconds.
 const FLAP_INTERVAL_MS: (u64, u64) = (100, 3_000);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

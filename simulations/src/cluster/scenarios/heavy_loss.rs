@@ -1,5 +1,5 @@
-//! A very bad network: up to three of ten datagrams are lost, and living nodes are taken for dead. No client
-//! misses anything.
+//! Heavy packet loss: up to 30 % of the datagrams are dropped, and live nodes are declared dead. No client misses a
+//! publication.
 use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;

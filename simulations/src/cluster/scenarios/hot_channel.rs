@@ -1,5 +1,5 @@
-//! Many clients are in one channel, and all publish to it. Meanwhile the number of
-//! nodes doubles at once, so the owner changes in half of the runs. No client notices.
+//! Many clients subscribe and publish to one channel. Meanwhile the number of nodes doubles at once, so the owner
+//! changes in half of the runs. Clients are unaffected.
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
-/// How long clients publish before the join, and after it.
+/// How long clients publish before and after the join.
 const TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! One node is cut off from all others for a while, both ways or one way. Its clients stay with it. No client
-//! misses anything, on either side.
+//! One node is temporarily partitioned from all others, in one or both directions. Its clients stay connected to it. No
+//! client on either side misses a publication.
 use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;

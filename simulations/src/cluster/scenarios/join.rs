@@ -1,4 +1,4 @@
-//! While clients publish, one node joins, then another. Slots go to them. No client notices.
+//! Two nodes join one after the other while clients publish. Slots move to them. Clients are unaffected.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -16,7 +16,10 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         sleep(TRAFFIC_DURATION).await;
         cluster.start_node(node, true).await?;
         cluster.wait_until_ready().await?;
-        ensure!(!cluster.owned_slots(node)?.is_empty(), "nothing moved: nothing was shown of it");
+        ensure!(
+            !cluster.owned_slots(node)?.is_empty(),
+            "vacuous run: no slot moved to the new node"
+        );
     }
     sleep(TRAFFIC_DURATION).await;
     cluster.quiesce().await?;

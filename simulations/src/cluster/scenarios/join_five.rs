@@ -1,4 +1,4 @@
-//! While clients publish, the number of nodes doubles at once. Half of the slots move. No client notices.
+//! The number of nodes doubles at once while clients publish. Half of the slots move. Clients are unaffected.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
-/// How long clients publish before the join, and after it.
+/// How long clients publish before and after the join.
 const TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -18,7 +18,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     cluster.wait_until_ready().await?;
     for node in first..first + 5 {
-        ensure!(!cluster.owned_slots(node)?.is_empty(), "nothing moved: nothing was shown of it");
+        ensure!(!cluster.owned_slots(node)?.is_empty(), "vacuous run: no slot moved to a new node");
     }
     sleep(TRAFFIC_DURATION).await;
     cluster.quiesce().await?;

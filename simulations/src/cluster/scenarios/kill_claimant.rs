@@ -1,6 +1,5 @@
-//! Again and again, the owner of a channel is gone, and its heir loses its power while it claims the slots.
-//! So a third node has to claim them. The owner leaves; or it loses its power, too, if a third node has a
-//! copy.
+//! In each round, the owner of a channel goes away, and its successor is killed while claiming the slots. A third node
+//! must then claim them. The owner drains, or may be killed too if a third node has a replica.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -10,10 +9,10 @@ use tokio::time::sleep;
 use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
-/// Rounds go on until so many nodes were killed while they claimed, but not for ever.
+/// Rounds continue until this many nodes were killed during a claim, up to `ROUNDS_MAX`.
 const INTERRUPTED_CLAIMS_TARGET: u32 = 2;
 const ROUNDS_MAX: u32 = 8;
-/// A claim begins up to 20 ms after the change of view that calls for it, and takes a round trip.
+/// A claim starts up to 20 ms after the view change that triggers it, and takes one round trip.
 const KILL_DELAY_MS_MAX: u64 = 15;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -45,6 +44,6 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         }
     }
     cluster.quiesce().await?;
-    ensure!(interrupted > 0, "nobody was killed while it claimed");
+    ensure!(interrupted > 0, "vacuous run: no node was killed during a claim");
     check_positions_recovered(cluster)
 }

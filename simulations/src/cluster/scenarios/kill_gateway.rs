@@ -1,5 +1,5 @@
-//! Again and again, the node that owns the fewest channels loses its power. It is back at once, without its
-//! copies. Its clients go to other nodes.
+//! In each round, the node that owns the fewest channels is killed. It restarts immediately, without its replicas. Its
+//! clients reconnect to other nodes.
 use std::time::Duration;
 
 use rand::Rng;
@@ -9,7 +9,7 @@ use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: usize = 3;
-/// How long a process may take to be started again, in milliseconds.
+/// The maximum restart delay, in milliseconds.
 const DOWNTIME_MS_MAX: u64 = 700;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

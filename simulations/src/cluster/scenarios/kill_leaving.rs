@@ -1,5 +1,5 @@
-//! Again and again, a node leaves, and loses its power at any moment before it has left. It is back when the
-//! others have repaired what it held.
+//! In each round, a node is killed at a random point of its drain. It restarts after the others have re-replicated its
+//! data.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -10,7 +10,7 @@ use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: usize = 3;
-/// How long leaving takes at least: connections are closed at the end of it.
+/// The minimum duration of a drain. Connections are closed at its end.
 const KILL_DELAY_MS_MAX: u64 = 300;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -28,6 +28,6 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.wait_until_ready().await?;
     }
     cluster.quiesce().await?;
-    ensure!(interrupted > 0, "nobody was killed while it left: nothing was shown of it");
+    ensure!(interrupted > 0, "vacuous run: no node was killed during its drain");
     check_positions_recovered(cluster)
 }

@@ -1,5 +1,4 @@
-//! Again and again, the owner of a channel loses its power. It comes back when the others have repaired what
-//! it held.
+//! In each round, the owner of a channel is killed. It restarts after the others have re-replicated its data.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -20,7 +19,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     check_positions_recovered(cluster)
 }
 
-/// Kills the owner of some channel, and starts it again when the others agree on its death.
+/// Kills the owner of a random channel, and restarts it once the others agree that it is dead.
 pub(super) async fn kill_and_restart_owner(cluster: &mut Cluster) -> anyhow::Result<()> {
     let owner = cluster.random_owner().await?;
     cluster.kill(owner)?;
@@ -30,10 +29,10 @@ pub(super) async fn kill_and_restart_owner(cluster: &mut Cluster) -> anyhow::Res
     Ok(())
 }
 
-/// Checks that clients came back with their positions, and that each position was known.
+/// Checks that clients recovered from their positions, and that no recovery reported a gap.
 pub(super) fn check_positions_recovered(cluster: &Cluster) -> anyhow::Result<()> {
     let history = cluster.history.borrow();
     ensure!(history.gaps() == 0, "I1: {} gaps were announced", history.gaps());
-    ensure!(history.resumed > 0, "no position was resumed: nothing was shown of it");
+    ensure!(history.resumed > 0, "vacuous run: no position was resumed");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A bad network: datagrams are lost, come twice, overtake each other and take long. Links go on all the
-//! same, and no node is taken for dead.
+//! A degraded network: datagrams are lost, duplicated, reordered and delayed. Links stay up, and no node is declared
+//! dead.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::cluster::conditions::NetworkQuality;
 
-/// How long the weather lasts.
+/// How long the network is degraded.
 const FAULT_DURATION: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

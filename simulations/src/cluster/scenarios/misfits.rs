@@ -1,5 +1,6 @@
-//! Nodes come that can't be part of the cluster: with other `slots`, with the name of another cluster, or with a
-//! node's name that is taken. Each is told why, and ends. With the right configuration, the node joins. No client notices.
+//! Misconfigured nodes try to join: with a different `slots` value, a different cluster name, or a node name that is in
+//! use. Each is rejected with the reason, and exits. With the correct configuration, the node joins. Clients are
+//! unaffected.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -10,7 +11,7 @@ use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 use crate::cluster::setup::node_name;
 
-/// How long clients publish before each node comes.
+/// How long clients publish before each attempt.
 const TRAFFIC_DURATION: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -25,11 +26,14 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for (expected, config) in cases {
         sleep(TRAFFIC_DURATION).await;
         let reason = cluster.expect_rejection(machine, config).await?;
-        ensure!(reason.contains(expected), "for {expected:?} a node is told: {reason}");
+        ensure!(reason.contains(expected), "expected {expected:?} in the rejection, got: {reason}");
     }
     cluster.start_node(machine, true).await?;
     cluster.wait_until_ready().await?;
-    ensure!(!cluster.owned_slots(machine)?.is_empty(), "nothing moved: nothing was shown of it");
+    ensure!(
+        !cluster.owned_slots(machine)?.is_empty(),
+        "vacuous run: no slot moved to the new node"
+    );
     cluster.quiesce().await?;
     check_clients_unaffected(cluster)
 }

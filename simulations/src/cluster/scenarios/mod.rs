@@ -1,5 +1,5 @@
-//! The scenarios of whole nodes, one a file. Each is an async function. It begins when all nodes serve and
-//! clients publish, and ends when all clients rest.
+//! The whole-node scenarios, one per file. Each is an async function that starts with all nodes serving and clients
+//! publishing, and returns once the cluster has quiesced.
 mod aftermath;
 mod bridge;
 mod clocks;
@@ -45,7 +45,7 @@ use super::plan::Plan;
 use crate::checkers::{contiguous, in_order, no_duplicates, positions, split_brain};
 use crate::scenario::Scenario;
 
-/// Plays a scenario and checks what was promised. The failure lists all that was broken.
+/// Runs a scenario and checks the guarantees. The error lists all violations.
 pub(super) async fn run_and_check(
     (scenario, plan): (Scenario, &Plan),
     cluster: &mut Cluster,
@@ -117,6 +117,6 @@ async fn dispatch(
         | Scenario::Blackouts
         | Scenario::Values
         | Scenario::Closings
-        | Scenario::Bus => anyhow::bail!("{scenario} is no scenario of whole nodes"),
+        | Scenario::Bus => anyhow::bail!("{scenario} is not a whole-node scenario"),
     }
 }

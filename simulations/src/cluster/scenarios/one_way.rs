@@ -1,5 +1,6 @@
-//! One node hears nothing for a while, and then one is heard by nobody, or the other way round. Each may
-//! accept changes that others never hear of, and claims slots that no node gives it: a split.
+//! Asymmetric partitions: one node's inbound traffic is dropped, and one node's outbound traffic, in random order. Each
+//! of them may accept writes that the others never receive, and claims slots that no peer grants. So this counts as a
+//! partition.
 use rand::Rng;
 use tokio::time::sleep;
 

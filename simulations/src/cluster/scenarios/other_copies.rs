@@ -1,6 +1,6 @@
-//! One node after the other leaves and comes back with another number of copies, as when an operator changes
-//! `copies`. The greater number holds while no node has the lesser. Then as many nodes lose their power at once
-//! as the number allows. No client is told of an error before that, and none loses anything.
+//! A rolling restart that changes the replication factor, `copies`. The larger value applies only while no node has the
+//! smaller one. No client sees an error during the restart. Then as many nodes are killed at once as the new value
+//! tolerates, and no publication is lost.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
-/// The time between the end of a process and the start of the next of its name.
+/// The delay between the exit of a node and its restart.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -25,7 +25,10 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         let expected = if Some(&node) == nodes.last() { after } else { before.min(after) };
         for node in cluster.running() {
             let copies = cluster.node_context(node)?.report().copies;
-            ensure!(copies == Some(expected.into()), "{copies:?} copies, not {expected}");
+            ensure!(
+                copies == Some(expected.into()),
+                "replication factor {copies:?}, expected {expected}"
+            );
         }
     }
     let refused = cluster.history.borrow().refused;

@@ -1,7 +1,9 @@
-//! All nodes are stopped at about the same time, and started again later, as by `docker compose down` and `up`. Then all
-//! lose their power at once, and come back. Then most are stopped one after the other, and the rest loses its power. Then
-//! all lose it once more, and one is cut off from the others when it comes back. Each has a disk of its own, and
-//! acknowledges only what is on disks.
+//! Cluster-wide outages. Each node has its own disk, and acknowledges only synced writes.
+//!
+//! 1. All nodes are stopped at about the same time and restarted later, as with `docker compose down` and `up`.
+//! 2. All nodes lose power at once, and restart.
+//! 3. Most nodes are stopped one at a time, and the rest lose power.
+//! 4. All nodes lose power again, and one is partitioned from the others when it restarts.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -23,10 +25,10 @@ enum Shutdown {
     PowerLoss,
 }
 
-/// The most milliseconds between the first and the last node that is told to stop or started.
+/// The maximum time between stopping or starting the first and the last node, in milliseconds.
 const STAGGER_MS_MAX: u64 = 1_000;
-/// How much longer than nodes wait for each other one of them is cut off. The others serve for most of this time, and the
-/// clients of the one mustn't miss more than one answer carries.
+/// How long one node stays partitioned beyond `data_wait`. The others serve for most of this time, and the clients of
+/// the isolated node must not miss more publications than one recovery reply holds.
 const EXTRA_PARTITION_TIME: Duration = Duration::from_millis(3_500);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -63,8 +65,8 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     check_positions_recovered(cluster)
 }
 
-/// Nodes are stopped one after the other until there are as many as copies. These lose their power. When all are back, the
-/// disks of the others have what was there when each of them left.
+/// Drains nodes one at a time until `copies` nodes remain, then kills those. When all restart, the disk of each drained
+/// node has the state from the time of its drain.
 async fn stop_in_turn(cluster: &mut Cluster) -> anyhow::Result<()> {
     let mut nodes = cluster.running();
     nodes.shuffle(&mut cluster.rng);
@@ -81,8 +83,8 @@ async fn stop_in_turn(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wait_until_ready().await
 }
 
-/// All lose their power. When they come back, one can't reach the others. These go on without it after a while, and it
-/// doesn't serve with what its disk has, though nobody told it to join a cluster.
+/// Kills all nodes, and restarts them with one node partitioned. The others start serving without it after a while. The
+/// isolated node must not serve from its disk, even though it has no seeds.
 async fn restart_with_one_isolated(cluster: &mut Cluster) -> anyhow::Result<()> {
     let nodes = cluster.running();
     let isolated = nodes[cluster.rng.random_range(0..nodes.len())];
@@ -96,7 +98,7 @@ async fn restart_with_one_isolated(cluster: &mut Cluster) -> anyhow::Result<()> 
         let serves = cluster.node_context(node)?.report().serving != ServingState::No;
         ensure!(
             serves == (node != isolated),
-            "I14: {} serves: {serves}; {isolated} is cut off",
+            "I14: {} serves: {serves}; {isolated} is isolated",
             node_name(node)
         );
     }

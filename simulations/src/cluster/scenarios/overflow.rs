@@ -1,6 +1,6 @@
-//! The cluster is split in two. Both sides serve, and each takes more publications than a channel keeps. When
-//! the sides meet, dropped publications can't be shown to clients of the other side. All of these clients are
-//! told so.
+//! The cluster is partitioned in two. Both sides serve, and each accepts more publications than a channel's history
+//! holds. After the partition heals, evicted publications can't be delivered to clients of the other side. Each of
+//! these clients is notified of the gap.
 use anyhow::ensure;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
@@ -18,6 +18,6 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.heal();
     cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps() - before;
-    ensure!(gaps > 0, "nothing was gone when the two met");
+    ensure!(gaps > 0, "vacuous run: no gap was announced after the partition healed");
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! The process of a node is stopped, and goes on. This happens to the owner of a channel, to its heir, and to
-//! the node of some clients, in random order, and to no node twice. The others' decisions of that time stand.
-//! No client misses anything.
+//! Node processes are paused and resumed: the owner of a channel, its successor, and the gateway of some clients. The
+//! order is random, and no node is paused twice. Decisions that the others make in the meantime remain valid. No client
+//! misses a publication.
 use anyhow::ensure;
 use rand::Rng;
 use rand::seq::SliceRandom as _;
@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.heal();
         cluster.wait_for_agreement().await?;
     }
-    ensure!(already_paused.len() > 1, "hardly anybody was stopped: nothing was shown of it");
+    ensure!(already_paused.len() > 1, "vacuous run: fewer than two nodes were paused");
     cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");

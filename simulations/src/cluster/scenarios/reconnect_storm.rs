@@ -1,5 +1,5 @@
-//! All clients lose their connections at the same moment, again and again, and come back with their
-//! positions. The nodes see the connections end, or (half open) they don't.
+//! In each round, all clients lose their connections at once, reconnect, and recover from their positions. The nodes
+//! either see the connections close, or are left with half-open ones.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -24,7 +24,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         (history.connections, history.refused)
     };
     let expected = cluster.setup.clients as u64 * (1 + ROUNDS);
-    ensure!(connections >= expected / 2, "{connections} connections: nothing was shown of storms");
+    ensure!(connections >= expected / 2, "vacuous run: only {connections} connections");
     ensure!(refused == 0, "{refused} publications were refused");
     check_positions_recovered(cluster)
 }

@@ -1,5 +1,5 @@
-//! Clients keep attributes of their users. Again and again the owner of a user loses its power or leaves,
-//! and comes back at once or after repair. Each attribute is what it was set to last.
+//! Clients set attributes of their users. In each round, the owner of a user is killed or drained, and restarts
+//! immediately or after re-replication. Each attribute must end up with its last written value.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::cluster::setup::inbox;
 
 const ROUNDS: usize = 4;
-/// How long a process may take to be started again at once, in milliseconds.
+/// The maximum delay of an immediate restart, in milliseconds.
 const DOWNTIME_MS_MAX: u64 = 700;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -32,12 +32,11 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         .values()
         .filter(|attribute| attribute.last_acknowledged().is_some())
         .count();
-    ensure!(attributes_set > 0, "no attribute was set: nothing was shown of it");
+    ensure!(attributes_set > 0, "vacuous run: no attribute was set");
     check_positions_recovered(cluster)
 }
 
-/// A node loses its power or leaves, something happens to its machine, and it comes back at once or after
-/// repair.
+/// Kills or drains a node, calls `while_down`, and restarts the node immediately or after re-replication.
 pub(super) async fn restart_node(
     node: usize,
     cluster: &mut Cluster,

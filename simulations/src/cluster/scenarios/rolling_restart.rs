@@ -1,5 +1,4 @@
-//! One node after the other leaves and comes back, as when an operator installs a new version. No client is
-//! told of an error.
+//! The nodes are drained and restarted one at a time, as in a rolling upgrade. No client sees an error.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -8,7 +7,7 @@ use tokio::time::sleep;
 use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
-/// The time between the end of a process and the start of the next of its name.
+/// The delay between the exit of a node and its restart.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

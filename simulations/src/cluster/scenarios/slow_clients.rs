@@ -1,6 +1,6 @@
-//! Some clients stand still for a while, as on a phone without reception, and publications are large. Nodes
-//! keep only so much for a client, so they end these connections. The clients come back with their positions,
-//! and no other client lacks anything meanwhile.
+//! Some clients stall, like a phone without reception, while publications are large. Their backlogs overflow, so the
+//! nodes close their connections. These clients then recover from their positions, and no other client misses a
+//! publication.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -11,7 +11,7 @@ use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: u64 = 2;
-/// How long they stand still: until more waits than a node keeps for them, and longer.
+/// How long the clients stall: longer than their backlogs take to overflow.
 const STALL_MS: (u64, u64) = (3_000, 6_000);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -27,8 +27,8 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         let history = cluster.history.borrow();
         (history.closed, history.refused)
     };
-    // Nothing else ends connections here.
-    ensure!(closed > 0, "nobody was too slow: nothing was shown of it");
+    // Nothing else closes connections in this scenario.
+    ensure!(closed > 0, "vacuous run: no slow consumer was disconnected");
     ensure!(refused == 0, "{refused} publications were refused");
     check_positions_recovered(cluster)
 }

@@ -1,5 +1,5 @@
-//! Datagrams between two nodes take long, but arrive. Meanwhile another node joins and leaves, so that the
-//! two claim slots, also from each other. No node is taken for dead, and everything is acknowledged.
+//! The link between two nodes has high latency, but no loss. Meanwhile another node joins and leaves, so the two claim
+//! slots, also from each other. No node is declared dead, and every publication is acknowledged.
 use std::time::Duration;
 
 use rand::Rng;
@@ -8,9 +8,9 @@ use tokio::time::sleep;
 use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
-/// How long the link is slow before and after each move.
+/// How long the link is slow before and after each membership change.
 const PHASE_DURATION: Duration = Duration::from_secs(3);
-/// How much longer each way takes, in milliseconds.
+/// The additional latency in each direction, in milliseconds.
 const EXTRA_LATENCY_MS: (u64, u64) = (30, 400);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Nothing bad happens: everything is acknowledged, and no client is ever told of a gap.
+//! No faults: every publication is acknowledged, and no client sees a gap.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,7 +15,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     check_clients_unaffected(cluster)
 }
 
-/// Checks that everything was acknowledged, and that no client lost a connection or was told of a gap.
+/// Checks that every publication was acknowledged, and that no client lost its connection or saw a gap.
 pub(super) fn check_clients_unaffected(cluster: &Cluster) -> anyhow::Result<()> {
     let history = cluster.history.borrow();
     let (sent, acknowledged) = (history.sent.len(), history.acknowledged());

@@ -1,6 +1,6 @@
-//! The cluster is split in two for a while, with clients on both sides. If each side has as many nodes as
-//! there are copies, both serve. Then positions in what both accepted may be called lost. But no client
-//! misses anything without being told.
+//! The cluster is temporarily partitioned in two, with clients on both sides. If each side has at least `copies` nodes,
+//! both serve. Positions in streams that both sides appended to may then be unrecoverable. But no client misses a
+//! publication without being notified of the gap.
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 

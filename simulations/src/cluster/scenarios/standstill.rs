@@ -1,5 +1,5 @@
-//! A node's sockets to the others stand still for a while. Then it reads at once what has waited for it, and
-//! what it has sent meanwhile goes out: late, but not lost. No client misses anything.
+//! A node's mesh sockets stall for a while. Afterwards the queued datagrams in both directions arrive in a burst: late,
+//! but not lost. No client misses a publication.
 use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;

@@ -1,5 +1,5 @@
-//! A process gets little of the CPU for a while: it is stopped for most of each half second. Then everything
-//! reaches it late and in bursts. That says nothing about the other nodes, so it takes no slots from them.
+//! CPU starvation: a process is paused for most of each half second, so all its input arrives late and in bursts. This
+//! is no evidence that its peers have failed, so it must not claim their slots.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, STABLE_AFTER};
 
 const ROUNDS: usize = 3;
-/// How long the process is stopped, and how long it then runs, in milliseconds.
+/// How long the process is paused, and how long it then runs, in milliseconds.
 const PAUSED_MS: std::ops::RangeInclusive<u64> = 250..=700;
 const RUNNING_MS: std::ops::RangeInclusive<u64> = 20..=120;
 
@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
             let slots = cluster.slot_count(node)?;
             ensure!(
                 slots <= before,
-                "I8: n{node} had {before} slots, and wants {slots}: nobody died"
+                "I8: n{node} had {before} slots, and now owns or claims {slots}, although nobody died"
             );
         }
         cluster.wait_for_agreement().await?;

@@ -1,6 +1,6 @@
-//! Another cluster starts, with another secret and nodes of the same names. The nodes of each cluster are
-//! told to join those of the other, too. Nodes of both are killed and come back. The two clusters never mix,
-//! and no client misses anything.
+//! A second cluster starts, with a different secret and the same node names. The seeds of each cluster include the
+//! nodes of the other. Nodes of both are killed and restarted. The clusters never merge, and no client misses a
+//! publication.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -34,7 +34,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.wait_for_separate_clusters().await?;
     ensure!(
         cluster.clusters_exchanged_datagrams(),
-        "the clusters never met: nothing was shown of it"
+        "vacuous run: the clusters exchanged no datagrams"
     );
     check_positions_recovered(cluster)
 }

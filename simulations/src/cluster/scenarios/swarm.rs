@@ -1,5 +1,5 @@
-//! Many faults, several at once, by a plan that was drawn from the seed. Each round begins when all is well
-//! and ends with everything as it was.
+//! Swarm testing: many overlapping faults, from a plan that is generated from the seed. Each round starts with a
+//! healthy cluster, and ends with all its faults undone.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::cluster::event_log::RunEvent;
 use crate::cluster::plan::{self, FaultClass, Plan, PlannedFault, Step};
 use crate::cluster::{Cluster, DrainingNode, STABLE_AFTER};
 
-/// The time between two looks for nodes that have left.
+/// How often draining nodes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The most milliseconds between the first and the last node that is back after a power loss.
+/// The maximum time between the first and the last restart after a power loss, in milliseconds.
 const STAGGER_MS_MAX: u64 = 1_000;
 
 pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -25,7 +25,7 @@ pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()
             cluster.back_up_disks();
         }
         let may_partition = plan::may_partition(&steps, cluster.setup.nodes);
-        // After a power loss, nodes would wait for one that left shortly before.
+        // Otherwise, after a power loss, the nodes would wait for a node that left shortly before.
         if may_partition || loses_power(&steps) {
             sleep(STABLE_AFTER).await;
         }
@@ -35,11 +35,11 @@ pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()
         let isolations = steps.iter().filter(|step| step.fault.isolates_nodes()).count();
         partitions += isolations.max(usize::from(may_partition));
         let needs_replication = steps.iter().any(|step| step.fault.needs_replication());
-        // A node that starts again gets copies first.
+        // A restarted node has to pull snapshots first.
         if !needs_replication {
             cluster.wait_for_agreement().await?;
         }
-        // A node that has left the view again within a minute is let in later each time.
+        // A node that drops out of the view again within a minute is readmitted with a growing delay.
         if needs_replication || (may_partition && partitions > 1) {
             cluster.wait_until_ready().await?;
         }
@@ -53,12 +53,12 @@ pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()
     Ok(())
 }
 
-/// Whether all nodes lose their power in a round.
+/// Whether a round has a cluster-wide power loss.
 fn loses_power(round: &[&Step]) -> bool {
     round.iter().any(|step| step.fault.class() == FaultClass::PowerLoss)
 }
 
-/// Lets nodes leave that were to do so while they had no power.
+/// Drains the extra nodes that a power loss has kept from leaving.
 async fn drain_extra_nodes(cluster: &mut Cluster) -> anyhow::Result<()> {
     let extra_nodes = cluster.running().into_iter().filter(|node| *node >= cluster.setup.nodes);
     let extra_nodes: Vec<usize> = extra_nodes.collect();
@@ -75,11 +75,11 @@ struct Round<'a> {
     down: Vec<DownNode>,
 }
 
-/// A node that leaves or is gone.
+/// A node that is draining or down.
 struct DownNode {
     node: usize,
     draining: Option<DrainingNode>,
-    /// When the node must be back, if ever.
+    /// When the node restarts, if it does.
     restart_at: Option<Instant>,
 }
 
@@ -96,7 +96,7 @@ impl Round<'_> {
                 self.start_step(step).await?;
             }
             for step in steps.iter().filter(|step| step.end_ms() == at_ms) {
-                self.cluster.trace.log(format_args!("step {} is over", step.number));
+                self.cluster.trace.log(format_args!("step {} finished", step.number));
                 self.cluster.event_log.record(RunEvent::StepFinished(step.number));
                 self.finish_step(step)?;
             }
@@ -113,7 +113,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// When something happens, in milliseconds since the round began.
+    /// The times at which a step starts, toggles or finishes, in milliseconds since the start of the round.
     fn event_times(&self) -> BTreeSet<u64> {
         let steps = self.steps.iter();
         let ends = steps.clone().map(|step| step.end_ms());
@@ -138,7 +138,7 @@ impl Round<'_> {
         }
     }
 
-    /// Starts the nodes again that have left and whose time has come.
+    /// Restarts the nodes that are down and due.
     async fn restart_due_nodes(&mut self) -> anyhow::Result<()> {
         for mut down in std::mem::take(&mut self.down) {
             if let Some(draining) = down.draining.take_if(|draining| draining.is_finished()) {
@@ -161,7 +161,7 @@ impl Round<'_> {
             PlannedFault::Kill(node) | PlannedFault::Drain(node)
                 if !self.cluster.running().contains(&node) =>
             {
-                self.cluster.note("it has no power anyway");
+                self.cluster.note("step skipped: the node is already down");
             }
             PlannedFault::PowerLoss { damaged } => {
                 self.lose_power(damaged, self.at(step.end_ms()))?
@@ -182,8 +182,8 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// All machines are without power until some time. Then new processes start, also where one was about to leave:
-    /// its disk may have what others lack.
+    /// Cuts the power of all machines until the given time. Then all nodes restart, even those that were about to
+    /// leave, because their disks may have data that the others are missing.
     fn lose_power(
         &mut self,
         damaged: Option<(usize, DiskDamage)>,
@@ -217,7 +217,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// The conditions of the network at a time, by all steps that last then.
+    /// The network conditions at a time, combined from all steps that are active then.
     fn conditions(&self, at_ms: u64) -> Conditions {
         let setup = &self.cluster.setup;
         let mut conditions = Conditions::without_faults(setup.network_quality);

@@ -1,12 +1,12 @@
-//! The cluster is split in three for a while: two nodes, two, and one. The same is promised as when it is
-//! split in two halves.
+//! The cluster is temporarily partitioned into three sides of two, two and one node. The guarantees are the same as for
+//! a partition into halves.
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
 use crate::cluster::conditions::Direction;
 use crate::cluster::{Cluster, STABLE_AFTER};
 
-/// How many nodes each part has, except the last.
+/// The number of nodes on each side, except the last.
 const SIDE_SIZE: usize = 2;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
-//! One node after the other leaves and comes back in a build that also speaks the next version of peer
-//! frames. Links between new nodes speak the new version, all others the old one. No client is told of an
-//! error. A node that speaks only the new version can't join before that, and says so.
+//! A rolling upgrade to a build that also supports the next peer protocol version. Links between upgraded nodes
+//! negotiate the new version, and all others the old one. No client sees an error. Before the upgrade, a node that
+//! supports only the new version can't join, and reports why.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use tokio::time::sleep;
 use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
-/// The time between the end of a process and the start of the next of its name.
+/// The delay between the exit of a node and its restart.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
-/// The version of the next build.
+/// The protocol version of the next build.
 const NEXT_VERSION: u16 = PROTOCOL_MAX + 1;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -21,8 +21,8 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.setup.versions = NEXT_VERSION..=NEXT_VERSION;
     let reason = cluster.expect_rejection(new_node, cluster.setup.config(new_node, true)).await?;
     ensure!(
-        reason.contains("protocol versions"),
-        "who speaks only the next version is told: {reason}"
+        reason.contains("protocol version"),
+        "expected a protocol version mismatch, got: {reason}"
     );
     cluster.setup.versions = PROTOCOL_MAX..=NEXT_VERSION;
     for (number, node) in nodes.iter().copied().enumerate() {
@@ -32,12 +32,16 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.wait_until_ready().await?;
         let versions = negotiated_versions(cluster)?;
         let expected = match (number, nodes.len() - 1 - number) {
-            // Only the first node is new.
+            // Only the first node is upgraded.
             (0, _) => BTreeSet::from([PROTOCOL_MAX]),
             (_, 0) => BTreeSet::from([NEXT_VERSION]),
             _ => BTreeSet::from([PROTOCOL_MAX, NEXT_VERSION]),
         };
-        ensure!(versions == expected, "with {} new nodes links speak {versions:?}", number + 1);
+        ensure!(
+            versions == expected,
+            "with {} upgraded nodes, links use versions {versions:?}",
+            number + 1
+        );
     }
     cluster.quiesce().await?;
     let refused = cluster.history.borrow().refused;
@@ -45,7 +49,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     check_positions_recovered(cluster)
 }
 
-/// The versions that links speak.
+/// The protocol versions that the links have negotiated.
 fn negotiated_versions(cluster: &Cluster) -> anyhow::Result<BTreeSet<u16>> {
     let mut versions = BTreeSet::new();
     for node in cluster.running() {

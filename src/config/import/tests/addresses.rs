@@ -1,4 +1,4 @@
-//! Where nodes listen, and what is there.
+//! Tests for importing listen addresses and TLS settings.
 use super::*;
 
 #[test]
@@ -46,7 +46,7 @@ fn disabled_admin_endpoints_move_to_a_separate_port() {
         let config = Config::from_toml(&imported.text).expect(&imported.text);
         let open = find_note(&imported.notes, "the port for clients", "/metrics needs no key");
         let separate_port =
-            imported.notes.iter().any(|note| note.reason.contains("a port of their own, 900"));
+            imported.notes.iter().any(|note| note.reason.contains("a separate port, 900"));
         (config.admin_listen.map(|it| it.port()), open.is_some(), separate_port)
     };
     for (file, expected) in [
@@ -75,5 +75,5 @@ fn a_certificate_path_is_imported_and_inline_pem_gets_a_note() {
 fn the_node_name_is_not_imported() {
     let (config, notes) = import_json(&json!({"name": "chat", "engine": "redis"}));
     assert!(config.origins.keys().all(|key| key != "name"), "{:?}", config.origins);
-    assert_eq!(find_note(&notes, "name", "`--name` says another"), Some(false));
+    assert_eq!(find_note(&notes, "name", "`--name` overrides it"), Some(false));
 }

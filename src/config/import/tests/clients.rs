@@ -1,4 +1,4 @@
-//! Settings of clients: their limits, and the keys of their tokens.
+//! Tests for importing client limits and token keys.
 use super::*;
 use crate::config::token_key::{Algorithm, TokenPurpose};
 use crate::config::{ClientConfig, ClientLimits, SecretString};

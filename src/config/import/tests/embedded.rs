@@ -1,9 +1,9 @@
-//! Variables, and files that start Centrifugo: its configuration stands inside them.
+//! Tests for environment variables, and for deployment files that embed Centrifugo's configuration.
 use super::*;
 
 const ORIGINS: &str = "https://a.org https://b.org";
 
-/// Whether a file gives the keys, origins and namespace that all examples here have.
+/// Asserts that an import has the keys, origins and namespace that all examples in this file share.
 fn check(imported: &Imported) {
     let config = Config::from_toml(&imported.text).expect(&imported.text);
     let secrets = [&config.token.hmac_secret, &config.api.keys.first().cloned()];
@@ -127,7 +127,12 @@ fn an_unresolved_placeholder_is_reported() {
 fn an_error_in_an_embedded_file_is_reported() {
     let text = "kind: ConfigMap\ndata:\n  config.json: |\n    {\n      \"port\": 1,\n    }\n";
     let error = Files::new().import_error("a.yaml", text);
-    assert!(error.ends_with("config.json in it: it isn't JSON: line 3, column 1: a comma before the closing bracket is one too many"), "{error}");
+    assert!(
+        error.ends_with(
+            "embedded config.json: it isn't JSON: line 3, column 1: remove the trailing comma"
+        ),
+        "{error}"
+    );
 }
 
 #[test]
@@ -179,6 +184,6 @@ fn flags_and_env_files_are_imported() {
     assert_eq!(secrets.map(|it| it.as_ref().map(|it| it.expose())), [Some(KEY); 2], "{imported:?}");
     assert!(config.secret.is_some(), "there were several nodes");
     assert!(
-        find_note(&imported.notes, "CENTRIFUGO_CLIENT_INSECURE", "could be every user").is_some()
+        find_note(&imported.notes, "CENTRIFUGO_CLIENT_INSECURE", "could act as any user").is_some()
     );
 }

@@ -1,4 +1,4 @@
-//! Proxies of both versions become the same hooks.
+//! Tests that the proxies of both versions become the same hooks.
 use serde_json::{Value, json};
 
 use super::{find_note, import_json};
@@ -72,7 +72,7 @@ fn both_versions_give_the_same_hooks() {
                 (2, &["cookie".to_owned()][..])
             );
             assert_eq!(hook.static_headers["x-key"].expose(), "k");
-            // Connections stay while the backend restarts, as they did.
+            // Connections survive a backend restart, as they do in Centrifugo.
             let skips = hook.on_failure == OnFailure::Skip;
             assert_eq!(skips, name.ends_with("refresh"), "{name}");
         }
@@ -105,7 +105,7 @@ fn named_proxies_keep_their_names() {
     let new = json!({"proxies": proxies, "channel": {"namespaces": [chat]}, "rpc": {"namespaces": methods}});
     let (config, notes) = import_json(&new);
     assert_eq!(references(&config), ["", "", "", "", "", "talk"]);
-    assert_eq!(find_note(&notes, "rpc.namespaces", "one hook answers all methods"), Some(true));
+    assert_eq!(find_note(&notes, "rpc.namespaces", "one hook handles all methods"), Some(true));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Each setting that has no equal gets a note.
+//! Tests that every setting without an equivalent gets a note.
 use super::*;
 
 #[test]
@@ -8,7 +8,7 @@ fn unsupported_settings_get_a_note_with_a_remedy() {
             json!({"client": {"proxy": {"connect": {"enabled": true, "endpoint": "grpc://a"}}}}),
             true,
             "client.proxy.connect.enabled",
-            "not by GRPC",
+            "not over GRPC",
         ),
         (
             json!({"granular_proxy_mode": true, "connect_proxy_name": "login"}),
@@ -43,7 +43,7 @@ fn unsupported_settings_get_a_note_with_a_remedy() {
             "token_jwks_public_endpoint",
             "that of one issuer",
         ),
-        (json!({"api_key": "short"}), true, "api_key", "give your services the new key"),
+        (json!({"api_key": "short"}), true, "api_key", "give your backends the new key"),
         (json!({"admin": {"enabled": true}, "client": {}}), false, "admin.enabled", "at /admin"),
         (
             json!({"swagger": {"enabled": true}, "client": {}}),

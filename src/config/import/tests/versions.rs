@@ -1,7 +1,7 @@
-//! Which version reads a file, and what other versions left in it.
+//! Tests for version detection, and for leftover keys from other versions.
 use super::*;
 
-/// Clients and services need these of a file: the key for tokens, that of the server API, origins, and namespaces.
+/// The settings that clients and backends depend on: the token secret, the API key, origins and namespaces.
 fn essentials(config: &Config) -> [String; 4] {
     let secret = |secret: Option<&crate::config::SecretString>| {
         secret.map_or("", |it| it.expose()).to_owned()

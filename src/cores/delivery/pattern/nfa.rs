@@ -1,31 +1,31 @@
-//! All ways of a name through the steps of a pattern at once. Each place before a step is a bit, and each character of the
-//! name moves all of them together.
+//! A bit-parallel NFA that matches a name against a compiled pattern. Each state, the point before an instruction, is
+//! one bit. Each character of the name advances all active states at once.
 use super::{INSTRUCTIONS_MAX, Instruction};
 
 const WORDS: usize = (INSTRUCTIONS_MAX + 1) / 64;
-/// The characters that have a place of their own in the table.
+/// The size of the lookup table for ASCII characters.
 const ASCII: usize = 128;
 
-/// See the module.
+/// The automaton for one pattern.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Nfa {
-    /// Words of [`StateSet`] that are in use.
+    /// How many 64-bit words of a [`StateSet`] are in use.
     words: usize,
-    /// Where a name begins.
+    /// The initial states.
     start: StateSet,
     accept: StateSet,
-    /// The places before a step that stands for any text.
+    /// The states before a `*`.
     stars: StateSet,
-    /// The characters that the steps tell apart: the first one of each kind, and the places where it can be taken.
+    /// The equivalence classes of characters: the first character of each, and the states that accept it.
     classes: Vec<(char, StateSet)>,
-    /// The kind of each character of ASCII.
+    /// The class of each ASCII character.
     ascii_classes: Box<[u16; ASCII]>,
-    /// The places from which leaps begin.
+    /// The states that have an epsilon transition.
     epsilon_sources: StateSet,
     epsilons: Vec<EpsilonTransition>,
 }
 
-/// Steps that need no character lead from one of these places to all of those.
+/// A transition that consumes no input, from any state in `from` to all states in `to`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct EpsilonTransition {
     from: StateSet,
@@ -66,7 +66,7 @@ impl Nfa {
         }
     }
 
-    /// Whether a way leads through a name to the end of the pattern.
+    /// Whether the automaton accepts a name.
     pub(super) fn matches(&self, name: &str) -> bool {
         let mut active = self.start;
         for ch in name.chars() {
@@ -82,13 +82,13 @@ impl Nfa {
         active.intersects(&self.accept, self.words)
     }
 
-    /// Takes a character, which the steps at some places allow.
+    /// Consumes a character that the states in `allowed` accept.
     fn step(&self, active: &mut StateSet, allowed: &StateSet) {
         let (mut prev_matched, mut prev_stars) = (0, 0);
         for index in 0..self.words {
             let matched = active.0[index] & allowed.0[index];
             let entered = active.0[index] & self.stars.0[index] | matched << 1 | prev_matched >> 63;
-            // Any text may also be none, so the place behind it is reached, too. Two of them never follow each other.
+            // A `*` also matches the empty string, so the state after it is reached, too. Two stars are never adjacent.
             let stars = entered & self.stars.0[index];
             active.0[index] = entered | stars << 1 | prev_stars >> 63;
             (prev_matched, prev_stars) = (matched, stars);
@@ -103,12 +103,12 @@ impl Nfa {
     }
 }
 
-/// The number of a character's kind.
+/// The index of a character's class.
 fn class_of(classes: &[(char, StateSet)], ch: char) -> usize {
     classes.partition_point(|(first, _)| *first <= ch) - 1
 }
 
-/// The first character of each kind, in order. The steps take all characters of a kind, or none.
+/// The first character of each class, in order. An instruction accepts either all characters of a class or none.
 fn class_boundaries(program: &[Instruction]) -> Vec<char> {
     let next = |ch: char| (ch..=char::MAX).nth(1);
     let mut boundaries = vec!['\0'];
@@ -132,10 +132,10 @@ fn class_boundaries(program: &[Instruction]) -> Vec<char> {
     boundaries
 }
 
-/// The leaps of all lists: from their beginnings, and from the ends of their alternatives.
+/// The epsilon transitions of all brace groups: from the start of each group, and from the ends of its alternatives.
 fn epsilon_transitions(program: &[Instruction]) -> Vec<EpsilonTransition> {
     let mut epsilons: Vec<(usize, EpsilonTransition)> = Vec::new();
-    // The beginning of a list leads to all of its alternatives, so the forks between them are in its leap.
+    // The start of a group leads to all its alternatives, so its transition covers the splits between them.
     let mut inner_splits = StateSet::default();
     for (index, instruction) in program.iter().enumerate() {
         let target = match instruction {
@@ -166,7 +166,7 @@ fn epsilon_transitions(program: &[Instruction]) -> Vec<EpsilonTransition> {
     epsilons.into_iter().map(|(_, epsilon)| epsilon).collect()
 }
 
-/// A place, and those to which steps lead from there without a character.
+/// A state, and all states that are reachable from it without consuming input.
 fn epsilon_closure(program: &[Instruction], from: usize) -> StateSet {
     let (mut closure, mut stack) = (StateSet::default(), vec![from]);
     while let Some(index) = stack.pop() {
@@ -184,7 +184,7 @@ fn epsilon_closure(program: &[Instruction], from: usize) -> StateSet {
     closure
 }
 
-/// Places in the list of steps, and the one behind it.
+/// A bit set of states: one before each instruction, and one after the last.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct StateSet([u64; WORDS]);
 
@@ -201,7 +201,7 @@ impl StateSet {
         self.0.iter_mut().zip(&others.0).for_each(|(word, other)| *word |= other);
     }
 
-    /// Whether both have a place in their first words.
+    /// Whether the sets share a state within their first `words` words.
     fn intersects(&self, others: &Self, words: usize) -> bool {
         self.0.iter().zip(&others.0).take(words).any(|(word, other)| word & other != 0)
     }

@@ -1,5 +1,5 @@
-//! Keeps owners informed of this node's interest by comparing fingerprints from time to time. Interest never begins
-//! here, but with a question.
+//! Anti-entropy for interest: periodically compares fingerprints with the owners, to keep them in sync with this node's
+//! interest. New interest is never registered this way, only by a query.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
@@ -14,30 +14,30 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// How long after its answer a question may still reach an owner: it may have been on its way, and then
+/// How long after its response a duplicate of a query may still reach an owner: it may have been in flight, and then
 /// parked.
 const STALE_QUERY_WINDOW_MS: u64 = 2 * QUERY_TIMEOUT_MS;
-/// Pause between two comparisons of interest with the owners, in milliseconds.
+/// The interval between two rounds of comparisons, in milliseconds.
 const COMPARE_INTERVAL_MS: u64 = 5_000;
-/// Slots compared at each tick.
+/// How many slots are compared per tick.
 const SLOTS_PER_TICK: usize = 1_024;
 
-/// See the module.
+/// The state of the periodic interest comparison.
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
-    /// Slots in which owners may believe that this node has interest.
+    /// The slots in which owners may believe that this node has interest.
     reported: BTreeSet<Slot>,
-    /// Slots in which interest ended, and until when earlier questions about them may still reach an owner.
-    /// Questions are sent again, also to other nodes, and some of these answer late.
+    /// The slots in which interest was removed, each with the time until which earlier queries may still reach an
+    /// owner. Queries are resent, also to other nodes, and some of those respond late.
     stale_until: BTreeMap<Slot, Millis>,
-    /// The slot from which the next tick compares.
+    /// The slot at which the next tick continues.
     cursor: Slot,
-    /// When the last slot was compared.
+    /// When the last round finished.
     last_round_at: Millis,
 }
 
 impl AntiEntropy {
-    /// Notes that an owner is told of interest in a slot.
+    /// Records that interest in a slot was reported to an owner.
     pub(super) fn mark_reported(&mut self, slot: Slot) {
         self.reported.insert(slot);
     }
@@ -47,18 +47,18 @@ impl AntiEntropy {
         self.reported.iter().copied()
     }
 
-    /// Notes that interest in a slot has ended.
+    /// Records that interest in a slot was removed.
     pub(super) fn mark_removed(&mut self, slot: Slot, now: Millis) {
         self.stale_until.insert(slot, now + STALE_QUERY_WINDOW_MS);
     }
 
-    /// Compares all at the next tick: owners may have sent deliveries that were lost with a link.
+    /// Starts a new round at the next tick, because deliveries from owners may have been lost with a link.
     pub(super) fn restart(&mut self) {
         (self.cursor, self.last_round_at) = (Slot(0), Millis(0));
     }
 
-    /// Compares some slots with their new owner. It may not have known this node when it claimed, and hears now
-    /// what clients want here.
+    /// Compares slots with their new owner. It may not have known this node when it claimed them, and learns of the
+    /// local interest this way.
     pub(super) fn sync_new_owner(
         &self,
         owner: Incarnation,
@@ -74,7 +74,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Every [`COMPARE_INTERVAL_MS`] tells each owner the fingerprint of this node's interest.
+    /// Sends each owner the fingerprints of this node's interest, every [`COMPARE_INTERVAL_MS`].
     pub(super) fn tick(&mut self, interests: &Interests, context: &mut Context<'_>) {
         if self.cursor == Slot(0) && context.now.since(self.last_round_at) < COMPARE_INTERVAL_MS {
             return;
@@ -102,8 +102,8 @@ impl AntiEntropy {
 }
 
 impl Subscriptions {
-    /// Takes the answer to a comparison. If the owner lacks something, it is told; if it has something newer, it is
-    /// asked for that.
+    /// Handles the response to a comparison. Sends the interest if the owner's differs, and queries the owner if it has
+    /// newer data.
     pub(super) fn handle_digest_response(
         &mut self,
         from: Incarnation,
@@ -114,8 +114,8 @@ impl Subscriptions {
         let promised = context.ownership.promised(slot);
         let AntiEntropy { reported, stale_until, .. } = &mut self.anti_entropy;
         if equal && positions_digest != UNSOLICITED && self.interests.is_empty(slot) {
-            // Another owner may have taken over this node's earlier interest, or may hear a question late.
-            // Then the slot must be compared again.
+            // Another owner may have inherited this node's earlier interest, or may receive a query late. In both cases
+            // the slot must be compared again.
             let is_current_owner = promised == Epoch::NONE || promised.owner == from;
             let may_arrive_late = stale_until.get(&slot).is_some_and(|until| context.now < *until);
             if is_current_owner && !may_arrive_late {

@@ -1,13 +1,12 @@
-//! Lets the server API wait for the effect of a changed subscription. The API subscribes a user to a channel
-//! or unsubscribes it, and is answered once the user's connections have followed:
+//! Lets the server API wait until a subscription change is applied. The API subscribes a user to a channel or
+//! unsubscribes the user, and gets its reply once all the user's connections have applied the change. The coordinator
+//! is the node that received the API call:
 //!
-//! ```text
-//! node that was called → owner of the inbox   which nodes have connections of the user?
-//! node that was called → each of these        Heed
-//! each of these        → itself               asks the owner for the record, tells its connections,
-//!                                             waits until their subscriptions have begun or ended
-//!                      → node that was called Heeded
-//! ```
+//! 1. The coordinator queries the owner of the inbox for the nodes that have connections of the user.
+//! 2. The coordinator sends `PeerFrame::WaitApplied` to each of these nodes.
+//! 3. Each node queries the owner for the user's record, delivers it to its connections, and waits until they have
+//!    subscribed or unsubscribed.
+//! 4. Each node responds to the coordinator with `PeerFrame::Applied`.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
@@ -24,13 +23,13 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// Pause before a node that hasn't answered is asked again.
+/// The interval between retries to a node that hasn't responded.
 const RETRY_INTERVAL_MS: u64 = 500;
 
-/// Stands in an order whose answer nobody awaits: numbers begin with 1.
+/// The id of a control command that needs no response. Real request numbers start at 1.
 const NO_REQUESTER: RemoteRequestId = (Incarnation(0), 0);
 
-/// A call of the API that waits for the nodes with connections of the user.
+/// A server API call that waits for the nodes with connections of the user.
 #[derive(Debug)]
 struct ApiCall {
     request: RequestId,
@@ -41,7 +40,7 @@ struct ApiCall {
     sent_at: Millis,
 }
 
-/// A node that waits until this node's connections of a user follow the user's record.
+/// A coordinator that waits until this node's connections of a user have applied the user's record.
 #[derive(Debug)]
 struct Waiter {
     user: Channel,
@@ -50,20 +49,20 @@ struct Waiter {
     started_at: Millis,
 }
 
-/// The next thing that a `Waiter` waits for.
+/// What a `Waiter` is currently waiting for.
 #[derive(Debug, PartialEq)]
 enum WaitStep {
-    /// The record, as it is after the call.
+    /// The user's record, as of after the API call.
     Record,
-    /// The echoes of the shards whose connections were told of it.
+    /// The echoes from the shards whose connections received the record.
     Shards { pending: BTreeSet<ShardId>, subscribed: bool },
-    /// The answers of the channel's owner to the subscribes of the connections.
+    /// The channel owner's responses to the connections' subscribes.
     Subscriptions,
-    /// If subscriptions ended: the owner's answer to a question that was sent behind the unsubscribes.
+    /// After an unsubscribe: the owner's response to a barrier query that was sent after the unsubscribes.
     Unsubscribes,
 }
 
-/// See the module.
+/// The waits in progress, both those that this node coordinates and those that it takes part in.
 #[derive(Debug, Default)]
 pub(super) struct ApplyWaits {
     calls: BTreeMap<u64, ApiCall>,
@@ -71,9 +70,9 @@ pub(super) struct ApplyWaits {
     last_number: u64,
 }
 
-/// The part for the node that was called.
+/// The coordinator's side.
 impl ApplyWaits {
-    /// Asks the nodes that have connections of the user, as the owner says.
+    /// Sends the request to the nodes that, according to the owner, have connections of the user.
     pub(super) fn handle_gateways(
         &mut self,
         request: RequestId,
@@ -95,7 +94,7 @@ impl ApplyWaits {
         self.complete_calls(context);
     }
 
-    /// Notes that a node's connections follow the record.
+    /// Records that a node's connections have applied the record.
     pub(super) fn handle_applied(
         &mut self,
         from: Incarnation,
@@ -123,9 +122,9 @@ impl ApiCall {
     }
 }
 
-/// The part for the nodes that it asks.
+/// The participant's side.
 impl ApplyWaits {
-    /// A node asks to be told when this one's connections of a user follow the record.
+    /// Handles a request to respond once this node's connections of a user have applied the record.
     pub(super) fn handle_await_applied(
         &mut self,
         remote_id: RemoteRequestId,
@@ -148,8 +147,8 @@ impl ApplyWaits {
         }
     }
 
-    /// Tells connections the record, as the owner has it now, and asks their shards for an echo. The echo
-    /// comes behind all requests that the connections make because of the record.
+    /// Delivers the owner's current record to the connections, and requests an echo from their shards. The echo arrives
+    /// after all requests that the connections make because of the record.
     pub(super) fn handle_record(
         &mut self,
         remote_id: RemoteRequestId,
@@ -165,7 +164,7 @@ impl ApplyWaits {
         let slot = context.slot(&inbox);
         subscriptions.update_user_state(slot, &inbox, user, queries, context);
         if subscribed {
-            // The API may have unsubscribed a connection alone, which then doesn't follow the record.
+            // The API may have unsubscribed a single connection, which then deviates from the record.
             let (no_requester, selection) = (NO_REQUESTER, ConnectionSelector::default());
             let action = ConnectionAction::Subscribe(Subscription::new(channel).into());
             let body = DeliveryBody::Control { remote_id: no_requester, selection, action };
@@ -180,7 +179,7 @@ impl ApplyWaits {
         self.advance(interests, queries, context);
     }
 
-    /// Notes that a shard's connections have done what the record says.
+    /// Records that a shard's connections have acted on the record.
     pub(super) fn handle_echo(
         &mut self,
         shard: ShardId,
@@ -197,7 +196,7 @@ impl ApplyWaits {
         self.advance(interests, queries, context);
     }
 
-    /// Takes the answer of an owner that knows of all subscriptions that have ended.
+    /// Handles the response to the barrier query, which shows that the owner has processed all unsubscribes.
     pub(super) fn handle_unsubscribe_barrier(
         &mut self,
         remote_id: RemoteRequestId,
@@ -205,13 +204,13 @@ impl ApplyWaits {
         context: &mut Context<'_>,
     ) {
         match response {
-            // There was none in time.
+            // The query timed out.
             Response::Failed(ErrorCode::Internal) => self.drop_waiter(remote_id),
             _ => self.complete_waiter(remote_id, context),
         }
     }
 
-    /// This node's connections follow the record: tells the node that waits for it.
+    /// Notifies the coordinator that this node's connections have applied the record.
     fn complete_waiter(&mut self, remote_id: RemoteRequestId, context: &mut Context<'_>) {
         if self.waiters.remove(&remote_id).is_some() {
             let (to, number) = remote_id;
@@ -219,12 +218,12 @@ impl ApplyWaits {
         }
     }
 
-    /// Forgets a `Waiter` that failed. The node that waits asks again.
+    /// Drops a `Waiter` that failed. The coordinator retries.
     fn drop_waiter(&mut self, remote_id: RemoteRequestId) {
         self.waiters.remove(&remote_id);
     }
 
-    /// Moves each `Waiter` a step further if it can. To be called when subscriptions may have begun.
+    /// Advances each `Waiter` if possible. Call this whenever subscriptions may have started.
     pub(super) fn advance(
         &mut self,
         interests: &Interests,
@@ -257,7 +256,7 @@ impl ApplyWaits {
 }
 
 impl Waiter {
-    /// Whether all connections of the user here are subscribed to the channel.
+    /// Whether all local connections of the user are subscribed to the channel.
     fn is_subscribed(&self, interests: &Interests, context: &Context<'_>) -> bool {
         let interest_in = |channel| interests.get(context.slot(channel), channel);
         let channel_interest = interest_in(&self.channel);
@@ -270,12 +269,12 @@ impl Waiter {
 }
 
 impl ApplyWaits {
-    /// Whether no call waits here, and no node waits for this one.
+    /// Whether no call is pending here, and no coordinator waits for this node.
     pub(super) fn is_idle(&self) -> bool {
         self.calls.is_empty() && self.waiters.is_empty()
     }
 
-    /// Asks again, and gives up what has waited too long.
+    /// Retries and times out pending calls.
     pub(super) fn tick(
         &mut self,
         interests: &Interests,

@@ -1,4 +1,4 @@
-//! All that the parts of the router need beside their own state to handle one event.
+//! The context that the router's submodules need, besides their own state, to handle one event.
 use crate::delivery::event::{Action, Reply, RequestId, RequestKind};
 use crate::ownership::output::Output;
 use crate::ownership::owner::Ownership;
@@ -8,15 +8,15 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{OperationBody, Query};
 use crate::protocol::time::Millis;
 
-/// See the module.
+/// The inputs and output buffers for handling one event.
 pub struct Context<'a> {
     /// How many slots the cluster has.
     pub slots: u16,
-    /// The core on the slots' side.
+    /// The ownership state machine.
     pub ownership: &'a Ownership,
-    /// The time.
+    /// The current time.
     pub now: Millis,
-    /// Frames for nodes.
+    /// Outgoing frames.
     pub out: &'a mut Output,
     /// Actions for this node's shards.
     pub actions: &'a mut Vec<Action>,
@@ -27,7 +27,7 @@ impl Context<'_> {
         channel.slot(self.slots)
     }
 
-    /// The slot whose owner gets a request, or the error with which it is refused here.
+    /// The slot whose owner handles a request, or the error with which this node rejects it.
     pub(super) fn slot_for(
         &self,
         channel: &Channel,
@@ -43,14 +43,14 @@ impl Context<'_> {
         slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest)
     }
 
-    /// The node to which a slot belongs.
+    /// The node to which the placement assigns a slot.
     pub(super) fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
         self.ownership.cluster_state().placement.preferred_owner(slot)
     }
 
-    /// The node to which a request goes after `from` has said that it isn't the owner. If the placement names
-    /// `from` as the owner, it is the node that `from` names. Otherwise it is `None`, and the caller tries again
-    /// after a pause. So two nodes that name each other don't bounce a request.
+    /// The node to try after `from` has responded that it isn't the owner. If the placement assigns the slot to `from`,
+    /// this is the node that `from` suggests in `hint`. Otherwise it is `None`, and the caller retries after a delay.
+    /// This prevents a redirect loop between two nodes that point to each other.
     pub(super) fn redirect(
         &self,
         slot: Slot,

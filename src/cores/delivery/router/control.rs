@@ -1,14 +1,13 @@
-//! Carries out orders of the server API at the connections of a user, wherever they are:
+//! Executes control commands of the server API on a user's connections, on whichever nodes they are. The coordinator is
+//! the node that received the API call:
 //!
-//! ```text
-//! node that was called → owner of the inbox   which nodes have connections of the user?
-//! node that was called → each of these        Order
-//! each of these        → its shards           the order
-//!                      → node that was called Ordered: the connections that it concerned
-//! ```
+//! 1. The coordinator queries the owner of the inbox for the nodes that have connections of the user.
+//! 2. The coordinator sends `PeerFrame::ControlCommand` to each of these nodes.
+//! 3. Each node passes the command to its shards.
+//! 4. Each node responds with `PeerFrame::ControlResult`, which lists the matching connections.
 //!
-//! Questions about all nodes go to each of them, and so do orders for clients without a user. A node carries out
-//! each order that changes something once, however often it comes.
+//! Cluster-wide queries and commands for anonymous clients go to all nodes. A node executes each mutating command only
+//! once, however often it is resent.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -32,47 +31,47 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// Pause before a node that hasn't answered is asked again.
+/// The interval between retries to a node that hasn't responded.
 const RETRY_INTERVAL_MS: u64 = 500;
-/// Bytes of descriptions in one answer. A user with more connections than fit gets the first of them.
+/// The maximum bytes of connection descriptions in one response. A longer list is truncated.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// A call of the API that waits for nodes.
+/// A server API call that waits for responses from nodes.
 #[derive(Debug)]
 struct ControlCall {
     request: RequestId,
     command: Arc<ControlCommand>,
     pending_nodes: BTreeSet<Incarnation>,
-    /// The names that all nodes had when the question came, if it is about all of them.
+    /// For a cluster-wide query: the names of all nodes at the time of the call.
     names: BTreeMap<Incarnation, NodeName>,
     results: Vec<(Incarnation, ControlResult)>,
     started_at: Millis,
     sent_at: Millis,
 }
 
-/// An order that this node's shards carry out, or have carried out a moment ago.
+/// A command that this node's shards are executing, or have executed recently.
 #[derive(Debug)]
 struct Execution {
     pending_shards: BTreeSet<ShardId>,
     connections: Vec<Bytes>,
     started_at: Millis,
-    /// Whether it changes nothing. Then it isn't kept for a repeat, which may as well be carried out again.
+    /// A read-only command isn't kept for deduplication, because executing it again is harmless.
     read_only: bool,
 }
 
-/// See the module.
+/// The control commands in progress, both those that this node coordinates and those that it executes.
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct ControlCommands {
     calls: BTreeMap<u64, ControlCall>,
     executions: BTreeMap<RemoteRequestId, Execution>,
     last_number: u64,
-    /// How many shards have clients: those with the first ids. Orders for clients without a user go to all of them.
+    /// The number of shards with clients; they have the lowest ids. Commands for anonymous clients go to all of them.
     pub(in crate::delivery) shards: u16,
 }
 
-/// The part for the node that was called.
+/// The coordinator's side.
 impl ControlCommands {
-    /// Sends an order of the API to the nodes that it concerns.
+    /// Sends a command of the server API to the nodes that it affects.
     pub(super) fn submit(
         &mut self,
         request: RequestId,
@@ -87,7 +86,7 @@ impl ControlCommands {
                 let purpose = Purpose::Control { request, command };
                 queries.submit_or_fail(request, to, Query::Gateways, purpose, context);
             }
-            // No owner knows where clients without a user are.
+            // No owner tracks where anonymous clients are connected.
             _ => {
                 let nodes = context.ownership.cluster_state().live.iter().copied().collect();
                 self.handle_gateways(request, command, Response::Gateways(nodes), context);
@@ -95,7 +94,7 @@ impl ControlCommands {
         }
     }
 
-    /// Sends an order to the nodes that the answer names.
+    /// Sends a command to the nodes listed in the response.
     pub(super) fn handle_gateways(
         &mut self,
         request: RequestId,
@@ -125,7 +124,7 @@ impl ControlCommands {
         self.complete_calls(context);
     }
 
-    /// Notes that a node has carried out an order.
+    /// Records a node's result of a command.
     pub(super) fn handle_result(
         &mut self,
         from: Incarnation,
@@ -141,7 +140,7 @@ impl ControlCommands {
         self.complete_calls(context);
     }
 
-    /// Answers the calls for which no node is awaited any more, or for which the time is over.
+    /// Replies to the calls that wait for no more live nodes, or that have timed out.
     fn complete_calls(&mut self, context: &mut Context<'_>) {
         let (cluster_state, now) = (context.ownership.cluster_state(), context.now);
         // The connections of a dead node are gone.
@@ -155,14 +154,15 @@ impl ControlCommands {
         });
         for (_, call) in finished {
             let reply = match *call.command {
-                // It is unknown whether the order was carried out there.
+                // It is unknown whether those nodes executed the command.
                 ControlCommand::Connections { .. } if call.pending_nodes.iter().any(is_live) => {
                     Reply::Failed(ErrorCode::Internal)
                 }
                 ControlCommand::Connections { .. } => {
                     Reply::Control { results: call.results, unresponsive: vec![] }
                 }
-                // A node that has gone meanwhile is among them: what it had isn't in the answer.
+                // A node that has left in the meantime counts as unresponsive, because its data is missing from the
+                // result.
                 ControlCommand::Channels { .. } | ControlCommand::Count => {
                     let name = |node| match call.names.get(node) {
                         Some(name) => name.to_string(),
@@ -187,9 +187,9 @@ impl ControlCall {
     }
 }
 
-/// The part for the nodes that hold the connections.
+/// The side of the nodes that have the connections.
 impl ControlCommands {
-    /// Carries out an order at this node's connections.
+    /// Executes a command on this node's connections.
     pub(super) fn handle_command(
         &mut self,
         remote_id: RemoteRequestId,
@@ -224,7 +224,7 @@ impl ControlCommands {
         context.actions.push(Action::Deliver { shards, delivery });
     }
 
-    /// Notes that a shard has carried out an order.
+    /// Records that a shard has executed a command.
     pub(super) fn handle_shard_done(
         &mut self,
         shard: ShardId,
@@ -239,7 +239,7 @@ impl ControlCommands {
         self.respond_if_done(remote_id, context);
     }
 
-    /// Answers an order if all shards have carried it out.
+    /// Responds to the coordinator if all shards have executed the command.
     fn respond_if_done(&mut self, remote_id: RemoteRequestId, context: &mut Context<'_>) {
         let Some(execution) =
             self.executions.get(&remote_id).filter(|it| it.pending_shards.is_empty())
@@ -262,13 +262,13 @@ impl ControlCommands {
 }
 
 impl ControlCommands {
-    /// Whether no call waits here, and no node waits for this one.
+    /// Whether no call is pending here, and no coordinator waits for this node.
     pub(super) fn is_idle(&self) -> bool {
         self.calls.is_empty()
             && self.executions.values().all(|execution| execution.pending_shards.is_empty())
     }
 
-    /// Asks again, gives up what has waited too long, and forgets orders that nobody repeats any more.
+    /// Retries and times out pending calls, and drops executions that can no longer be retried.
     pub(super) fn tick(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         self.executions
@@ -283,7 +283,7 @@ impl ControlCommands {
     }
 }
 
-/// The names of all nodes that are in the view or want to enter it. Others are known by their incarnation only.
+/// The names of all nodes that are in the view or joining. Other nodes are known only by their incarnation.
 fn node_names(cluster_state: &ClusterState) -> BTreeMap<Incarnation, NodeName> {
     let members = cluster_state.view.members().iter().chain(&cluster_state.joining);
     members.map(|member| (member.id.incarnation, member.id.name.clone())).collect()

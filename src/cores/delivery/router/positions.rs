@@ -1,5 +1,6 @@
-//! How far each stream was delivered on this node. Publications that continue it go to the shards. The router
-//! asks the owner for missing ones, and ends the subscriptions if that fails. It never reorders publications.
+//! Tracks how far each stream has been delivered on this node. Publications that continue a stream go to the shards. On
+//! a gap, the router queries the owner for the missed publications, and closes the subscriptions if that fails. It
+//! never reorders publications.
 use std::sync::Arc;
 
 use super::Context;
@@ -14,7 +15,7 @@ use crate::protocol::message::Publication;
 use crate::protocol::peer::{Query, Response};
 
 impl Subscriptions {
-    /// Takes a publication of a stream. It comes behind the position `follows`.
+    /// Handles a publication of a stream. `follows` is the position of its predecessor.
     pub(super) fn deliver(
         &mut self,
         slot: Slot,
@@ -29,7 +30,7 @@ impl Subscriptions {
             return;
         }
         let Some(position) = interest.position else {
-            // This node's configuration knows the channel as ephemeral: no position is shown.
+            // On this node the channel is configured as ephemeral, so clients get no position.
             let position = publication.position();
             if interest.last_keyed_position.as_deref().is_some_and(|last| position <= *last) {
                 return;
@@ -45,7 +46,7 @@ impl Subscriptions {
             || (publication.epoch == position.epoch && publication.offset <= position.offset);
         match follows == position {
             _ if interest.catch_up_query.is_some() => {}
-            // The epoch doesn't matter: the position may be on a line that has parted.
+            // The epoch doesn't matter: the position may be on a branch that has diverged.
             true => self.deliver_next(slot, channel, publication, context),
             false if is_duplicate => {}
             false => self.catch_up(slot, channel, queries, context),
@@ -70,7 +71,7 @@ impl Subscriptions {
         self.deliver_to_shards(slot, channel.clone(), body, context);
     }
 
-    /// Hands something to the channel's subscribers here.
+    /// Delivers `body` to the channel's local subscribers.
     pub(super) fn deliver_to_shards(
         &self,
         slot: Slot,
@@ -86,7 +87,7 @@ impl Subscriptions {
         }
     }
 
-    /// Asks the owner for the publications behind the channel's position.
+    /// Queries the owner for the publications after the channel's position.
     pub(super) fn catch_up(
         &mut self,
         slot: Slot,
@@ -104,7 +105,7 @@ impl Subscriptions {
         }
     }
 
-    /// Takes the publications that were missing. Without them the subscriptions end.
+    /// Handles the response with the missed publications. If they can't be recovered, the subscriptions are closed.
     pub(super) fn handle_catch_up(
         &mut self,
         query_id: u64,
@@ -133,12 +134,12 @@ impl Subscriptions {
         else {
             return;
         };
-        // The owner has left out publications that were seen here under other names.
+        // The owner has skipped publications that were already delivered here at other positions.
         interest.epoch_unannounced |= previous.epoch != position.epoch;
         self.deliver_to_shards(slot, channel, DeliveryBody::PositionAdvanced(position), context);
     }
 
-    /// Ends all subscriptions of a channel here: their clients subscribe again and recover.
+    /// Closes all local subscriptions to a channel. Their clients resubscribe and recover.
     pub(super) fn drop_subscribers(
         &mut self,
         slot: Slot,

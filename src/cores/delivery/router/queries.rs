@@ -1,5 +1,5 @@
-//! Questions to the owners of channels. Each waits here for its answer, and is asked again if its owner changes or is
-//! silent. The part that asked it handles the answer.
+//! Pending queries to the owners of channels. A query is retried if its owner changes or doesn't respond. The submodule
+//! that sent it handles the response.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,53 +13,53 @@ use crate::protocol::message::Recover;
 use crate::protocol::peer::{ControlCommand, Lane, PeerFrame, Query, Response};
 use crate::protocol::time::Millis;
 
-/// Questions of this node's clients that may wait for answers.
+/// The maximum number of pending queries of local clients.
 pub const QUERIES_MAX: usize = 65_536;
-/// Bytes that they may carry: a subscribe brings what presence shows of the client.
+/// The maximum bytes of all pending queries. A subscribe carries the client's presence information.
 pub const QUERY_BYTES_MAX: usize = 64 << 20;
-/// Which part of the room for data they may take, if that is less.
+/// Pending queries may use at most the memory limit divided by this.
 const MEMORY_LIMIT_DIVISOR: u64 = 8;
-/// They may always take this much: the owner says whether there is room for what they ask for.
+/// Pending queries may always use this many bytes: the owner decides whether there is memory for what they request.
 const QUERY_BYTES_MIN: usize = 1 << 20;
-/// How long a question may wait for its answer: as long as an operation.
+/// How long a query may stay pending: as long as an operation.
 pub const QUERY_TIMEOUT_MS: u64 = crate::delivery::operations::OPERATION_TIMEOUT_MS;
-/// Pause before an unanswered question is sent again. A link loses frames only if it is full, or if it
-/// breaks, and the router hears of that. An owner that is late has more to do than it can, and gets no more
-/// questions.
+/// The interval between retries of an unanswered query. It is long because a link loses frames only when it is full or
+/// when it breaks, and the router is notified of a break. A slow owner is overloaded, and retries would add to its
+/// load.
 const RETRY_INTERVAL_MS: u64 = 2_000;
-/// Pause before a question to a node without a link is sent again: a relay doesn't tell when it begins to
+/// The interval between retries to a node without a link. It is short because a relay doesn't signal when it starts to
 /// carry frames.
 const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
 
-/// The part that asked a question, with all that it needs for the answer.
+/// Why a query was sent, with the state that is needed to handle its response.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// All these requests want the same answer.
+    /// All these requests get the same response.
     Read(Vec<RequestId>),
     Subscribe {
         client: ClientId,
-        /// Whether an answer came that this node couldn't use yet. The subscription begins at the position
-        /// in that answer, from which the question asks on.
+        /// Whether an earlier response arrived that this node couldn't use yet. The subscription starts at the position
+        /// in that response, and the query recovers from there.
         started: bool,
     },
     CatchUp,
-    /// The answer says what subscribers are told of a user.
+    /// The response is the user state for subscribers.
     User,
-    /// The answer is the reply to this request alone.
+    /// The response is the reply to this one request.
     Reply(RequestId),
-    /// The answer names the nodes for which a call about a channel must wait.
+    /// The response lists the nodes that must apply a subscription change.
     AwaitApplied {
         request: RequestId,
         channel: Channel,
     },
-    /// The answer names the nodes that get an order.
+    /// The response lists the nodes that receive a control command.
     Control {
         request: RequestId,
         command: Arc<ControlCommand>,
     },
-    /// The answer is the record that connections are to follow.
+    /// The response is the record that connections must apply.
     Record(RemoteRequestId),
-    /// The answer shows that the owner knows of all subscriptions that have ended.
+    /// The response shows that the owner has processed all earlier unsubscribes.
     UnsubscribeBarrier(RemoteRequestId),
 }
 
@@ -68,11 +68,11 @@ pub(super) struct PendingQuery {
     pub(super) to: Destination,
     pub(super) query: Query,
     pub(super) purpose: Purpose,
-    /// Whether it still waits for its turn to be sent.
+    /// Whether it must not be sent until it is released.
     deferred: bool,
     sent_to: Option<Incarnation>,
-    /// The highest epoch that this node had promised when it asked last. A node that answers has at least
-    /// this one.
+    /// The highest epoch that this node had promised when it last sent the query. A node that responds has at least
+    /// this epoch.
     epoch: Epoch,
     started_at: Millis,
     sent_at: Millis,
@@ -92,13 +92,13 @@ impl PendingQuery {
         context.out.send(owner, Lane::Data, frame);
     }
 
-    /// Has it sent again after a short pause.
+    /// Schedules a retry after a short delay.
     pub(super) fn retry_soon(&mut self, now: Millis) {
         (self.sent_at, self.retry_ms) = (now, NOT_OWNER_BACKOFF_MS);
     }
 
-    /// Begins a subscription that recovers nothing at the position first answered, so that the next answer
-    /// brings what was published since.
+    /// Starts a subscription that recovers nothing at the position of the first response, so that the next response
+    /// carries the publications since then.
     pub(super) fn start_at(&mut self, position: Option<Position>) {
         if let Purpose::Subscribe { started, .. } = &mut self.purpose
             && let Query::Subscribe { recover, .. } = &mut self.query
@@ -108,7 +108,7 @@ impl PendingQuery {
         }
     }
 
-    /// Whether to send it again now. This node has no link to the nodes in `cut`.
+    /// Whether a retry is due. `links_down` lists the nodes to which this node has no link.
     fn is_due(&self, links_down: &BTreeSet<Incarnation>, now: Millis) -> bool {
         let is_link_down = self.sent_to.is_some_and(|node| links_down.contains(&node));
         let max_interval_ms =
@@ -116,11 +116,11 @@ impl PendingQuery {
         now.since(self.sent_at) >= self.retry_ms.min(max_interval_ms)
     }
 
-    /// Whether an answer says nothing, so that the question must be asked again.
+    /// Whether a response is inconclusive, so that the query must be retried.
     fn needs_retry(&self, from: Incarnation, response: &Response, context: &Context<'_>) -> bool {
         let promised = context.ownership.promised(self.to.slot);
         if promised > self.epoch && promised.owner != from && !self.query.is_at_most_once() {
-            // Since it asked, this node has promised the slot to another node, which didn't get the question.
+            // Since sending the query, this node has promised the slot to another node, which didn't receive it.
             return true;
         }
         let is_retryable = match self.purpose {
@@ -135,17 +135,17 @@ impl PendingQuery {
     }
 }
 
-/// See the module.
+/// The pending queries of this node.
 #[derive(Debug)]
 pub(in crate::delivery) struct Queries {
-    /// By their numbers.
+    /// By query number.
     pending: BTreeMap<u64, PendingQuery>,
     last_number: u64,
     bytes: usize,
     bytes_max: usize,
-    /// Requests beyond the first of each question.
+    /// The number of requests that joined an existing query.
     coalesced: usize,
-    /// Nodes to which this one has lost its link.
+    /// The nodes to which the link is down.
     links_down: BTreeSet<Incarnation>,
 }
 
@@ -163,7 +163,7 @@ impl Default for Queries {
 }
 
 impl Queries {
-    /// Asks the owner of a channel. `None` if too many questions wait.
+    /// Sends a query to the owner of a channel. Returns its number, or `None` if too many queries are pending.
     pub(super) fn submit(
         &mut self,
         to: Destination,
@@ -176,7 +176,7 @@ impl Queries {
         Some(number)
     }
 
-    /// Asks for a request, which fails if too many questions wait.
+    /// Sends a query on behalf of a request, which fails if too many queries are pending.
     pub(super) fn submit_or_fail(
         &mut self,
         request: RequestId,
@@ -190,7 +190,8 @@ impl Queries {
         }
     }
 
-    /// Keeps a question until it is released. `None` if too many questions wait.
+    /// Adds a query that isn't sent until it is released. Returns its number, or `None` if too many queries are
+    /// pending.
     pub(super) fn defer(
         &mut self,
         to: Destination,
@@ -218,7 +219,7 @@ impl Queries {
         Some(self.last_number)
     }
 
-    /// Sends a question: its turn has come.
+    /// Sends a deferred query.
     pub(super) fn release(&mut self, number: u64, context: &mut Context<'_>) {
         let Some(pending) = self.pending.get_mut(&number) else { return };
         (pending.deferred, pending.sent_at) = (false, context.now);
@@ -227,7 +228,7 @@ impl Queries {
         }
     }
 
-    /// Lets a request share a question. False if there is no room.
+    /// Adds a request to an existing read query. Returns false if too many queries are pending.
     pub(super) fn join(&mut self, number: u64, request: RequestId) -> bool {
         let has_capacity = self.len() < QUERIES_MAX;
         let pending = self.pending.get_mut(&number).filter(|_| has_capacity);
@@ -248,7 +249,7 @@ impl Queries {
         Some(pending)
     }
 
-    /// The question that an answer ends. `None` if there is none, or if it must be asked again.
+    /// Returns the query that a response completes; `None` if there is none, or if it must be retried.
     pub(super) fn match_response(
         &mut self,
         number: u64,
@@ -282,12 +283,12 @@ impl Queries {
         }
     }
 
-    /// Notes that the link to a node has ended. Frames on it may be lost, and relays carry the next ones.
+    /// Records that the link to a node has closed. Frames on it may be lost, and relays carry the next ones.
     pub(in crate::delivery) fn handle_link_down(&mut self, node: Incarnation) {
         self.links_down.insert(node);
     }
 
-    /// Sends questions again whose owner has changed, or is the node `renewed`, whose link is new.
+    /// Resends the queries whose owner has changed, or whose owner is the `reconnected` node, which has a new link.
     pub(super) fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
         let cluster_state = context.ownership.cluster_state();
         self.links_down.retain(|node| reconnected != Some(*node) && cluster_state.is_live(*node));
@@ -296,14 +297,14 @@ impl Queries {
         });
     }
 
-    /// Sends again what is due.
+    /// Resends the queries whose retry is due.
     pub(super) fn send_due(&mut self, context: &mut Context<'_>) {
         let (links_down, now) = (std::mem::take(&mut self.links_down), context.now);
         self.send_if(context, |pending, _| pending.is_due(&links_down, now));
         self.links_down = links_down;
     }
 
-    /// Sends the questions whose turn has come to the homes of their slots, if `should_send` says so.
+    /// Sends each released query for which `should_send` returns true to the preferred owner of its slot.
     fn send_if(
         &mut self,
         context: &mut Context<'_>,
@@ -318,12 +319,12 @@ impl Queries {
         }
     }
 
-    /// The slot of each question that waits.
+    /// The slot of each pending query.
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         self.pending.values().map(|pending| pending.to.slot)
     }
 
-    /// Sends the questions about some slots to their new owner.
+    /// Sends the queries for some slots to their new owner.
     pub(super) fn send_to(
         &mut self,
         owner: Incarnation,
@@ -337,14 +338,14 @@ impl Queries {
         }
     }
 
-    /// The questions whose time is over. They are in the order in which they came.
+    /// The queries that have timed out. Queries are ordered by age, so these come first.
     pub(super) fn timed_out(&self, now: Millis) -> Vec<u64> {
         let timed_out =
             self.pending.iter().take_while(|(_, q)| now.since(q.started_at) >= QUERY_TIMEOUT_MS);
         timed_out.map(|(number, _)| *number).collect()
     }
 
-    /// Questions that may be sent only once, to nodes that are gone. These may have done what was asked, or not.
+    /// The at-most-once queries that were sent to nodes that are gone. Their outcome is unknown.
     pub(super) fn sent_to_dead_nodes(&self, context: &Context<'_>) -> Vec<u64> {
         let cluster_state = context.ownership.cluster_state();
         let lost = self.pending.iter().filter(|(_, pending)| {
@@ -354,13 +355,13 @@ impl Queries {
         lost.map(|(number, _)| *number).collect()
     }
 
-    /// Sets how many bytes the node may use for all that must be kept. Questions get a part of that.
+    /// Sets the node's memory limit for retained data. Pending queries may use a fraction of it.
     pub(super) fn set_memory_limit(&mut self, bytes: u64) {
         let share = usize::try_from(bytes / MEMORY_LIMIT_DIVISOR).unwrap_or(usize::MAX);
         self.bytes_max = share.clamp(QUERY_BYTES_MIN, QUERY_BYTES_MAX);
     }
 
-    /// How many requests wait for answers.
+    /// The number of requests that wait for a response.
     pub(in crate::delivery) fn len(&self) -> usize {
         self.pending.len() + self.coalesced
     }

@@ -1,6 +1,6 @@
-//! Reads of this node's clients. Equal reads share a question to the owner, and with it one answer. Between
-//! long answers about one channel there are pauses, so that a channel takes only a part of its owner's time,
-//! however much its clients ask.
+//! Reads of local clients. Identical reads are coalesced: they share one query to the owner, and its response.
+//! Expensive reads are throttled per channel, so that a channel takes only a fraction of its owner's time, however
+//! often its clients read.
 mod throttle;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -16,13 +16,13 @@ use crate::protocol::peer::{Query, Response};
 use crate::protocol::time::Millis;
 use throttle::ReadThrottle;
 
-/// The cost of each client that a presence answer shows, in addition to its bytes: some 0.5 µs.
+/// The cost of each entry in a presence response, in addition to its bytes: about 0.5 µs.
 const PRESENCE_ENTRY_COST: usize = 512;
 
-/// The options and the query of a read. Reads of a channel share a question if both are equal.
+/// The options and the query of a read. Reads of a channel are coalesced if both are equal.
 type ReadKey = (ChannelOptions, Query);
 
-/// The questions of each channel that are on their way, and those that come next.
+/// The in-flight and queued read queries of each channel.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     channels: BTreeMap<Channel, ChannelReads>,
@@ -31,15 +31,15 @@ pub(super) struct Reads {
 #[derive(Debug, Default)]
 struct ChannelReads {
     by_key: HashMap<ReadKey, CoalescedReads>,
-    /// May be asked at any time.
+    /// May be sent at any time.
     cheap: VecDeque<ReadKey>,
-    /// May be asked when the pace allows it.
+    /// May be sent when the throttle allows it.
     expensive: VecDeque<ReadKey>,
     throttle: ReadThrottle,
 }
 
-/// The questions for equal reads, by their numbers. A read never shares the question that is on its way: the
-/// answer may be older than the read.
+/// The query numbers for identical reads. A read never joins the query that is in flight, because its response may be
+/// older than the read.
 #[derive(Debug, Default)]
 struct CoalescedReads {
     in_flight: Option<u64>,
@@ -47,12 +47,12 @@ struct CoalescedReads {
 }
 
 impl Reads {
-    /// The question that a read may share: it hasn't been sent yet.
+    /// The query that a read may join, because it hasn't been sent yet.
     fn unsent_query(&self, channel: &Channel, key: &ReadKey) -> Option<u64> {
         self.channels.get(channel)?.by_key.get(key)?.next
     }
 
-    /// Adds a question, to be sent when its turn comes.
+    /// Queues a query.
     fn push(&mut self, channel: &Channel, key: ReadKey, number: u64) {
         let reads = self.channels.entry(channel.clone()).or_default();
         let coalesced = reads.by_key.entry(key.clone()).or_default();
@@ -62,7 +62,7 @@ impl Reads {
         }
     }
 
-    /// Takes out the next question whose turn has come. `nodes` share the owner's time.
+    /// Dequeues the next query that may be sent. `nodes` is the number of nodes that share the owner's time.
     fn pop(&mut self, channel: &Channel, now: Millis, nodes: usize) -> Option<u64> {
         let reads = self.channels.get_mut(channel)?;
         reads.throttle.advance(now, nodes);
@@ -81,7 +81,7 @@ impl Reads {
         None
     }
 
-    /// Notes that a question has ended, with an answer of this cost.
+    /// Records that a query has finished, with a response of this cost.
     fn finish(&mut self, channel: &Channel, key: &ReadKey, number: u64, cost: usize) {
         let Some(reads) = self.channels.get_mut(channel) else { return };
         let Some(coalesced) = reads.by_key.get_mut(key) else { return };
@@ -100,8 +100,8 @@ impl Reads {
         }
     }
 
-    /// The channels with long reads that wait. Forgets the channels in which nothing waits and all is paid
-    /// for.
+    /// Returns the channels with queued expensive reads. Removes the channels that have no pending reads and no
+    /// throttle debt.
     fn throttled_channels(&mut self, now: Millis, nodes: usize) -> Vec<Channel> {
         self.channels.retain(|_, reads| {
             reads.throttle.advance(now, nodes);
@@ -118,7 +118,7 @@ impl ChannelReads {
         queue.push_back(key);
     }
 
-    /// Takes the next question for these reads, to be sent now. `None` if it ended while it waited.
+    /// Marks the next query for this key as in flight, and returns it. `None` if it finished while it was queued.
     fn start(&mut self, key: &ReadKey) -> Option<u64> {
         let coalesced =
             self.by_key.get_mut(key).filter(|coalesced| coalesced.in_flight.is_none())?;
@@ -127,7 +127,7 @@ impl ChannelReads {
     }
 }
 
-/// Whether the answer grows with what is in the channel.
+/// Whether the response grows with the channel's content.
 fn is_expensive(query: &Query) -> bool {
     match query {
         Query::Presence => true,
@@ -136,14 +136,14 @@ fn is_expensive(query: &Query) -> bool {
     }
 }
 
-/// The cost to an owner of building and sending an answer, in bytes of a history that cost the same.
+/// The owner's cost of building and sending a response, in equivalent bytes of history.
 fn cost(response: &Response) -> usize {
     let entries = if let Response::Presence(present) = response { present.len() } else { 0 };
     response.size_bytes() + entries * PRESENCE_ENTRY_COST
 }
 
 impl Reads {
-    /// Begins a read. The owner is asked after this moment, so the answer isn't older than the read.
+    /// Starts a read. The query is sent after this call, so the response is never older than the read.
     pub(super) fn read(
         &mut self,
         request: RequestId,
@@ -168,7 +168,7 @@ impl Reads {
         }
     }
 
-    /// Answers all reads that share a question.
+    /// Replies to all reads that share a query.
     pub(super) fn handle_response(
         &mut self,
         number: u64,
@@ -187,7 +187,7 @@ impl Reads {
         self.send(&channel, queries, context);
     }
 
-    /// Sends the questions about a channel whose turn has come.
+    /// Sends the channel's queued queries, as far as the throttle allows.
     fn send(&mut self, channel: &Channel, queries: &mut Queries, context: &mut Context<'_>) {
         let nodes = context.ownership.cluster_state().view.len();
         while let Some(number) = self.pop(channel, context.now, nodes) {
@@ -195,7 +195,7 @@ impl Reads {
         }
     }
 
-    /// Sends the questions about all channels whose turn has come.
+    /// Sends the queued queries of all channels, as far as their throttles allow.
     pub(super) fn tick(&mut self, queries: &mut Queries, context: &mut Context<'_>) {
         if self.channels.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Hands the answer to each question to the part that asked it.
+//! Dispatches the response to each query to the submodule that sent the query.
 use super::queries::{PendingQuery, Purpose};
 use super::{Context, Router};
 use crate::protocol::codes::ErrorCode;
@@ -20,7 +20,7 @@ impl Router {
             && matches!(pending.purpose, Purpose::Subscribe { .. })
             && !self.subscriptions.can_start_at(&pending.to, *position)
         {
-            // The other subscribers here hold another position: bring them up to date first.
+            // The other local subscribers are at a different position. They must catch up first.
             pending.retry_soon(context.now);
             pending.start_at(position.filter(|_| !recovered));
             let (slot, channel) = (pending.to.slot, pending.to.channel.clone());
@@ -32,7 +32,7 @@ impl Router {
         self.apply_waits.advance(&self.subscriptions.interests, &mut self.queries, context);
     }
 
-    /// Ends questions that got no answer as if the owner had failed.
+    /// Completes unanswered queries as if the owner had returned an internal error.
     pub(super) fn fail_queries(&mut self, numbers: Vec<u64>, context: &mut Context<'_>) {
         for number in numbers {
             if let Some(pending) = self.queries.remove(number) {

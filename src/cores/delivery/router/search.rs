@@ -1,5 +1,5 @@
-//! Goes through all channels with subscribers here, some at a time, so that no client waits for it. The server API asks for
-//! channels whose names fit a pattern, and for the number of users and subscriptions.
+//! Incremental searches over all channels with local subscribers, in batches so that clients aren't delayed. The server
+//! API uses them to list the channels that match a pattern, and to count users and subscriptions.
 use std::collections::VecDeque;
 
 use super::Context;
@@ -11,38 +11,38 @@ use crate::protocol::ids::Slot;
 use crate::protocol::peer::{ChannelSummary, ControlResult, Lane, PeerFrame};
 use crate::protocol::time::Millis;
 
-/// How long the API waits when it asks all nodes. Then the answers of the others count without the rest.
+/// The timeout of a server API query to all nodes. After it, the API returns the responses that have arrived.
 pub(super) const BROADCAST_TIMEOUT_MS: u64 = 2_000;
-/// Channels that are looked at before other events have their turn: some 0.05 ms, and less than 2 ms with any pattern.
+/// How many channels are scanned before yielding to other events: about 0.05 ms, and less than 2 ms with any pattern.
 const CHANNELS_PER_BATCH: usize = 64;
-/// Searches that share the turns. The others wait for them.
+/// How many searches run round-robin. The others wait until these finish.
 const CONCURRENT_SEARCHES_MAX: usize = 8;
 
-/// The things to find.
+/// What a search looks for, with its result so far.
 #[derive(Debug)]
 pub(super) enum SearchTarget {
-    /// Channels whose names fit.
+    /// The channels whose names match.
     Channels(Box<Pattern>, Vec<ChannelSummary>),
-    /// The number of users with connections, and that of subscriptions.
+    /// The number of connected users, and the number of subscriptions.
     Count(u64, u64),
 }
 
 #[derive(Debug)]
 struct Search {
-    /// The node that asks, and its number for the question.
+    /// The requesting node, and its number for the request.
     remote_id: RemoteRequestId,
     target: SearchTarget,
-    /// The channel that was looked at last.
+    /// The last channel scanned.
     cursor: Option<(Slot, Channel)>,
     started_at: Millis,
 }
 
-/// See the module.
+/// The searches in progress.
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct Searches(VecDeque<Search>);
 
 impl SearchTarget {
-    /// Looks at a channel. Returns whether the others matter still.
+    /// Processes one channel. Returns whether the search must continue.
     fn visit(&mut self, channel: &Channel, interest: &Interest) -> bool {
         let clients = interest.subscribers.len();
         match self {
@@ -61,7 +61,7 @@ impl SearchTarget {
         }
     }
 
-    /// The answer, and the lane for it.
+    /// The result, and the lane on which to send it.
     fn into_result(self) -> (ControlResult, Lane) {
         match self {
             Self::Channels(_, matches) => {
@@ -80,7 +80,7 @@ impl Searches {
         self.0.is_empty()
     }
 
-    /// Finds the channels with subscribers here that fit a pattern.
+    /// Finds the channels that have local subscribers and match a pattern.
     pub(super) fn find_channels(
         &mut self,
         remote_id: RemoteRequestId,
@@ -88,9 +88,9 @@ impl Searches {
         interests: &Interests,
         context: &mut Context<'_>,
     ) {
-        // The node that asks has checked it.
+        // The requesting node has validated the pattern.
         let pattern = Pattern::parse(pattern).ok();
-        // There may be very many channels, and only one of them has this name.
+        // A literal pattern matches only one channel, so a lookup replaces the scan.
         let name = pattern.as_ref().and_then(|pattern| Channel::parse(&pattern.literal()?).ok());
         let result = match (name, pattern) {
             (None, Some(pattern)) => {
@@ -106,7 +106,7 @@ impl Searches {
         context.out.send(to, Lane::Bulk, PeerFrame::ControlResult { number, result });
     }
 
-    /// Begins a search, unless it is a repeated question.
+    /// Starts a search, unless the request is a duplicate.
     pub(super) fn start(
         &mut self,
         remote_id: RemoteRequestId,
@@ -122,13 +122,13 @@ impl Searches {
         self.advance(interests, context);
     }
 
-    /// Forgets the searches whose callers wait no longer, and goes on with another.
+    /// Drops the searches that have timed out, and advances one of the others.
     pub(super) fn tick(&mut self, interests: &Interests, context: &mut Context<'_>) {
         self.0.retain(|search| context.now.since(search.started_at) < BROADCAST_TIMEOUT_MS);
         self.advance(interests, context);
     }
 
-    /// Looks at some channels for one of the searches, and answers it if these were the last ones.
+    /// Scans one batch of channels for one search, and sends the result if the search is complete.
     pub(super) fn advance(&mut self, interests: &Interests, context: &mut Context<'_>) {
         let Some(mut search) = self.0.pop_front() else { return };
         let (mut scanned, mut finished, mut cursor) = (0, true, None);

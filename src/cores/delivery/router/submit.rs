@@ -1,6 +1,6 @@
-//! Sends operations of this node's clients to owners, and takes the results that come back. A publication without
-//! history is sent at most once, and never queued, unless it has an idempotency key: the owner remembers that in a
-//! stream that keeps nothing else.
+//! Submits operations of local clients to the owners, and handles their results. A publication without history is sent
+//! at most once and never queued, unless it has an idempotency key. The owner remembers such keys in a stream that
+//! stores nothing else.
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::delivery::event::{Reply, RequestId};
 use crate::delivery::operations::{Destination, Operations, OperationsToSend};
@@ -11,7 +11,7 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{Lane, OperationBody, Outcome, PeerFrame};
 
 impl Operations {
-    /// Sends an operation to its owner, and keeps it until the owner has answered.
+    /// Sends an operation to its owner, and keeps it queued until the owner responds.
     pub(super) fn submit(
         &mut self,
         id: RequestId,
@@ -24,7 +24,7 @@ impl Operations {
             && !to.options.is_stream()
         {
             if key.is_none() {
-                // Sent at most once: the client isn't promised that the owner gets it.
+                // At-most-once delivery: the client has no guarantee that the owner receives it.
                 let (channel, message) = (to.channel, message.clone());
                 let Some(owner) = preferred_owner else {
                     return context.fail(id, ErrorCode::Internal);
@@ -33,7 +33,7 @@ impl Operations {
                 context.out.send(owner, Lane::Data, frame);
                 return context.reply(id, Reply::Published { position: None, copies: 0 });
             }
-            // The stream only remembers keys. It drops each publication as soon as enough nodes hold the key.
+            // The stream only remembers keys. It drops each publication as soon as enough nodes store the key.
             (to.options.history_size, to.options.history_ttl_ms) = (0, IDEMPOTENCY_TTL_MS);
         }
         let current_owner = self.owner(slot);
@@ -48,7 +48,7 @@ impl Operations {
         }
     }
 
-    /// Sends a part of the operations of a slot.
+    /// Sends the selected operations of a slot.
     pub(super) fn send_to(
         &mut self,
         owner: Incarnation,
@@ -79,13 +79,13 @@ impl Operations {
             Outcome::Failed(code) => Reply::Failed(code),
             Outcome::Expected(expected) => {
                 if self.rewind(slot, expected, from, context.now) {
-                    // Send all that wait, from the front: operations that were answered aren't here any more.
+                    // Resend all pending operations. Those that were answered have already left the queue.
                     self.send_to(from, slot, OperationsToSend::From(0), context);
                 }
                 return;
             }
             Outcome::NotOwner(owner) => {
-                // A refusal of an earlier owner is old news: the first one has moved all operations.
+                // Ignore a stale refusal from a previous owner: the first refusal already rerouted all operations.
                 if self.owner(slot) != Some(from) {
                     return;
                 }
@@ -97,7 +97,7 @@ impl Operations {
         };
         if let Some(pending) = self.complete(slot, number, context.now) {
             match reply {
-                // One node has refused it, and another one may apply it.
+                // One node has refused the operation, but another one may apply it.
                 Reply::Failed(_) if pending.was_rerouted => {
                     context.fail(pending.request, ErrorCode::Internal)
                 }
@@ -106,7 +106,8 @@ impl Operations {
         }
     }
 
-    /// Sends again what waits for slots whose owner has changed, or for the owner `renewed`, whose link is new.
+    /// Resends pending operations whose owner has changed, or whose owner is the `reconnected` node, which has a new
+    /// link.
     pub(super) fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
         for slot in self.slots() {
             if let Some(owner) = context.preferred_owner(slot)
@@ -117,7 +118,7 @@ impl Operations {
         }
     }
 
-    /// Gives up what has waited too long, and sends again what an owner hasn't answered.
+    /// Fails the operations that have timed out, and retries those that are unanswered.
     pub(super) fn tick(&mut self, context: &mut Context<'_>) {
         for pending in self.expire(context.now) {
             context.fail(pending.request, ErrorCode::Internal);

@@ -1,5 +1,6 @@
-//! The subscriptions of this node's clients. The owner of a channel is asked for each, unless it is plain and others here
-//! have the channel already. [`positions`](super::positions) and [`users`](super::users) tell subscribers what follows.
+//! The subscriptions of local clients. Each subscribe queries the channel's owner, unless it needs no state from the
+//! owner and the channel already has local subscribers. [`positions`](super::positions) and [`users`](super::users)
+//! deliver later updates to the subscribers.
 use super::Context;
 use super::anti_entropy::AntiEntropy;
 use super::queries::{Purpose, Queries};
@@ -15,16 +16,16 @@ use crate::protocol::peer::{Lane, PeerFrame, Query, Response, Subscribed};
 use crate::protocol::time::Millis;
 use crate::protocol::user::UserState;
 
-/// See the module.
+/// The local subscriptions, and the state that keeps the owners in sync with them.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     pub(super) interests: Interests,
-    /// Keeps owners informed of `interests`.
+    /// Keeps the owners in sync with `interests`.
     pub(super) anti_entropy: AntiEntropy,
 }
 
 impl Subscriptions {
-    /// Begins a subscription. `query` asks the owner for it.
+    /// Starts a subscription. `query` is the subscribe query for the owner.
     pub(super) fn subscribe(
         &mut self,
         request: RequestId,
@@ -36,7 +37,7 @@ impl Subscriptions {
     ) {
         let Destination { slot, channel, options } = to.clone();
         let is_stateless = matches!(query, Query::Subscribe { info: None, recover: Recover::No });
-        // Only the owner knows what subscribers are to be told of a user.
+        // Only the owner has the user state that subscribers must receive.
         let is_stateless = is_stateless && !options.is_stream() && channel.user().is_none();
         let existing = self.interests.get_mut(slot, &channel).filter(|_| is_stateless);
         if let Some(interest) = existing.filter(|interest| !interest.subscribers.is_empty()) {
@@ -63,7 +64,8 @@ impl Subscriptions {
         }
     }
 
-    /// Whether a subscription can begin at the position in the owner's answer: no other subscriber here holds another.
+    /// Whether a subscription can start at the position in the owner's response: no other local subscriber is at a
+    /// different one.
     pub(super) fn can_start_at(&self, to: &Destination, position: Option<Position>) -> bool {
         self.interests.get(to.slot, &to.channel).is_none_or(|interest| {
             interest.catch_up_query.is_none()
@@ -71,8 +73,8 @@ impl Subscriptions {
         })
     }
 
-    /// Takes the owner's answer: the subscription begins or has failed. If it has `started` with an earlier answer, this one
-    /// only brings what was published since.
+    /// Handles the owner's response: the subscription starts or fails. If it already `started` with an earlier
+    /// response, this one only carries the publications since then.
     pub(super) fn handle_response(
         &mut self,
         client: ClientId,
@@ -87,13 +89,13 @@ impl Subscriptions {
             return;
         };
         let Response::Subscribed(mut subscribed) = response else {
-            // The owner may have heard of it, so it is told.
+            // The owner may have registered the subscription, so notify it.
             self.send_unsubscribe(slot, channel, client, queries, context);
             return context.reply(request, response.into());
         };
         interest.position = subscribed.position;
         if interest.subscribers.is_empty() {
-            // The client is the only subscriber, and the reply tells it all.
+            // The client is the only subscriber, and the reply gives it the complete state.
             let user = &subscribed.user;
             interest.user_digest = (*user != UserState::None).then(|| user_digest(user));
             interest.epoch_unannounced = false;
@@ -124,7 +126,7 @@ impl Subscriptions {
         }
     }
 
-    /// Tells the owner that a client is gone. Forgets the channel if no client here wants it any more.
+    /// Notifies the owner that a client has unsubscribed. Removes the channel if it has no local subscribers left.
     fn send_unsubscribe(
         &mut self,
         slot: Slot,
@@ -143,7 +145,7 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets a channel that no client here wants any more, and the questions about it.
+    /// Removes a channel that has no local subscribers left, and cancels its pending queries.
     pub(super) fn remove_channel(
         &mut self,
         slot: Slot,
@@ -160,8 +162,8 @@ impl Subscriptions {
     }
 }
 
-/// Ends the question of a subscribe that its client took back. The request is answered all the same, because the gateway
-/// counts open requests.
+/// Cancels the query of a subscribe that its client withdrew. The request still gets a reply, because the gateway
+/// counts pending requests.
 fn cancel(pending: &PendingSubscriber, queries: &mut Queries, context: &mut Context<'_>) {
     queries.remove(pending.query_id);
     context.fail(pending.request, ErrorCode::Internal);

@@ -1,5 +1,5 @@
-//! Tells subscribers of inboxes and status channels about the user. The router asks the owner, and delivers
-//! the answer if it is new.
+//! Delivers a user's state to the subscribers of inboxes and status channels. The router queries the owner, and
+//! delivers the state if it has changed.
 use std::sync::Arc;
 
 use super::Context;
@@ -15,7 +15,7 @@ use crate::protocol::peer::{Query, Response};
 use crate::protocol::user::UserState;
 
 impl Subscriptions {
-    /// Asks the owner what subscribers are told of a user, unless that question waits already.
+    /// Queries the owner for the user state, unless such a query is already pending.
     pub(super) fn query_user_state(
         &mut self,
         slot: Slot,
@@ -30,7 +30,7 @@ impl Subscriptions {
         }
     }
 
-    /// Takes the owner's answer. If it brings nothing, the next comparison shows what is missing.
+    /// Handles the owner's response. If it carries no user state, the next anti-entropy round detects the difference.
     pub(super) fn handle_user_response(
         &mut self,
         query_id: u64,
@@ -47,7 +47,7 @@ impl Subscriptions {
         }
     }
 
-    /// Notes what the owner says of a user, and tells the channel's subscribers here if they don't know it.
+    /// Records the user state from the owner, and delivers it to the local subscribers if it has changed.
     pub(super) fn update_user_state(
         &mut self,
         slot: Slot,
@@ -57,7 +57,7 @@ impl Subscriptions {
         context: &mut Context<'_>,
     ) {
         if user == UserState::None {
-            // The owner hasn't said it yet, or the channel isn't about a user.
+            // The owner hasn't sent the state yet, or the channel doesn't belong to a user.
             if channel.user().is_some() {
                 self.query_user_state(slot, channel, queries, context);
             }

@@ -1,4 +1,4 @@
-//! The cores of a few nodes; a test may lose their frames.
+//! A test harness that connects the state machines of a few nodes in memory. Tests can drop frames between them.
 mod absence;
 mod await_applied;
 mod branches;
@@ -51,19 +51,19 @@ use crate::protocol::user::{
 };
 
 const SLOTS: u16 = 16;
-/// A node whose incarnation is higher by this has the same name.
+/// Incarnations that differ by this offset belong to the same node name.
 const RESTART_OFFSET: u128 = 1_000;
 const SESSIONS: SessionTimeouts = SessionTimeouts { offline_after_ms: 10_000, ttl_ms: 120_000 };
 const SETTINGS: Settings = Settings { slots: SLOTS, copies: 2, sessions: SESSIONS };
 const OPTIONS: ChannelOptions =
     ChannelOptions { history_size: 10, history_ttl_ms: 60_000, presence: false, join_leave: false };
 
-/// The owner's answer in a reply, or its error.
+/// Extracts the owner's response, or the error, from a reply.
 fn into_response(reply: Reply) -> Result<Response, ErrorCode> {
     match reply {
         Reply::Read(response) => Ok((*response).clone()),
         Reply::Failed(code) => Err(code),
-        other => panic!("not an answer: {other:?}"),
+        other => panic!("not a read response: {other:?}"),
     }
 }
 
@@ -71,33 +71,33 @@ struct Mesh {
     machines: BTreeMap<Incarnation, StateMachine>,
     now: u64,
     last_request_number: u64,
-    /// Frames that are lost.
+    /// Selects the frames to drop.
     drop_if: fn(&PeerFrame) -> bool,
     replies: BTreeMap<u64, Reply>,
-    /// Users' subscriptions, as shards were told of them.
+    /// Users' subscriptions, as delivered to shards.
     subscription_updates: Vec<(Incarnation, Vec<Channel>)>,
-    /// Revoked tokens, as shards were told of them.
+    /// Revoked tokens, as delivered to shards.
     revoked: Vec<(Incarnation, Vec<TokenRevocation>)>,
-    /// Orders that shards have carried out.
+    /// Control actions that shards have executed.
     executed: Vec<(Incarnation, ConnectionAction)>,
-    /// Messages that shards were handed, such as changes of a status: when, on which node, and the text.
+    /// Messages delivered to shards, such as status changes: the time, the node and the payload.
     delivered: Vec<(u64, Incarnation, String)>,
-    /// The positions that shards were told without a delivery.
+    /// The positions to which shards advanced without a delivery.
     advanced_positions: Vec<Position>,
-    /// How many publications told a new epoch.
+    /// How many publications announced a new epoch.
     new_epochs: usize,
-    /// Events for the operator's backend, with the nodes that told them.
+    /// Webhook events for the backend, with the nodes that dispatched them.
     webhook_batches: Vec<(Incarnation, EventBatch)>,
     /// Nodes that may exit.
     drained: Vec<Incarnation>,
     /// Nodes to which owners sent publications.
     delivery_targets: Vec<Incarnation>,
-    /// Nodes that were told of a new owner.
+    /// Nodes that were notified of a new owner.
     announced_to: Vec<Incarnation>,
-    /// How many nodes are to hold each slot.
+    /// The replication factor.
     copies: u8,
     has_older_nodes: bool,
-    /// These nodes reach only each other.
+    /// One side of a network partition: these nodes reach only each other.
     partitioned: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
     stable_membership: Option<Vec<Incarnation>>,
@@ -142,12 +142,12 @@ impl Mesh {
         mesh
     }
 
-    /// These nodes are the cluster from now on.
+    /// Sets the view of these nodes to exactly these nodes.
     fn set_view(&mut self, nodes: &[Incarnation]) {
         self.set_view_on(nodes, nodes, &[]);
     }
 
-    /// From now on, the nodes in `to` see `nodes` in the view, and `joining` as nodes that want to enter it.
+    /// Gives the nodes in `to` a cluster state with `nodes` in the view and `joining` as joining nodes.
     fn set_view_on(&mut self, to: &[Incarnation], nodes: &[Incarnation], joining: &[Incarnation]) {
         let placement = Arc::new(Placement::compute(&view(nodes), SLOTS));
         let planned = view(&[nodes, joining].concat());
@@ -253,7 +253,7 @@ impl Mesh {
         }
     }
 
-    /// Hands a frame of one node to another, and returns what that sends.
+    /// Passes a frame from one node to another, and returns the frames that the receiver sends.
     fn inject_frame(
         &mut self,
         to: Incarnation,
@@ -279,7 +279,7 @@ impl Mesh {
         }
     }
 
-    /// Begins a request about a channel, and returns its number.
+    /// Starts a request on a channel, and returns its number.
     fn start_request(&mut self, node: Incarnation, channel: Channel, kind: RequestKind) -> u64 {
         self.last_request_number += 1;
         let id = RequestId { shard: ShardId(0), number: self.last_request_number };
@@ -287,7 +287,7 @@ impl Mesh {
         self.last_request_number
     }
 
-    /// Makes a request about alice's inbox.
+    /// Makes a request on alice's inbox, and returns the reply.
     fn request(&mut self, node: Incarnation, kind: RequestKind) -> Reply {
         self.request_on(node, alice(), kind)
     }
@@ -295,10 +295,10 @@ impl Mesh {
     fn request_on(&mut self, node: Incarnation, channel: Channel, kind: RequestKind) -> Reply {
         let number = self.start_request(node, channel, kind);
         self.run(100);
-        self.replies.remove(&number).expect("an answer within 100 ms")
+        self.replies.remove(&number).expect("a reply within 100 ms")
     }
 
-    /// Subscribes to alice's status, and gives back what it is.
+    /// Subscribes to alice's status, and returns the current one.
     fn watch_status(&mut self, node: Incarnation, client: u128) -> Status {
         let subscribe =
             RequestKind::Subscribe { client: ClientId(client), info: None, recover: Recover::No };
@@ -325,7 +325,7 @@ impl Mesh {
         }
     }
 
-    /// The changes of alice's status since the last call, without when she was last seen.
+    /// The changes of alice's status since the last call, without the last-seen time.
     fn take_status_changes(&mut self) -> Vec<(Incarnation, bool)> {
         let delivered = std::mem::take(&mut self.delivered).into_iter();
         delivered.map(|(_, node, text)| (node, text.contains("true"))).collect()
@@ -342,7 +342,7 @@ impl Mesh {
     fn attributes(&mut self, node: Incarnation) -> Vec<(String, String)> {
         let read = into_response(self.request(node, RequestKind::Read(Query::Attributes(None))));
         let Ok(Response::Attributes(attributes)) = read else { panic!("no attributes: {read:?}") };
-        let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("text");
+        let text = |value: Bytes| String::from_utf8(value.to_vec()).expect("valid UTF-8");
         attributes.into_iter().map(|it| (it.key.to_string(), text(it.value))).collect()
     }
 
@@ -357,7 +357,7 @@ impl Mesh {
         delivered.map(|(_, node, text)| (node, text)).collect()
     }
 
-    /// How many publications alice's inbox shows.
+    /// The number of publications in the history of alice's inbox.
     fn history_len(&mut self, node: Incarnation) -> Result<usize, ErrorCode> {
         let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
         match into_response(self.request(node, RequestKind::Read(Query::History(history)))) {
@@ -387,7 +387,7 @@ impl Mesh {
         self.run(500);
     }
 
-    /// The owner of alice's slot, its follower, and the third.
+    /// The owner of alice's slot, its follower, and the third node.
     fn roles(&self) -> [Incarnation; 3] {
         let (_, machine) = self.machines.first_key_value().expect("a node");
         let preference =
@@ -397,7 +397,7 @@ impl Mesh {
 }
 
 fn name(node: Incarnation) -> NodeName {
-    format!("n{}", node.0 % RESTART_OFFSET).parse().expect("a name")
+    format!("n{}", node.0 % RESTART_OFFSET).parse().expect("a valid name")
 }
 
 fn view(nodes: &[Incarnation]) -> View {
@@ -415,11 +415,11 @@ fn publication(data: &'static str) -> RequestKind {
 }
 
 fn alice() -> Channel {
-    Channel::inbox("alice").expect("a name")
+    Channel::inbox("alice").expect("a valid name")
 }
 
 fn news() -> Channel {
-    Channel::parse("news").expect("a name")
+    Channel::parse("news").expect("a valid name")
 }
 
 fn single_attribute(key: &str, value: &str) -> Vec<(String, String)> {

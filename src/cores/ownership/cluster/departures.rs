@@ -1,5 +1,5 @@
-//! Nodes that are gone, as this node and others saw it. A node that vanished a moment ago may come back, with
-//! data that nobody here has.
+//! Tracks departed nodes, as observed by this node and reported by others. A node that failed recently may come back
+//! with data that no node here has.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ownership::cluster::state::ClusterState;
@@ -7,60 +7,60 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::FailedMember;
 use crate::protocol::time::Millis;
 
-/// How long a node that vanished counts as one that may come back with data that isn't known here.
+/// How long a failed node counts as one that may come back with unknown data.
 pub(crate) const REJOIN_WINDOW_MS: u64 = 5_000;
 /// How long a departure is remembered.
 const DEPARTURE_TTL_MS: u64 = 2 * REJOIN_WINDOW_MS;
-/// For so long after the number of copies has grown, some slots may still have as few as before. Most copies
-/// are made in less time.
+/// For this long after the replication factor is raised, some slots may still have the old number of replicas. Most new
+/// replicas are created sooner.
 const REPLICATION_GRACE_MS: u64 = 60_000;
-/// How often an owner looks for dead gateways in its audiences.
+/// How often an owner scans its subscribers for dead gateways.
 const SWEEP_INTERVAL_MS: u64 = 5_000;
-/// Nodes remembered that were here at any time. Above it, only those that are here now are remembered.
+/// Maximum number of nodes remembered as ever seen. Above it, only the currently live nodes are remembered.
 const KNOWN_MAX: usize = 1_024;
 
-/// See the module.
+/// Recent departures and returns of nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
     observed: BTreeMap<Incarnation, Departure>,
-    /// When members vanished, as other nodes saw it.
+    /// When members failed, as reported by other nodes.
     reported: BTreeMap<Incarnation, Millis>,
-    /// Nodes that were here at any time.
+    /// Nodes that were ever seen.
     known: BTreeSet<Incarnation>,
-    /// Until then a node that has come back may show what nobody here has.
+    /// Until this time, a node that has rejoined may present data that no node here has.
     rejoined_until: Millis,
-    /// The number of copies before it grew, and until when it counts.
+    /// The replication factor before it was raised, and until when it still applies.
     previous_factor: Option<(u8, Millis)>,
-    /// When to look for dead gateways again.
+    /// When the next scan for dead gateways is due.
     next_sweep: Millis,
-    /// Since when gateways are known to be gone whose operations slots still remember.
+    /// For each dead gateway whose operations slots still track, since when it is known to be gone.
     absent_since: BTreeMap<Incarnation, Millis>,
-    /// Gateways that weren't alive at the last look.
+    /// Gateways that weren't alive at the last scan.
     suspected: BTreeSet<Incarnation>,
 }
 
-/// Until when missing nodes may come back with something that the winner of a slot doesn't know.
+/// Until when missing nodes may come back with data that a slot's new owner doesn't have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MissingDataWindow {
-    /// Until then, any missing node may come back with something that isn't known here.
+    /// Until this time, any missing node may come back with data that is unknown here.
     pub(crate) incomplete_until: Millis,
-    /// Until then, as many members are missing as a slot may have copies. All copies of something that was
-    /// acknowledged may be with them.
+    /// Until this time, as many members are missing as a slot may have replicas. They may have all replicas of an
+    /// acknowledged write.
     pub(crate) committed_missing_until: Millis,
 }
 
-/// A node that isn't alive any more.
+/// The departure of one node.
 #[derive(Clone, Copy, Debug)]
 struct Departure {
     at: Millis,
-    /// It was in the view until then, so it left without a word.
+    /// Whether it was still in the view, which means that it left without announcing it.
     was_member: bool,
-    /// When it first told of a position that isn't known here, if it has since.
+    /// When it first reported a position that is unknown here, if it has since its departure.
     first_reported_at: Option<Millis>,
 }
 
 impl Departures {
-    /// Notes that a node is gone.
+    /// Records that a node has departed.
     pub(crate) fn record_departure(
         &mut self,
         node: Incarnation,
@@ -71,16 +71,16 @@ impl Departures {
         self.observed.insert(node, Departure { at: now, was_member, first_reported_at: None });
     }
 
-    /// Notes that these nodes have appeared, for the first time or again. Forgets the departures of nodes that are
-    /// back, and those that are long ago.
+    /// Records that these nodes have appeared, for the first time or again. Discards old departures, and those of nodes
+    /// that are back.
     pub(crate) fn record_arrivals(
         &mut self,
         arrived: &[Incarnation],
         cluster: &ClusterState,
         now: Millis,
     ) {
-        // A node that is here for the first time has no data. A further return doesn't put the time off,
-        // because over a bad link some node returns all the time.
+        // A node that appears for the first time has no data. Another rejoin doesn't extend the deadline, because on a
+        // flaky link some node is always rejoining.
         let has_rejoined = arrived.iter().any(|node| self.known.contains(node));
         if has_rejoined && now >= self.rejoined_until {
             self.rejoined_until = now + REJOIN_WINDOW_MS;
@@ -97,18 +97,18 @@ impl Departures {
         self.absent_since.retain(|node, _| !cluster.is_live(*node));
     }
 
-    /// Whether this node saw another one go and hasn't seen it since. Old departures are forgotten only when
-    /// the outlook changes.
+    /// Whether this node saw another one depart and hasn't seen it since. Old departures are discarded only when the
+    /// cluster state changes.
     pub(crate) fn has(&self, node: Incarnation) -> bool {
         self.observed.contains_key(&node)
     }
 
-    /// The same for a node that was in the view until it went.
+    /// Whether such a node was still in the view when it departed.
     pub(crate) fn has_member(&self, node: Incarnation) -> bool {
         self.observed.get(&node).is_some_and(|departure| departure.was_member)
     }
 
-    /// For how long a gateway that isn't alive has been gone, counted from the first call about it.
+    /// How long a dead gateway has been gone, counted from the first call for it.
     pub(crate) fn absent_ms(&mut self, gateway: Incarnation, now: Millis) -> u64 {
         if self.absent_since.len() > KNOWN_MAX {
             self.absent_since.clear();
@@ -116,7 +116,7 @@ impl Departures {
         now.since(*self.absent_since.entry(gateway).or_insert(now))
     }
 
-    /// Returns those of the gateways that are dead, if it is time for a look.
+    /// Returns the dead ones among these gateways, if a scan is due.
     pub(crate) fn sweep(
         &mut self,
         gateways: impl Iterator<Item = Incarnation>,
@@ -129,29 +129,29 @@ impl Departures {
         self.next_sweep = now + SWEEP_INTERVAL_MS;
         let suspected = gateways.filter(|gateway| !cluster.is_live(*gateway)).collect();
         let before = std::mem::replace(&mut self.suspected, suspected);
-        // A gateway that isn't among the live nodes may be new. It counts as dead the second time in a row.
+        // A gateway that isn't among the live nodes may be new. It counts as dead on the second consecutive scan.
         before.intersection(&self.suspected).copied().collect()
     }
 
-    /// Whether the sender of a request has vanished after it asked. `since`: when it asked. The request is dropped
-    /// then: if the sender lives, it asks again.
+    /// Whether the sender of a request has departed after sending it at `since`. The request is then dropped: if the
+    /// sender is alive, it retries.
     pub(crate) fn departed_since(&self, from: Incarnation, since: Millis) -> bool {
         self.observed.get(&from).is_some_and(|departure| since <= departure.at)
     }
 
-    /// Whether members vanished a moment ago without having left.
+    /// Whether members disappeared recently without a graceful leave.
     pub(crate) fn has_recent_failures(&self, now: Millis) -> bool {
         self.observed.values().any(|d| d.was_member && now.since(d.at) < DEPARTURE_TTL_MS)
     }
 
-    /// Whether a node came back a moment ago that may have gone on by itself.
+    /// Whether a node rejoined recently that may have continued independently.
     pub(crate) fn has_recent_rejoin(&self, now: Millis) -> bool {
         now < self.rejoined_until
     }
 
-    /// Call this when a node tells a position that isn't known here. Returns whether the node may come from
-    /// another part of the cluster that has gone on by itself: this node saw it vanish and hears it again,
-    /// but doesn't see it yet.
+    /// Call this when a node reports a position that is unknown here. Returns whether the node may come from another
+    /// side of a partition that continued independently: this node saw it disappear and receives messages from it
+    /// again, but doesn't list it as live yet.
     pub(crate) fn may_have_diverged(&mut self, node: Incarnation, now: Millis) -> bool {
         let departure = self.observed.get_mut(&node);
         let first_reported_at =
@@ -160,8 +160,8 @@ impl Departures {
             .is_some_and(|first_reported_at| now.since(first_reported_at) < REJOIN_WINDOW_MS)
     }
 
-    /// The members that vanished so short a time ago that a claimant must allow for them. A node that
-    /// said that it leaves had nothing that others lack.
+    /// The members that failed so recently that a claimant must take them into account. A node that left gracefully had
+    /// no data that others are missing.
     pub(crate) fn recent_failures(&self, now: Millis) -> Vec<FailedMember> {
         let members = self.observed.iter().filter(|(_, departure)| departure.was_member);
         let seen = members.map(|(node, departure)| FailedMember {
@@ -171,8 +171,8 @@ impl Departures {
         seen.filter(|failed| u64::from(failed.ago_ms) < REJOIN_WINDOW_MS).collect()
     }
 
-    /// Takes over which members another node saw vanish. This node may have been elsewhere then, or not
-    /// started yet.
+    /// Merges the member failures that another node observed. This node may have been partitioned off at the time, or
+    /// not started yet.
     pub(crate) fn merge_reported(
         &mut self,
         failed: &[FailedMember],
@@ -190,7 +190,7 @@ impl Departures {
         }
     }
 
-    /// Notes the number of copies before a new outlook, and with it.
+    /// Records the replication factor before and after a change of the cluster state.
     pub(crate) fn record_replication_factor(&mut self, (before, after): (u8, u8), now: Millis) {
         if before > 0 && after > before {
             let min_replicas = self.min_replicas(before.into(), now) as u8;
@@ -198,22 +198,22 @@ impl Departures {
         }
     }
 
-    /// The least number of copies that a slot may have, if there are to be `copies`.
+    /// The smallest number of replicas that a slot may have if the replication factor is `copies`.
     fn min_replicas(&self, copies: usize, now: Millis) -> usize {
         let previous_factor = self.previous_factor.filter(|(_, until)| now < *until);
         previous_factor.map_or(copies, |(previous_factor, _)| copies.min(previous_factor.into()))
     }
 
-    /// Until when a slot that is won now may lack something. If as many members vanished as there are copies,
-    /// it may lack what was acknowledged. Members that the claim has `skipped` count as if they had vanished now:
-    /// others see them, so it may be this node that was away, while they went on.
+    /// Until when a slot that is won now may be missing data. If as many members failed as there are replicas, it may
+    /// be missing acknowledged writes. Members that the claim has skipped count as if they had failed just now: other
+    /// nodes see them, so this node may be the one that was partitioned off while they continued.
     pub(crate) fn missing_data_window(
         &self,
         copies: usize,
         skipped: &BTreeSet<Incarnation>,
         now: Millis,
     ) -> MissingDataWindow {
-        // As this node saw it or others did, whichever was later.
+        // Use the later of this node's observation and the reports of others.
         let mut members = self.reported.clone();
         for (node, departure) in self.observed.iter().filter(|(_, departure)| departure.was_member)
         {
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(
             committed_missing_until(raised_at),
             grace_end + REJOIN_WINDOW_MS,
-            "one copy was enough a moment ago"
+            "one replica was enough until recently"
         );
         assert_eq!(committed_missing_until(grace_end), Millis(0));
         assert_eq!(

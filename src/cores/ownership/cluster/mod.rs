@@ -1,4 +1,4 @@
-//! The cluster as this node knows it: who is in it, who has gone, and which nodes a slot belongs to.
+//! This node's knowledge of the cluster: its members, recent departures, and the placement of slots.
 pub(crate) mod departures;
 pub mod placement;
 pub mod quorum;

@@ -1,5 +1,5 @@
-//! Placement: the owner and the followers of each slot, computed from a view alone. Every node computes this
-//! for itself, so what is hashed here, and how, is a contract of the cluster. If it changed, nodes of two
+//! Placement: the owner and the followers of each slot, computed from a view alone by consistent hashing. Every node
+//! computes it independently, so all nodes must hash the same input in the same way. If that changed, nodes of two
 //! versions would disagree on every slot.
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -12,20 +12,20 @@ use crate::protocol::ids::{Incarnation, NodeName, Slot};
 #[cfg(test)]
 mod tests;
 
-/// Different nodes kept for each slot: the most copies that can be configured (5), and one spare.
+/// The number of distinct nodes listed for each slot: the maximum replication factor (5), plus one substitute.
 pub const PREFERENCE_LIST_LEN: usize = 6;
-/// Entries on the ring for each unit of a node's weight. The standard deviation of a node's share is then
-/// about a sixteenth of it, and the ring of 100 nodes is still computed in a few milliseconds.
+/// Virtual nodes on the ring per unit of a node's weight. With this many, the standard deviation of a node's share is
+/// about a sixteenth of the share, and a ring of 100 nodes still takes only a few milliseconds to compute.
 pub const VNODES_PER_WEIGHT: u32 = 256;
 
-/// Part of the contract. Any number would do; this one spells "orb web".
+/// Must be the same on all nodes. Any number would do; this one spells "orb web".
 const RING_SEED: u64 = 0x6f72_6220_7765_6231;
-/// Ends the row of a slot if there are fewer nodes than places in it.
+/// Terminates a slot's row if there are too few nodes to fill it.
 const NO_NODE: u16 = u16::MAX;
 
 type Row = [u16; PREFERENCE_LIST_LEN];
 
-/// The home of each slot, which is to own it, and the nodes that come next.
+/// The preferred owner of each slot, and its successors on the ring.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
     nodes: Vec<Incarnation>,
@@ -38,49 +38,50 @@ impl Placement {
         Ring::new(view, slots).placement(view)
     }
 
-    /// The home of a slot and the nodes after it in ring order, at most [`PREFERENCE_LIST_LEN`]; empty for an empty view.
+    /// A slot's preferred owner and its successors in ring order, at most [`PREFERENCE_LIST_LEN`] nodes. Empty for an empty
+    /// view.
     pub fn preference_list(&self, slot: Slot) -> impl Iterator<Item = Incarnation> + '_ {
         let row = self.table.get(slot.index()).into_iter().flatten();
         row.map_while(|&node| self.nodes.get(usize::from(node)).copied())
     }
 
-    /// The slot's home: the node to which it belongs. `None` for an empty view.
+    /// The node that should own a slot, or `None` for an empty view.
     pub fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
         // Doesn't use `preference_list`, which is slower: this is called for every slot whenever the view changes.
         let node = self.table.get(slot.index())?[0];
         self.nodes.get(usize::from(node)).copied()
     }
 
-    /// How many slots there are.
+    /// The number of slots.
     pub fn slots(&self) -> u16 {
         self.table.len() as u16
     }
 
-    /// The slots that belong to a node, in order.
+    /// The slots that a node is the preferred owner of, in order.
     pub fn slots_of(&self, node: Incarnation) -> impl Iterator<Item = Slot> + '_ {
         (0..self.slots()).map(Slot).filter(move |&slot| self.preferred_owner(slot) == Some(node))
     }
 
-    /// How many slots belong to a node.
+    /// The number of slots that a node is the preferred owner of.
     pub fn slot_count_of(&self, node: Incarnation) -> usize {
         self.slots_of(node).count()
     }
 }
 
-/// The ring of a view. To hash and sort its entries is most of the work for a placement. It also serves for the views that
-/// follow a death, a drain or a restart, because these have no new entries.
+/// The hash ring of a view. Hashing and sorting its virtual nodes is most of the cost of a placement. The ring can be
+/// reused for the views that follow a failure, a drain or a restart, because those add no virtual nodes.
 #[derive(Clone, Debug)]
 pub struct Ring {
-    /// Names and weights. They are sorted, so a node's number is the same on every machine.
+    /// Names and weights. They are sorted, so a node's index is the same on every machine.
     nodes: Vec<(NodeName, u16)>,
-    /// The nodes of all entries, in ring order.
+    /// The node index of each virtual node, in ring order.
     order: Vec<u16>,
-    /// For each slot, the first entry that isn't before it.
+    /// For each slot, the first virtual node at or after it.
     first_vnodes: Vec<u32>,
 }
 
 impl Ring {
-    /// The ring with the entries of all members, and `slots` slots.
+    /// Builds the ring with the virtual nodes of all members and `slots` slots.
     pub fn new(view: &View, slots: u16) -> Self {
         let members = view.members().iter().take(NO_NODE.into());
         let nodes: Vec<_> = members.map(|m| (m.id.name.clone(), m.weight)).collect();
@@ -88,14 +89,14 @@ impl Ring {
         let order = vnodes.iter().map(|vnode| vnode.node).collect();
         let mut ring = HashRing::with_hasher(BuildIdentityHasher);
         ring.batch_add(vnodes);
-        // Neighbouring slots mostly share an entry. It is looked up once for all slots that lie before it.
+        // Adjacent slots mostly share a virtual node. It is looked up once for all slots before it.
         let (mut first, mut until) = (0, None);
         let first_of = |slot| {
             let position = slot_position(Slot(slot), slots);
             if until.is_none_or(|until| until < position) {
                 let vnode = ring.get(&RingPosition(position));
                 first = vnode.map_or(0, |vnode| vnode.index);
-                // After the last entry comes the first, for the rest of the turn.
+                // After the last virtual node, the ring wraps around to the first.
                 let end = vnode.map(|vnode| vnode.position).filter(|&end| position <= end);
                 until = Some(end.unwrap_or(u64::MAX));
             }
@@ -104,13 +105,13 @@ impl Ring {
         Self { nodes, order, first_vnodes: (0..slots).map(first_of).collect() }
     }
 
-    /// The placement of `view`, from which this ring was made.
+    /// The placement of `view`, which must be the view that this ring was built from.
     pub fn placement(&self, view: &View) -> Placement {
         self.build_placement(&(0..NO_NODE).take(self.nodes.len()).collect::<Vec<_>>(), view)
     }
 
-    /// Returns the same as [`Placement::compute`], but faster. Returns `None` if the ring lacks a member of the view, or if
-    /// the view has fewer than half of the ring's nodes.
+    /// Returns the same as [`Placement::compute`], but faster. Returns `None` if a member of the view isn't on the
+    /// ring, or if the view has fewer than half of the ring's nodes.
     pub fn try_placement(&self, view: &View, slots: u16) -> Option<Placement> {
         let mut members = view.members().iter().zip(0..NO_NODE).peekable();
         let index_of = |(name, weight): &(NodeName, u16)| {
@@ -123,7 +124,7 @@ impl Ring {
             .then(|| self.build_placement(&indexes, view))
     }
 
-    /// `indexes`: for each node of the ring, its number in the view, or [`NO_NODE`].
+    /// `indexes` maps each node of the ring to its index in the view, or to [`NO_NODE`].
     fn build_placement(&self, indexes: &[u16], view: &View) -> Placement {
         let members = view.members().iter().take(NO_NODE.into());
         let nodes: Vec<_> = members.map(|m| m.id.incarnation).collect();
@@ -137,21 +138,21 @@ impl Ring {
     }
 }
 
-/// Where a slot is on the ring. Slots lie at equal distances. If they were hashed, their deviation would add
-/// to that of the entries, and sets of slots couldn't travel as ranges.
+/// The position of a slot on the ring. Slots are evenly spaced. If they were hashed, their variance would add to that
+/// of the virtual nodes, and sets of slots couldn't be sent as ranges.
 fn slot_position(slot: Slot, slots: u16) -> u64 {
-    // This is `(slot << 64) / slots` in two steps. A division of 128 bits is several times slower.
+    // This is `(slot << 64) / slots` in two steps. A 128-bit division is several times slower.
     let (high, slots) = (u64::from(slot.0) << 32, u64::from(slots.max(1)));
     ((high / slots) << 32) | (((high % slots) << 32) / slots)
 }
 
-/// One of a node's entries on the ring.
+/// One of a node's points on the ring.
 #[derive(Clone, Copy, Debug)]
 struct VirtualNode {
     position: u64,
-    /// Number of the node.
+    /// The index of the physical node.
     node: u16,
-    /// Number of the entry in ring order.
+    /// The index of this virtual node in ring order.
     index: u32,
 }
 
@@ -161,7 +162,7 @@ impl Hash for VirtualNode {
     }
 }
 
-/// All entries in ring order. If two have the same place, the node's number decides.
+/// All virtual nodes in ring order. The node index breaks ties.
 fn sorted_vnodes(nodes: &[(NodeName, u16)]) -> Vec<VirtualNode> {
     let mut vnodes = Vec::new();
     let mut hash_input = Vec::new();
@@ -185,11 +186,11 @@ fn sorted_vnodes(nodes: &[(NodeName, u16)]) -> Vec<VirtualNode> {
     vnodes
 }
 
-/// The first different nodes in `vnodes`. There are `nodes` different ones in all.
+/// The first distinct nodes that the iterator yields. `nodes` is the total number of distinct nodes.
 fn row_of(vnodes: impl Iterator<Item = u16>, nodes: usize) -> Row {
     let (mut row, mut len) = ([NO_NODE; PREFERENCE_LIST_LEN], 0);
     for node in vnodes {
-        // This also passes over `NO_NODE`, because the row has a free place.
+        // This also skips `NO_NODE`, because the row's unused entries have that value.
         if !row.contains(&node) {
             row[len] = node;
             len += 1;
@@ -201,7 +202,7 @@ fn row_of(vnodes: impl Iterator<Item = u16>, nodes: usize) -> Row {
     row
 }
 
-/// A place that is looked up on the ring.
+/// A position to look up on the ring.
 struct RingPosition(u64);
 
 impl Hash for RingPosition {
@@ -210,8 +211,8 @@ impl Hash for RingPosition {
     }
 }
 
-/// Returns the one number that it is given. Entries and places are hashes already, and the ring's own hash
-/// may differ between machines.
+/// Builds a hasher that returns its single input unchanged. Ring positions are already hashes, and the ring's default
+/// hasher may differ between machines.
 #[derive(Clone, Copy, Debug, Default)]
 struct BuildIdentityHasher;
 

@@ -1,20 +1,20 @@
-//! Decides whether this node is in the part of a cut cluster that may serve, if `partition` is `majority`.
-//! Membership tells it what the node sees. It reads no clock, and changes nothing but its own memory.
+//! Decides whether this node is on the side of a network partition that may serve, if `partition` is `majority`.
+//! Membership passes in the node's observations. This module reads no clock and changes only its own state.
 //!
-//! Each member remembers the *stable membership*, and gossips it. A view may serve if it holds more than half
-//! of each stable membership that one of its members remembers. So a node that restarts in the smaller part
-//! learns from its neighbours that they are few.
+//! Each member remembers the *stable membership* and gossips it. A view may serve if it contains a majority of every
+//! stable membership that any of its members remembers. So a node that restarts on the minority side learns from its
+//! peers that they are a minority.
 //!
-//! A view that may serve becomes a stable membership: at once if nobody is missing in it, otherwise after 10 s
-//! without a change. A node that announces that it leaves is removed from all of them. Older stable memberships
-//! go on counting until all members of the view remember the new one. Otherwise a member that remembers five
-//! nodes could serve with two others, while the rest goes on as three.
+//! A view that may serve becomes a stable membership: immediately if no member is missing, otherwise after 10 s without
+//! a change. A node that announces its departure is removed from all of them. Older stable memberships still count
+//! until all members of the view remember the new one. Otherwise a member that remembers five nodes could serve with
+//! two others, while the rest continues as a cluster of three.
 //!
-//! A node that restarts has forgotten whether it agreed to a smaller membership, with which others may go on. So while
-//! members are missing, only nodes that remember something count for the majority.
+//! A restarted node doesn't know whether it agreed to a smaller membership, with which others may be serving. So while
+//! members are missing, only nodes that remember a membership count towards the majority.
 //!
-//! If no member remembers anything, the cluster is new, or all nodes of this part have restarted. They can't tell which,
-//! so their seeds stand for the stable membership.
+//! If no member remembers a membership, either the cluster is new or all nodes on this side have restarted. The nodes
+//! can't distinguish these cases, so they use their seeds as the stable membership.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::mutant::{self, Rule};
@@ -30,7 +30,7 @@ mod tests;
 /// longer than 64 KiB. A node that would have to remember more doesn't serve.
 pub const NAMES_MAX: usize = 8_000;
 
-/// Names of nodes, sorted. Names, because a restarted node counts as the same one.
+/// Sorted node names. Names are used so that a restarted node counts as the same node.
 pub type Names = Vec<NameHash>;
 
 /// The cluster as one node sees it at one moment.
@@ -38,11 +38,11 @@ pub type Names = Vec<NameHash>;
 pub struct QuorumObservation<'a> {
     /// This node.
     pub me: Incarnation,
-    /// Whether this node's own ticks come late. Its sight of the cluster may then be old.
+    /// Whether this node's own ticks are delayed. Its observation may then be stale.
     pub stalled: bool,
-    /// The nodes that count for the placement.
+    /// The nodes that take part in the placement.
     pub view: &'a View,
-    /// The names of the nodes that have announced that they leave.
+    /// The names of the nodes that have announced their departure.
     pub leaving: &'a [NodeName],
     /// How many of this node's seeds aren't in the view.
     pub missing_seeds: usize,
@@ -54,17 +54,17 @@ pub struct QuorumObservation<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Quorum {
     stable: BTreeSet<Names>,
-    /// The last view that might serve, and since when it is the same.
+    /// The last view that was allowed to serve, and since when it has been unchanged.
     unchanged: Option<(Names, Millis)>,
 }
 
 impl Quorum {
-    /// The stable memberships that this node counts, to be gossiped.
+    /// The stable memberships that this node takes into account, for gossip.
     pub fn stable(&self) -> &BTreeSet<Names> {
         &self.stable
     }
 
-    /// Takes in what is seen, and returns whether this node may serve.
+    /// Processes an observation, and returns whether this node may serve.
     pub fn observe(&mut self, now: Millis, observation: QuorumObservation<'_>) -> bool {
         let QuorumObservation { me, stalled, view, .. } = observation;
         let leaving = sorted(observation.leaving.iter());
@@ -94,7 +94,7 @@ impl Quorum {
             return false;
         }
         if !stalled && view.contains(me) {
-            // A member that counts nothing has another `partition`, or has just started.
+            // A member without a stable membership has a different `partition` setting, or has just started.
             let knows = |stable: &BTreeSet<Names>| stable.is_empty() || stable.contains(&seen);
             let all_know = others.values().chain([&self.stable]).all(knows);
             self.stable = if all_know { BTreeSet::new() } else { counted };
@@ -103,7 +103,7 @@ impl Quorum {
         true
     }
 
-    /// Remembers a view that may serve, at once or later on.
+    /// Adds a view that may serve to the stable memberships, immediately or once it has been stable for long enough.
     fn update_stable(&mut self, now: Millis, seen: Names) {
         let since = match self.unchanged.take() {
             Some((same, since)) if same == seen => since,
@@ -123,7 +123,7 @@ fn sorted<'a>(names: impl Iterator<Item = &'a NodeName>) -> Names {
     names
 }
 
-/// These stable memberships without the nodes that leave.
+/// Returns these stable memberships without the leaving nodes.
 fn without_leaving(stable: &BTreeSet<Names>, leaving: &Names) -> BTreeSet<Names> {
     let stays = |name: &NameHash| leaving.binary_search(name).is_err();
     let stable = stable.iter().map(|names| names.iter().copied().filter(stays).collect());
@@ -134,7 +134,7 @@ fn contains_all(seen: &Names, stable: &Names) -> bool {
     stable.iter().all(|name| seen.binary_search(name).is_ok())
 }
 
-/// Whether these nodes are more than half of a stable membership.
+/// Whether these nodes are a majority of a stable membership.
 fn contains_majority(seen: &Names, stable: &Names) -> bool {
     2 * stable.iter().filter(|name| seen.binary_search(name).is_ok()).count() > stable.len()
 }

@@ -1,10 +1,10 @@
-//! Slots travel between nodes as ranges.
+//! Encodes sets of slots as ranges for transfer between nodes.
 use std::collections::BTreeMap;
 
 use crate::protocol::ids::Slot;
 use crate::protocol::peer::{RangeTerm, SlotRange};
 
-/// Joins slots, given in order, to ranges of one term each.
+/// Coalesces sorted slots into ranges that each have one term.
 pub(crate) fn ranges_by_term(slots: impl IntoIterator<Item = (Slot, u64)>) -> Vec<RangeTerm> {
     let mut terms: BTreeMap<u64, Vec<Slot>> = BTreeMap::new();
     for (slot, term) in slots {
@@ -15,7 +15,7 @@ pub(crate) fn ranges_by_term(slots: impl IntoIterator<Item = (Slot, u64)>) -> Ve
     terms.into_iter().flat_map(to_ranges).collect()
 }
 
-/// Joins slots, given in order, to ranges.
+/// Coalesces sorted slots into ranges.
 pub(crate) fn ranges(slots: impl IntoIterator<Item = Slot>) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for slot in slots {

@@ -1,5 +1,5 @@
-//! Decides whether this node may claim and acknowledge with the view that it has. The gate is told what
-//! membership sees. It reads no clock, and changes nothing but its own memory.
+//! Decides whether this node may claim slots and acknowledge writes with its current view. Membership passes its
+//! observations to the gate. The gate reads no clock and changes only its own state.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -12,22 +12,22 @@ use crate::protocol::time::Millis;
 #[cfg(test)]
 mod tests;
 
-/// How long a node must have seen enough of the stable membership before it acknowledges with fewer copies. A
-/// paused process or a restarted peer is back sooner.
+/// How long a node must have seen enough of the stable membership before it acknowledges with fewer replicas. A paused
+/// process or a restarted peer is back sooner.
 pub const DEGRADED_AFTER_MS: u64 = 3_000;
-/// How long a view must stay the same to become the stable membership.
+/// How long a view must stay unchanged to become the stable membership.
 pub const STABLE_AFTER_MS: u64 = 10_000;
 
-/// Whether a node may claim and acknowledge.
+/// Whether a node may claim slots and acknowledge writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Serving {
-    /// The view holds at least as many nodes as there are copies.
+    /// The view has at least as many nodes as the replication factor.
     Full,
-    /// No seed is configured, and there never was a peer. It acknowledges with fewer copies, and says so.
+    /// No seed is configured, and the node has never had a peer. It acknowledges with fewer replicas, and reports that.
     Standalone,
-    /// The view has fewer nodes than there are copies, but enough of the stable membership. The node waits for a
-    /// moment before it serves, unless all missing nodes have said that they leave. It acknowledges with fewer copies,
-    /// and says so.
+    /// The view has fewer nodes than the replication factor, but enough of the stable membership. The node waits
+    /// briefly before it serves, unless all missing nodes announced their departure. It acknowledges with fewer
+    /// replicas, and reports that.
     Degraded,
     /// Operations wait, and are then refused with a temporary error.
     #[default]
@@ -35,13 +35,13 @@ pub enum Serving {
 }
 
 impl Serving {
-    /// Whether the node may claim and acknowledge.
+    /// Whether the node may claim slots and acknowledge writes.
     pub fn is_allowed(self) -> bool {
         self != Self::No
     }
 
-    /// How many nodes must hold something before it is acknowledged, if there are to be `copies` and `seen`
-    /// nodes are in the view. Only a standalone or degraded node is content with the nodes that it sees.
+    /// The number of nodes that must store a write before it is acknowledged, given the replication factor and the size
+    /// of the view. Only a standalone or degraded node settles for the nodes in its view.
     pub fn required_replicas(self, copies: u8, view_size: usize) -> usize {
         let copies = usize::from(copies.max(1));
         match self {
@@ -52,73 +52,72 @@ impl Serving {
     }
 }
 
-/// How a node behaves if its view has fewer nodes than there are copies.
+/// How a node behaves if its view has fewer nodes than the replication factor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DegradedPolicy {
-    /// It serves if it sees at least half of the stable membership. After an even split, both halves do so,
-    /// and are united when they meet again.
+    /// It serves if it sees at least half of the stable membership. In an even partition, both sides serve, and their
+    /// data is merged when the partition heals.
     #[default]
     Half,
-    /// It doesn't serve. Only a standalone node still acknowledges with fewer copies than it is set to.
+    /// It doesn't serve. Only a standalone node still acknowledges with fewer replicas than configured.
     Refuse,
-    /// It serves, whichever nodes it sees. It is always available, and leaves the most to unite afterwards.
+    /// It serves with any view. This is always available, and leaves the most data to merge afterwards.
     Accept,
 }
 
 /// The cluster as membership sees it at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
-    /// How many nodes are to hold each slot now.
+    /// The current replication factor.
     pub copies: u8,
-    /// The nodes that count for the placement.
+    /// The nodes that take part in the placement.
     pub view: &'a View,
-    /// The live nodes that want to enter the view.
+    /// The live nodes that are waiting to enter the view.
     pub joining: &'a [Member],
-    /// Whether there is a seed that isn't this node itself.
+    /// Whether there is a seed other than this node.
     pub has_seeds: bool,
     /// Whether there is a working link to a peer.
     pub has_link: bool,
-    /// Whether this node's own ticks come late. Its sight of the cluster may then be old.
+    /// Whether this node's own ticks are delayed. Its observation may then be stale.
     pub stalled: bool,
-    /// Whether all slots that this node owns have all their copies.
+    /// Whether all slots that this node owns are fully replicated.
     pub fully_replicated: bool,
-    /// False if this node may not serve because its part of the cluster is too small, however many nodes it
-    /// sees.
+    /// False if this node may not serve because it is on the minority side of a partition, however many nodes it sees.
     pub has_majority: bool,
-    /// The names of the nodes that have announced that they leave.
+    /// The names of the nodes that have announced their departure.
     pub leaving: &'a [NodeName],
 }
 
 impl<'a> Observation<'a> {
-    /// The names of the nodes that are in the view or join.
+    /// The names of the nodes that are in the view or joining.
     fn present(self) -> impl Iterator<Item = &'a NodeName> {
         names_of(self.view).chain(self.joining.iter().map(|member| &member.id.name))
     }
 }
 
-/// Decides whether this node may serve, and remembers the stable membership for it.
+/// Decides whether this node may serve, and tracks the stable membership for that purpose.
 #[derive(Clone, Debug)]
 pub struct ServingGate {
     degraded: DegradedPolicy,
-    /// Whether a peer was ever linked or seen. Then this node is no cluster of its own any more.
+    /// Whether a peer was ever linked or seen. If so, this node is no longer standalone.
     had_peer: bool,
     had_link: bool,
-    /// The hash of the last view, and since when the view is the same.
+    /// The hash of the last view, and since when the view has been unchanged.
     unchanged: Option<(u64, Millis)>,
-    /// The stable membership. It has names, so that a restarted node counts as the same one.
+    /// The stable membership. It stores names, so that a restarted node counts as the same node.
     stable: BTreeSet<NodeName>,
-    /// Nodes outside the stable membership that were in the view or joined, and when they last did. They may serve with
-    /// other members, so they count against a small part from the first moment.
+    /// Nodes outside the stable membership that were in the view or joining, and when they were last seen. They may
+    /// serve with other members, so they count against a minority from the start.
     newcomers: BTreeMap<NodeName, Millis>,
-    /// The members of the last view that had enough nodes, without those that have announced that they leave.
+    /// The members of the last view that had enough nodes, except those that have announced their departure.
     last_full: BTreeSet<NodeName>,
-    /// Since when there are too few nodes, but enough of the stable membership.
+    /// Since when the view has had too few nodes, but enough of the stable membership.
     enough_since: Option<Millis>,
 }
 
 impl ServingGate {
-    /// A gate of a node that has seen nothing yet.
+    /// Creates the gate for a node that has observed nothing yet.
     pub fn new(degraded: DegradedPolicy) -> Self {
         Self {
             degraded,
@@ -132,7 +131,7 @@ impl ServingGate {
         }
     }
 
-    /// Lets a node go by the stable membership that it had before all nodes were down.
+    /// Restores the stable membership that the node had before the whole cluster went down.
     pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
         self.had_link = !stable.is_empty();
         self.had_peer = stable.len() > 1;
@@ -140,8 +139,8 @@ impl ServingGate {
         self.newcomers.clear();
     }
 
-    /// Takes in what is seen, and returns whether this node may serve. Call this whenever something of it
-    /// changes, and about every 100 ms for what depends on time alone.
+    /// Processes an observation, and returns whether this node may serve. Call this whenever the observation changes,
+    /// and about every 100 ms to drive the timers.
     pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
         self.had_link |= observation.has_link;
         self.had_peer |= observation.has_link || observation.view.len() > 1;
@@ -152,7 +151,7 @@ impl ServingGate {
         }
         self.track_newcomers(now, observation);
         if observation.stalled {
-            // After a stall, both times begin anew.
+            // A stall restarts both timers.
             self.unchanged = None;
             self.enough_since = None;
             return Serving::No;
@@ -168,7 +167,7 @@ impl ServingGate {
     }
 
     fn track_newcomers(&mut self, now: Millis, observation: Observation<'_>) {
-        // A node without a stable membership has no half to count.
+        // Without a stable membership, there is nothing to take half of.
         if self.stable.is_empty() || without(Rule::JoiningNodesCount) {
             return;
         }
@@ -213,7 +212,7 @@ impl ServingGate {
         }
     }
 
-    /// Whether only nodes are missing that have announced that they leave. Then there is nothing to wait for.
+    /// Whether all missing nodes have announced their departure. If so, there is nothing to wait for.
     fn sees_all(&self, observation: Observation<'_>) -> bool {
         let known = self.stable.iter().chain(&self.last_full);
         let count = known.clone().count();
@@ -265,7 +264,7 @@ impl ServingGate {
                     });
                 }
             }
-            // With fewer nodes than copies nothing is repaired, so nothing is stable.
+            // With fewer nodes than the replication factor, slots can't be fully replicated, so no view becomes stable.
             Serving::Degraded | Serving::No => {}
         }
     }

@@ -1,4 +1,4 @@
-//! The outlook: the cluster as the cores know it. Membership makes a new one whenever something of it
+//! The cluster state: the cluster as the state machines see it. Membership builds a new one whenever any part of it
 //! changes.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,39 +11,39 @@ use crate::ownership::cluster::serving::Serving;
 use crate::ownership::cluster::view::{Member, NameHash, View};
 use crate::protocol::ids::{Incarnation, NodeName, Slot};
 
-/// An owner asks at least so many nodes whether it still owns a slot: one more than must answer.
+/// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
 const WITNESSES_MIN: usize = 2;
 
-/// See the module.
+/// The membership, placement and serving status of the cluster, as this node sees them at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
-    /// The members that count for the placement.
+    /// The members that take part in the placement.
     pub view: View,
-    /// The home of each slot by that view, and the nodes that come next.
+    /// The preferred owner of each slot in that view, and its successors.
     pub placement: Arc<Placement>,
-    /// The placement once all of `joining` are up; equal to `placement` if no node joins.
+    /// The placement once all of `joining` are up. Equal to `placement` if no node is joining.
     pub planned: Arc<Placement>,
-    /// Live nodes that want to enter the view.
+    /// Live nodes that are waiting to enter the view.
     pub joining: Vec<Member>,
-    /// All live nodes, this one included. Nodes outside the view still answer: they join, leave, or wait to come
-    /// back.
+    /// All live nodes, including this one. Nodes outside the view still respond: they are joining, leaving, or waiting
+    /// to rejoin.
     pub live: BTreeSet<Incarnation>,
-    /// How many nodes are to hold each slot, its owner included: the least number that a live node is set to,
-    /// without those that join. So all nodes go by one number while an operator changes it node by node. 0
-    /// until a node has looked around.
+    /// The replication factor, including the owner: the smallest value configured on any live node that isn't joining.
+    /// So all nodes use the same value while an operator changes it node by node. It is 0 until the node has first
+    /// observed the cluster.
     pub copies: u8,
-    /// Whether this node may claim and acknowledge, and with how many copies.
+    /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
     pub serving: Serving,
-    /// Whether a member speaks only version 4 of the frames. Values then have neither a history nor a replica set.
+    /// Whether any member supports only protocol version 4. Values then have neither a history nor a replica set.
     pub has_older_nodes: bool,
     /// The names of the live nodes.
     pub names: BTreeMap<Incarnation, NodeName>,
-    /// Nodes whose process is known to have ended a moment ago.
+    /// Nodes whose process is known to have exited recently.
     pub dead: Vec<Incarnation>,
-    /// With `partition = "majority"`, the stable memberships that this node counts.
+    /// With `partition = "majority"`, the stable memberships that this node takes into account.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
-    /// The members that this node's disk names and that it hasn't seen since, and with `partition = "majority"` the seeds
-    /// that aren't in the view. They are the only evidence of other nodes once all nodes here have restarted.
+    /// The members recorded on this node's disk that it hasn't seen since, and with `partition = "majority"` the seeds
+    /// that aren't in the view. They are the only evidence of other nodes once all nodes on this side have restarted.
     pub absent: Vec<String>,
 }
 
@@ -53,15 +53,15 @@ impl ClusterState {
         self.live.contains(&node)
     }
 
-    /// Identifies the set of live nodes.
+    /// A hash of the set of live nodes.
     pub(crate) fn live_hash(&self) -> u64 {
         let mut hash = Xxh3::new();
         self.live.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
         hash.digest()
     }
 
-    /// Whether the nodes for which `is_counted` is true are more than half of each stable membership. Without one, the view
-    /// stands for it. A node that still joins doesn't count: it may have restarted, and forgotten a promise.
+    /// Whether the nodes that satisfy the predicate are a majority of each stable membership, or of the view if there
+    /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
     pub(crate) fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         let has_joined = |node| self.view.contains(node) || without(Rule::JoinBeforeCounting);
         self.meets_threshold(
@@ -70,7 +70,7 @@ impl ClusterState {
         )
     }
 
-    /// The same for all members, if no node is absent.
+    /// Whether all members satisfy the predicate and no node is absent.
     pub(crate) fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         self.absent.is_empty() && self.meets_threshold(is_counted, |counted, all| counted == all)
     }
@@ -92,30 +92,30 @@ impl ClusterState {
         })
     }
 
-    /// Whether so many nodes are absent that they may be all holders of a slot.
+    /// Whether so many nodes are absent that they may include all replicas of a slot.
     pub(crate) fn may_miss_all_replicas(&self) -> bool {
         self.absent.len() >= self.replication_factor()
     }
 
-    /// Whether a node wants to enter the view.
+    /// Whether a node is waiting to enter the view.
     pub fn is_joining(&self, node: Incarnation) -> bool {
         self.joining.iter().any(|member| member.id.incarnation == node)
     }
 
-    /// How many nodes are to hold each slot now, its owner included.
+    /// The number of nodes that should store each slot, including its owner.
     pub(crate) fn replication_factor(&self) -> usize {
         usize::from(self.copies.max(1))
     }
 
-    /// How many nodes must hold what this node acknowledges, itself included; 0 = it may neither acknowledge
-    /// nor claim.
+    /// The number of nodes, including this one, that must store a write before this node acknowledges it. 0 means that
+    /// it may neither acknowledge nor claim.
     pub(crate) fn required_replicas(&self) -> usize {
         let serving =
             if without(Rule::FixedReplicationFactor) { Serving::Degraded } else { self.serving };
         serving.required_replicas(self.copies, self.view.len())
     }
 
-    /// Whether a node is among those that are to hold a slot.
+    /// Whether the placement designates a node as a replica of a slot.
     pub(crate) fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
         self.placement
             .preference_list(slot)
@@ -123,7 +123,7 @@ impl ClusterState {
             .any(|replica| replica == node)
     }
 
-    /// The nodes that `owner` asks whether it still owns a slot.
+    /// The nodes that `owner` asks to confirm that it still owns a slot.
     pub(crate) fn witnesses(
         &self,
         owner: Incarnation,
@@ -133,8 +133,8 @@ impl ClusterState {
         others.take(WITNESSES_MIN.max(self.replication_factor()))
     }
 
-    /// How many witnesses must confirm an owner. Together with the owner, they are as many nodes as a claim needs. A
-    /// smaller group could have been cut off while the others went on.
+    /// The number of witnesses that must confirm an owner. Together with the owner, they are as many nodes as a claim
+    /// needs. A smaller group could have been partitioned off while the others continued.
     pub(crate) fn required_confirmations(&self) -> usize {
         let nodes = match self.required_replicas() {
             0 => self.replication_factor(),
@@ -143,8 +143,8 @@ impl ClusterState {
         nodes.max(2) - 1
     }
 
-    /// The nodes that are to hold copies of a slot for its `owner`: its followers by the placement, and
-    /// joining nodes that will own or follow the slot.
+    /// The nodes to which `owner` replicates a slot: its followers by the placement, and joining nodes that will own or
+    /// follow the slot.
     pub(crate) fn replication_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
         let others = |node: &Incarnation| *node != owner && self.is_live(*node);
         let copies = self.replication_factor();

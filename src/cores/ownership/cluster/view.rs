@@ -1,4 +1,4 @@
-//! The view: the sorted set of members that a node counts on now.
+//! The view: the sorted set of members that a node currently relies on.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ mod tests;
 pub struct Member {
     /// Name and incarnation; at most one incarnation of a name is in a view.
     pub id: NodeId,
-    /// Its share of the ring, in units of 256 entries; 1 to 64.
+    /// Its share of the hash ring, from 1 to 64, in units of 256 virtual nodes.
     pub weight: u16,
 }
 
@@ -27,8 +27,8 @@ pub struct View {
 }
 
 impl View {
-    /// Sorts the members. Of several with the same name, the one with the greatest id stays, so that every
-    /// node keeps the same.
+    /// Sorts the members. If several have the same name, the one with the largest id stays, so that every node keeps
+    /// the same one.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Self {
         let mut members: Vec<Member> = members.into_iter().collect();
         members.sort();
@@ -41,17 +41,17 @@ impl View {
         Self { members, incarnations }
     }
 
-    /// The members in order of their names.
+    /// The members, sorted by name.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// How many there are.
+    /// The number of members.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
@@ -73,23 +73,24 @@ impl View {
     }
 }
 
-/// A node's name in the lists of links that members gossip. It is short: every node carries all lists.
+/// A hash of a node's name, used in the link lists that members gossip. It is short because every node stores all
+/// lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NameHash(pub u32);
 
 impl NameHash {
-    /// The hash of a name: a contract of the cluster.
+    /// Hashes a name. All nodes of a cluster must use the same function.
     pub fn of(name: &NodeName) -> Self {
         Self(xxh3_64(name.as_str().as_bytes()) as u32)
     }
 }
 
-/// An incarnation in the lists of nodes that members wait for. It is short, like a `NameHash`.
+/// A hash of an incarnation, used in the gossiped lists of distrusted nodes. It is short, like a `NameHash`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct IncarnationHash(pub u32);
 
 impl IncarnationHash {
-    /// The short form of an incarnation: a contract of the cluster.
+    /// Hashes an incarnation. All nodes of a cluster must use the same function.
     pub fn of(node: Incarnation) -> Self {
         Self(xxh3_64(&node.0.to_le_bytes()) as u32)
     }
@@ -100,12 +101,12 @@ impl IncarnationHash {
 pub enum Links {
     /// The members to which it has a working link, sorted. Earlier versions gossip this.
     Only(Vec<NameHash>),
-    /// The members to which it has none, sorted. A cluster at rest has no such list.
+    /// The members to which it has no working link, sorted. In a stable cluster, the list is empty.
     AllExcept(Vec<NameHash>),
 }
 
 impl Links {
-    /// Whether there is a link to the member of this name.
+    /// Whether there is a link to the member with this name.
     pub fn reaches(&self, name: NameHash) -> bool {
         match self {
             Self::Only(names) => names.binary_search(&name).is_ok(),
@@ -121,16 +122,16 @@ pub struct Candidate {
     pub member: Member,
     /// Its links.
     pub links: Links,
-    /// The nodes that left the view and that it doesn't trust again yet, sorted. It *waits* for these.
+    /// The nodes that left the view and that this member doesn't trust again yet, sorted.
     pub distrusted: Vec<IncarnationHash>,
 }
 
 impl View {
-    /// The candidates that reach at least half of the others by a link, as they say themselves, and that at least half of
-    /// the others reach. So a deaf or mute node isn't among them, however long others call it live. There must be at
-    /// most one candidate of each name. Equal gossip gives equal views, in any order.
+    /// Returns the candidates that report a link to at least half of the others, and to which at least half of the
+    /// others report a link. This excludes a node that can't receive or can't send, however long others consider it
+    /// live. There must be at most one candidate per name. Equal gossip gives equal views, in any order.
     ///
-    /// This takes as long as the lists are, not as there are pairs of candidates.
+    /// The cost is proportional to the total length of the lists, not to the number of candidate pairs.
     pub fn qualified(candidates: &[Candidate]) -> Self {
         let others = candidates.len().saturating_sub(1);
         let name_of = |index: usize| NameHash::of(&candidates[index].member.id.name);
@@ -144,8 +145,9 @@ impl View {
                 .take_while(move |(other, _)| *other == name)
                 .map(|(_, index)| *index)
         };
-        // How many others each candidate reaches, and how many reach it. At first, a candidate that lists missing links
-        // reaches all others, and any other one reaches nobody. Then each entry of the lists counts.
+        // Count how many others each candidate reaches, and how many reach it. Initially, a candidate that lists
+        // missing links reaches all others, and any other candidate reaches none. Each list entry then adjusts the
+        // counts.
         let lists_missing = |candidate: &&Candidate| matches!(candidate.links, Links::AllExcept(_));
         let reach_all_count = candidates.iter().filter(lists_missing).count();
         let initial_counts = |candidate: &Candidate| match lists_missing(&candidate) {
@@ -170,10 +172,10 @@ impl View {
         Self::new(members.map(|(candidate, _)| candidate.member.clone()))
     }
 
-    /// Returns this view without the members that are still distrusted: more than half of the view's members have
-    /// them in their lists ([`Candidate::distrusted`]). `own` is this node with its list, which is newer than its gossip.
-    /// When a split ends, the nodes of both parts first take the greater part as the view. Later, they all let the
-    /// other nodes in at the same time.
+    /// Returns this view without the members that more than half of the view's members still distrust
+    /// ([`Candidate::distrusted`]). `own` is this node with its own list, which is newer than its gossip. When a partition
+    /// heals, the nodes on both sides first adopt the larger side as the view. Later, they all admit the other nodes at
+    /// the same time.
     pub fn without_distrusted(
         &self,
         candidates: &[Candidate],
@@ -192,7 +194,7 @@ impl View {
         Self::new(self.members.iter().filter(|m| 2 * votes_against(m) <= self.len()).cloned())
     }
 
-    /// The qualified candidates; if there is none, all of them.
+    /// The qualified candidates, or all candidates if none qualifies.
     pub fn eligible(candidates: &[Candidate]) -> Self {
         let qualified = Self::qualified(candidates);
         if qualified.is_empty() {

@@ -1,11 +1,11 @@
-//! A value that is usually empty, and then takes one word.
+//! A lazily allocated box for a value that is usually empty. While empty, it is the size of one pointer.
 use std::ops::{Deref, DerefMut};
 
-/// A value that is usually empty. It can always be read. The first change makes room for it.
+/// A value that is usually empty. Reads never allocate; the first mutable access does.
 #[derive(Clone, Debug)]
 pub struct LazyBox<T>(Option<Box<T>>);
 
-/// A type that has an empty value.
+/// A type with a constant empty value.
 pub trait HasEmpty: Default + PartialEq + 'static {
     /// The empty value.
     const EMPTY: &'static Self;
@@ -16,22 +16,22 @@ impl<T: HasEmpty> LazyBox<T> {
         Self((value != *T::EMPTY).then(|| Box::new(value)))
     }
 
-    /// Whether it has no room of its own.
+    /// Whether the value has no heap allocation.
     pub(crate) fn is_unallocated(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The value to change it, unless it has no room of its own.
+    /// Returns a mutable reference if the value is allocated. Never allocates.
     pub(crate) fn existing_mut(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }
 
-    /// Gives its room back if it is empty.
+    /// Frees the allocation if the value is empty.
     pub(crate) fn free_if_empty(&mut self) {
         self.0.take_if(|value| **value == *T::EMPTY);
     }
 
-    /// Takes the value out, and leaves an empty one.
+    /// Takes the value out and leaves an empty one.
     pub(crate) fn take(&mut self) -> T {
         self.0.take().map_or_else(T::default, |value| *value)
     }
@@ -80,7 +80,7 @@ mod tests {
         lazy.insert(1);
         assert!(lazy.contains(&1) && lazy != LazyBox::default());
         lazy.remove(&1);
-        assert!(lazy.0.is_some() && lazy == LazyBox::default(), "what it holds is compared");
+        assert!(lazy.0.is_some() && lazy == LazyBox::default(), "equality compares the contents");
         lazy.free_if_empty();
         assert!(lazy.0.is_none());
     }

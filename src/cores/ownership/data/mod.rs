@@ -1,4 +1,4 @@
-//! The data that a node holds: streams of publications, records of users, and values.
+//! The data that a node stores: publication streams, user records, and values.
 pub(crate) mod lazy_box;
 pub mod slot_data;
 pub mod stream;

@@ -1,6 +1,6 @@
-//! All that a node holds of one slot, as its owner, as a follower, or as a copy that is left over: streams, loose
-//! publications (those without a place in their stream yet), records of users, values, idempotency keys, and the
-//! numbers of the operations that were applied. `Ownership` has one holding for each slot.
+//! Everything that a node stores for one slot, as its owner, as a follower, or as an orphaned replica: streams,
+//! detached publications (those without a position in their stream yet), user records, values, idempotency keys, and
+//! the numbers of applied operations. `Ownership` has one `SlotData` per slot.
 mod applied;
 mod assembler;
 mod changes;
@@ -46,32 +46,32 @@ pub(crate) use sized_map::{ALLOC_OVERHEAD, MemorySize, SizeGuard};
 pub use snapshot::SNAPSHOT_PART_BYTES;
 pub(crate) use snapshot::{ENTRY_OVERHEAD_BYTES, snapshot_bytes};
 
-/// See the module.
+/// The data that a node stores for one slot.
 #[derive(Clone, Debug, Default)]
 pub struct SlotData {
     streams: SizedMap<Box<Stream>>,
     applied: AppliedOperations,
     detached: BTreeMap<Channel, Vec<DetachedEntry>>,
     keys: LazyBox<IdempotencyKeys>,
-    /// By inbox.
+    /// Keyed by inbox.
     users: SizedMap<UserRecord>,
     ranges: LazyBox<ChangeRanges>,
     removed: LazyBox<Removals>,
     events: LazyBox<EventQueue>,
-    /// Values and jobs. They keep their own fingerprint.
+    /// Values and jobs. They have their own fingerprint.
     pub values: LazyBox<ValueTable>,
-    /// The fingerprint of all the rest, once somebody has asked for it.
+    /// The cached fingerprint of everything else, computed on demand.
     digest: Cell<Option<u64>>,
 }
 
-/// A publication that can be shown.
+/// A committed publication, ready for delivery.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CommittedPublication {
-    /// The position just before it, as gateways know it.
+    /// The previous position, as gateways know it.
     pub previous: Position,
     /// The publication.
     pub publication: Publication,
-    /// The operation that made it.
+    /// The operation that created it.
     pub operation: OperationId,
 }
 
@@ -96,32 +96,32 @@ impl PartialEq for SlotData {
     }
 }
 
-// Reading.
+// Queries.
 impl SlotData {
     /// The stream of a channel.
     pub fn stream(&self, channel: &Channel) -> Option<&Stream> {
         self.streams.get(channel).map(Box::as_ref)
     }
 
-    /// The same, to change it. The guard keeps the count of its bytes right.
+    /// The stream of a channel, for mutation. The guard keeps the memory accounting correct.
     pub(crate) fn stream_mut(&mut self, channel: &Channel) -> Option<SizeGuard<'_, Box<Stream>>> {
         self.streams.get_mut(channel)
     }
 
-    /// The numbers of the operations that were applied.
+    /// The numbers of the applied operations.
     pub fn applied(&self) -> &AppliedOperations {
         &self.applied
     }
 
-    /// All streams, in the order of their channels.
+    /// All streams, ordered by channel.
     pub fn streams(&self) -> impl Iterator<Item = (&Channel, &Stream)> {
         self.streams.iter().map(|(channel, stream)| (channel, &**stream))
     }
 
-    /// Roughly the bytes that all of it takes in memory, payloads included.
+    /// Approximate memory usage in bytes, including payloads.
     #[inline]
     pub fn bytes(&self) -> usize {
-        // This is called at every change, and usually nothing is loose.
+        // This runs on every change, and there are usually no detached publications.
         let detached = match self.detached.is_empty() {
             true => 0,
             false => {
@@ -136,24 +136,24 @@ impl SlotData {
         self.streams.bytes() + self.users.bytes() + operations + detached + optional
     }
 
-    /// The bytes that streams take, and those of users' records. Both are a part of `bytes()`.
+    /// The memory usage of the streams and of the user records. Both are included in `bytes()`.
     pub fn stream_and_user_bytes(&self) -> [usize; 2] {
         [self.streams.bytes(), self.users.bytes()]
     }
 
-    /// Whether the counted bytes are right. Slow: for tests and checkers.
+    /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
     pub fn is_size_consistent(&self) -> bool {
         let streams = self.streams.iter().all(|(_, stream)| stream.is_size_consistent());
         let optional = self.keys.is_size_consistent() && self.values.is_size_consistent();
         streams && self.streams.is_size_consistent() && self.users.is_size_consistent() && optional
     }
 
-    /// How many streams there are.
+    /// The number of streams.
     pub fn stream_count(&self) -> usize {
         self.streams.len()
     }
 
-    /// All publications that are held, on lines and loose: channel, operation, message.
+    /// All stored publications, in streams or detached, as (channel, operation, message).
     pub fn publications(&self) -> impl Iterator<Item = (&Channel, OperationId, &Message)> {
         let attached = self
             .streams
@@ -165,7 +165,7 @@ impl SlotData {
         attached.chain(detached).map(|(c, entry)| (c, entry.operation, &*entry.publication.message))
     }
 
-    /// Whether nothing is held.
+    /// Whether nothing is stored.
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty()
             && self.applied.is_empty()
@@ -203,9 +203,9 @@ impl SlotData {
     }
 }
 
-// Changes: the owner makes them, and followers repeat them.
+// Mutations: the owner makes them, and followers replay them.
 impl SlotData {
-    /// Makes an empty stream, unless the channel has a stream already. A stream of an earlier epoch begins anew if
+    /// Creates an empty stream, unless the channel already has one. A stream from an earlier epoch is restarted if
     /// nothing was ever published to it.
     pub fn create_stream(
         &mut self,
@@ -226,9 +226,9 @@ impl SlotData {
         self.invalidate_digest();
     }
 
-    /// Appends a publication under the owner's `epoch`; `index` is that of the change. Returns the position
-    /// that the publication follows, and the publication.
-    #[expect(clippy::too_many_arguments, reason = "one publication and its place")]
+    /// Appends a publication under the owner's `epoch`. `index` is the index of the change. Returns the previous
+    /// position and the publication.
+    #[expect(clippy::too_many_arguments, reason = "one publication and its position")]
     pub fn append(
         &mut self,
         channel: &Channel,
@@ -249,8 +249,8 @@ impl SlotData {
         (previous, publication)
     }
 
-    /// Notes that the publication at a position is committed, with all before it on the line. Returns it;
-    /// `None` if it isn't on the line.
+    /// Marks the publication at a position, and all earlier ones on the branch, as committed. Returns it, or `None` if
+    /// it isn't on the branch.
     pub fn commit(
         &mut self,
         channel: &Channel,
@@ -269,8 +269,8 @@ impl SlotData {
         Some(CommittedPublication { previous, publication, operation })
     }
 
-    /// Notes as committed what a gateway has delivered of the channels that it wants. Removed publications are dropped
-    /// then.
+    /// Marks as committed the publications that a gateway has delivered on its channels of interest. Removed
+    /// publications are then dropped.
     pub fn commit_delivered(&mut self, channels: &[ChannelInterest]) {
         for ChannelInterest { channel, position, .. } in channels {
             let Some(position) = *position else { continue };
@@ -283,7 +283,7 @@ impl SlotData {
         }
     }
 
-    /// Notes that everything on the lines, in the records and in the values is committed.
+    /// Marks everything in the streams, the records and the values as committed.
     pub fn commit_all(&mut self) {
         self.users.for_each_mut(UserRecord::commit_all);
         self.values.existing_mut().into_iter().for_each(ValueTable::commit_all);
@@ -291,7 +291,7 @@ impl SlotData {
         self.drop_all_removed(true);
     }
 
-    /// Forgets an empty stream, unless it has moved on since it was found at `position`.
+    /// Removes an empty stream, unless it has advanced past `position` in the meantime.
     pub fn remove_stream(&mut self, channel: &Channel, position: Position) {
         let is_unchanged = |stream: &Stream| stream.position() == position && stream.is_empty();
         if self.stream(channel).is_some_and(is_unchanged) {
@@ -300,15 +300,14 @@ impl SlotData {
         }
     }
 
-    /// Forgets the operations of gateways that aren't `is_live`, if there are too many.
+    /// Discards the operation numbers of dead gateways, if too many gateways are tracked.
     pub fn prune_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) {
         if self.applied.prune_gateways(is_live) {
             self.invalidate_digest();
         }
     }
 
-    /// Drops what has expired, but no stream; see [`SlotData::idle_streams`]. The slot's owner (`is_owner`) keeps what
-    /// isn't committed.
+    /// Drops expired data, but never a stream; see [`SlotData::idle_streams`]. The slot's owner keeps uncommitted data.
     pub fn expire(&mut self, now: Millis, is_owner: bool) {
         let mut pruned = false;
         self.streams.for_each_mut(|stream| pruned |= stream.expire(now, is_owner));

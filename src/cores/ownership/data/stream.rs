@@ -1,7 +1,8 @@
-//! A stream: the ordered publications of one channel or inbox, bounded by size and time. It belongs to the
-//! holding of a slot, and knows nothing of nodes or requests.
-//! A *line* is one sequence of a channel's publications. Each publication has a position on it, also called
-//! its *name*. If several owners append to the channel during a split, their lines part.
+//! A stream: the ordered publications of one channel or inbox, bounded by size and TTL. It is part of a slot's data and
+//! knows nothing about nodes or requests.
+//!
+//! A *branch* is one sequence of a channel's publications, and each publication has a position on it. If several owners
+//! append to the channel during a network partition, their branches diverge.
 mod entry;
 mod forks;
 mod merge;
@@ -24,32 +25,33 @@ pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};
 pub use merge::MergeOutcome;
 pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, READ_BYTES_MAX, READ_LEN_MAX, Resume};
 
-/// Epochs in a lineage. Each change of owner adds one, so a position can resume after this many changes.
+/// Maximum number of epochs in a lineage. Each owner change adds one, so a position can resume across this many
+/// changes.
 pub const LINEAGE_LEN_MAX: usize = 256;
-/// Most publications in a stream, whatever is configured: some 100 MB of small ones.
+/// Hard limit on the publications in a stream, regardless of configuration. That is about 100 MB of small ones.
 pub const HISTORY_SIZE_MAX: u32 = 1_000_000;
-/// Entries for which an empty stream may keep room.
+/// The capacity, in entries, that an empty stream may keep allocated.
 const CAPACITY_MIN: usize = 4;
 
-/// See the module. Streams with the same content are equal.
+/// The ordered publications of one channel or inbox. Streams with the same content are equal.
 #[derive(Clone, Debug)]
 pub struct Stream {
     options: ChannelOptions,
     lineage: Vec<EpochStart>,
     entries: VecDeque<Entry>,
-    /// Bytes of the messages in the entries.
+    /// Total size of the entries' messages.
     payload_bytes: usize,
     last_offset: u64,
     dropped_upto: u64,
     /// Publications up to this offset are committed.
     committed: u64,
     touched_at: Millis,
-    /// Whether something came from a copy since the last publication here. The next publication then begins a
-    /// new epoch. Otherwise, once an older copy has come back, it could get a name that was given before.
+    /// Whether replicated data arrived since the last local append. The next publication then starts a new epoch.
+    /// Otherwise, after an older replica has come back, it could get a position that was already assigned.
     needs_new_epoch: bool,
     forks: Forks,
-    /// A position before this offset doesn't resume: another line had dropped publications there, and is no
-    /// longer among the sides.
+    /// Positions before this offset can't resume: another branch had dropped publications there, and is no longer
+    /// tracked as a fork.
     min_resume_offset: u64,
 }
 
@@ -64,7 +66,7 @@ impl PartialEq for Stream {
 }
 
 impl Stream {
-    /// An empty stream whose first epoch is `epoch`.
+    /// Creates an empty stream whose first epoch is `epoch`.
     pub fn new(options: ChannelOptions, epoch: StreamEpoch, now: Millis) -> Self {
         Self {
             options,
@@ -86,18 +88,18 @@ impl Stream {
         Position { epoch: self.epoch(), offset: self.last_offset }
     }
 
-    /// The last committed position: where the stream ends for clients and gateways.
+    /// The last committed position. For clients and gateways, the stream ends here.
     pub fn committed(&self) -> Position {
         self.position_at(self.committed)
     }
 
-    /// Whether this stream gives way to one that a later owner begins under `epoch`: nothing was ever
+    /// Whether a stream that a later owner creates under `epoch` replaces this one. It does if nothing was ever
     /// published here.
     pub fn is_superseded_by(&self, epoch: StreamEpoch) -> bool {
         self.last_offset == 0 && self.epoch() < epoch
     }
 
-    /// Begins anew under a later owner's epoch; see [`Stream::is_superseded_by`]. A position on the old line can
+    /// Restarts the stream under a later owner's epoch; see [`Stream::is_superseded_by`]. A position on the old branch can
     /// still resume, because a client there has seen nothing.
     pub fn restart(&mut self, options: ChannelOptions, epoch: StreamEpoch, now: Millis) {
         let Self { lineage, forks, .. } = std::mem::replace(self, Self::new(options, epoch, now));
@@ -105,7 +107,7 @@ impl Stream {
         self.record_fork(&lineage, &VecDeque::new(), (0, false));
     }
 
-    /// Notes that publications up to `offset` are committed.
+    /// Marks the publications up to `offset` as committed.
     pub fn commit(&mut self, offset: u64) {
         self.committed = self.committed.max(offset.min(self.last_offset));
         self.trim();
@@ -121,19 +123,19 @@ impl Stream {
         self.entries.iter()
     }
 
-    /// The epochs of the line, oldest first.
+    /// The epochs of the branch, oldest first.
     pub fn lineage(&self) -> &[EpochStart] {
         &self.lineage
     }
 
-    /// The entry of an offset, and the position that it follows.
+    /// Returns the entry at `offset`, along with the position before it.
     pub fn entry(&self, offset: u64) -> Option<(Position, &Entry)> {
         let first = self.last_offset + 1 - self.entries.len() as u64;
         let entry = self.entries.get(usize::try_from(offset.checked_sub(first)?).ok()?)?;
         Some((self.position_at(offset - 1), entry))
     }
 
-    /// The position of an offset on this line.
+    /// The position of an offset on this branch.
     fn position_at(&self, offset: u64) -> Position {
         if offset == self.last_offset {
             return self.position();
@@ -141,13 +143,13 @@ impl Stream {
         position_in(&self.lineage, offset).unwrap_or_else(|| self.position())
     }
 
-    /// A list of positions for fingerprints. Two streams with different sides have different lists.
+    /// Positions to include in fingerprints. Streams with different forks yield different lists.
     pub fn fork_positions(&self) -> impl Iterator<Item = Position> {
         self.forks.fingerprint_positions()
     }
 
-    /// The offset just after each gap. Ignore a 0: it isn't a gap that clients must know about. A client before
-    /// a gap can resume only if it has seen the missing publications.
+    /// The offset just after each gap. Ignore a 0: clients needn't know about that gap. A client before a gap can
+    /// resume only if it has seen the missing publications.
     pub fn gaps(&self) -> impl Iterator<Item = u64> {
         [self.min_resume_offset].into_iter().chain(self.forks.gaps())
     }
@@ -163,13 +165,12 @@ impl Stream {
     }
 
     fn epoch(&self) -> StreamEpoch {
-        // A lineage is never empty: `new` and `from_snapshot` see to it.
+        // A lineage is never empty: `new` and `Stream::from_snapshot` ensure that.
         self.lineage[self.lineage.len() - 1].epoch
     }
 
-    /// Appends a publication under the owner's `epoch`. `index` is the index of this change in the slot. It
-    /// is used if a new epoch of the stream begins here. Returns the position that the publication follows,
-    /// and the publication.
+    /// Appends a publication under the owner's `epoch`. `index` is the index of this change in the slot, and is used if
+    /// a new stream epoch starts here. Returns the previous position and the publication.
     pub fn append(
         &mut self,
         epoch: Epoch,
@@ -196,13 +197,13 @@ impl Stream {
         (previous, publication)
     }
 
-    /// Makes the next publication begin a new epoch: it was sent before others that the line already has.
+    /// Makes the next publication start a new epoch, because it was sent before others that are already on the branch.
     pub fn force_new_epoch(&mut self) {
         self.needs_new_epoch = true;
     }
 
-    /// Makes the next publication begin a new epoch if the present one has a later operation of the same
-    /// gateway. So publications of one sender keep their order within each epoch.
+    /// Makes the next publication start a new epoch if the current epoch has a later operation from the same gateway.
+    /// This keeps each sender's publications in order within an epoch.
     pub fn preserve_sender_order(&mut self, next: OperationId) {
         let epoch = self.epoch();
         let current = self.entries.iter().rev().take_while(|it| it.publication.epoch == epoch);
@@ -226,7 +227,7 @@ impl Stream {
         self.trim();
     }
 
-    /// Drops the oldest publications above the size limit. One that isn't committed stays: somebody waits.
+    /// Drops the oldest publications above the size limit. Uncommitted ones stay, because their senders are waiting.
     fn trim(&mut self) {
         let size = self.options.history_size.min(HISTORY_SIZE_MAX) as usize;
         while self.entries.len() > size
@@ -236,7 +237,8 @@ impl Stream {
         }
     }
 
-    /// Appends an entry that already has a name, if it `previous` the end of the line. Else gives it back.
+    /// Appends an entry that already has a position, if the position before it is the last one of the branch. Otherwise
+    /// returns the entry.
     pub fn append_replicated(
         &mut self,
         previous: Position,
@@ -255,9 +257,9 @@ impl Stream {
         Ok(())
     }
 
-    /// Takes over the channel's configuration, unless that would turn the history off. A node without a history may
-    /// publish here only because of an idempotency key. The stream then keeps its old configuration, and the
-    /// publications of other nodes stay.
+    /// Adopts the channel's configuration, unless that would disable history. A node without history may publish here
+    /// only because of an idempotency key. The stream then keeps its old configuration, so the publications of other
+    /// nodes stay.
     pub fn set_options(&mut self, options: ChannelOptions) {
         if options.is_stream() || !self.options.is_stream() {
             self.options = options;
@@ -272,9 +274,9 @@ impl Stream {
         }
     }
 
-    /// Returns the position to send to gateways in place of `previous`. It is `previous` itself, unless a gap comes
-    /// right after it. Then it is a position that matches no gateway's own, so each gateway notices the gap and asks
-    /// the owner.
+    /// Returns the previous position to send to gateways. This is the given position, unless a gap comes right after
+    /// it. In that case it is a position that matches no gateway's own, so each gateway detects the gap and queries the
+    /// owner.
     pub fn previous_for_clients(&self, previous: Position) -> Position {
         match self.gaps().any(|gap_end| gap_end == previous.offset + 1) {
             true => Position { epoch: StreamEpoch::NONE, ..previous },
@@ -282,9 +284,8 @@ impl Stream {
         }
     }
 
-    /// Drops expired publications. One that isn't committed stays longer: with the owner (`is_owner`) until it
-    /// is committed, elsewhere for as long as its sender may send it again. Returns whether sides were
-    /// forgotten, too.
+    /// Drops expired publications. An uncommitted one stays longer: on the owner until it is committed, and on other
+    /// nodes for as long as its sender may retry. Returns whether any forks were pruned, too.
     pub fn expire(&mut self, now: Millis, is_owner: bool) -> bool {
         let committed = self.committed;
         let is_expired = |entry: &Entry| match entry.publication.offset <= committed {
@@ -294,14 +295,14 @@ impl Stream {
         while self.entries.front().is_some_and(is_expired) {
             self.drop_oldest();
         }
-        // Give back room that a burst has taken and that is mostly empty now.
+        // Release capacity that a burst allocated and that is mostly unused.
         if self.entries.capacity() > CAPACITY_MIN.max(4 * self.entries.len()) {
             self.entries.shrink_to(2 * self.entries.len());
         }
         self.prune_forks()
     }
 
-    /// Whether the counted bytes of the messages are right. Slow, since it looks at all entries.
+    /// Whether the tracked size of the messages is correct. Slow: it scans all entries.
     pub fn is_size_consistent(&self) -> bool {
         self.payload_bytes == self.entries.iter().map(Entry::payload_bytes).sum::<usize>()
     }
@@ -312,47 +313,47 @@ impl Stream {
         self.payload_bytes = 0;
     }
 
-    /// Whether the stream may be forgotten: it is empty, and for twice its time to live nobody published to
-    /// it or wanted it. No position in it can resume then.
+    /// Whether the stream can be removed: it is empty, and had no publication and no interest for twice its TTL. No
+    /// position in it can resume by then.
     pub fn is_idle(&self, now: Millis) -> bool {
         self.entries.is_empty() && now.since(self.touched_at) >= self.options.history_ttl_ms * 2
     }
 
-    /// Notes that somebody still wants the stream.
+    /// Records that there is still interest in the stream.
     pub fn touch(&mut self, now: Millis) {
         self.touched_at = now;
     }
 
-    /// The last offset of the epoch at this index of the lineage.
+    /// The last offset of the epoch at this lineage index.
     fn epoch_end(&self, index: usize) -> u64 {
         self.lineage.get(index + 1).map_or(self.last_offset, |next| next.first - 1)
     }
 
-    /// The entries after an offset. The offsets of entries have no holes.
+    /// The entries after `offset`. Entry offsets are contiguous.
     fn entries_after(&self, offset: u64) -> impl DoubleEndedIterator<Item = &Entry> {
         let first = self.last_offset + 1 - self.entries.len() as u64;
         let skip = (offset + 1).saturating_sub(first).min(self.entries.len() as u64);
         self.entries.range(skip as usize..)
     }
 
-    /// Whether the stream has dropped publications by its limits.
+    /// Whether the stream has dropped publications because of its limits.
     pub fn has_dropped(&self) -> bool {
         self.dropped_upto > 0
     }
 
-    /// The position of the publication that an operation made, if it is still kept.
+    /// The position of an operation's publication, if it is still retained.
     pub fn find(&self, operation: OperationId) -> Option<Position> {
         let entry = self.entries.iter().rev().find(|entry| entry.operation == operation)?;
         Some(entry.publication.position())
     }
 
-    /// The positions of all publications that are kept, by operation: for callers that look for many.
+    /// The positions of all retained publications, by operation. Use this for many lookups.
     pub fn positions_by_operation(&self) -> HashMap<OperationId, Position> {
         let positions = self.entries.iter().map(|e| (e.operation, e.publication.position()));
         positions.collect()
     }
 
-    /// Roughly the bytes that it takes in memory.
+    /// Approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let entries = self.entries.capacity() * size_of::<Entry>();
         let lineage = self.lineage.capacity() * size_of::<EpochStart>();
@@ -364,12 +365,12 @@ impl Stream {
             + self.forks.memory_size()
     }
 
-    /// How many publications are kept.
+    /// The number of retained publications.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether none is kept.
+    /// Whether no publications are retained.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -381,7 +382,7 @@ impl MemorySize for Box<Stream> {
     }
 }
 
-/// The position of an offset on a line with this lineage.
+/// The position of an offset on a branch with this lineage.
 fn position_in(lineage: &[EpochStart], offset: u64) -> Option<Position> {
     let start = lineage.iter().rev().find(|start| start.first <= offset).or(lineage.first());
     start.map(|start| Position { epoch: start.epoch, offset })

@@ -1,6 +1,6 @@
-//! A user's record, which outlives the user's connections: server-side subscriptions, attributes, and whether
-//! there is a connection. It has the last change of each field, by stamp; a deleted field leaves a tombstone.
-//! This is only bookkeeping for the holding of a slot.
+//! A user record, which outlives the user's connections: server-side subscriptions, attributes, and online status. Each
+//! field is a last-writer-wins register ordered by stamp, and a deleted field leaves a tombstone. This module only does
+//! the bookkeeping for a slot's data.
 mod expiry;
 
 use std::cmp::Ordering;
@@ -19,25 +19,26 @@ use crate::protocol::user::{
     USER_SUBSCRIPTIONS_MAX, UserChange, UserState, is_reserved,
 };
 
-/// A node keeps a user's record at least this long, even if inboxes and sessions are set to end sooner.
+/// Minimum TTL of a user record, even if inboxes and sessions are configured to expire sooner.
 pub const RECORD_TTL_MIN_MS: u64 = 120_000;
-/// Most fields of a record, with tombstones. Above it, new fields are refused until tombstones are forgotten.
+/// Maximum number of fields in a record, including tombstones. Above it, new fields are refused until tombstones are
+/// purged.
 pub const FIELDS_MAX: usize = 1_024;
-/// Fields in one piece of a copy, so that a piece fits into one part.
+/// Fields per snapshot chunk, chosen so that a chunk fits in one snapshot part.
 const FIELDS_PER_CHUNK: usize = 48;
 
-/// A field: its last change, and what is shown of it.
+/// The state of one field: its last change, and the change that is visible to readers.
 #[derive(Clone, Debug)]
 struct FieldState {
     last: StampedChange,
-    /// Since when this node knows the last change.
+    /// When this node learned of the last change.
     updated_at: Millis,
     visible: Visible,
-    /// Whether the last change has won against an uncommitted one that its holder never had.
+    /// Whether the last change won against an uncommitted change that its replica had never applied.
     has_conflict: bool,
 }
 
-/// The last committed change of a field. Only this one is shown.
+/// The last committed change of a field. Only this one is visible.
 #[derive(Clone, Debug)]
 enum Visible {
     None,
@@ -55,10 +56,10 @@ impl FieldState {
     }
 }
 
-/// The news that subscribers are told after a commit.
+/// The notification that subscribers get after a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UserNotification {
-    /// Nothing.
+    /// No notification.
     None,
     /// The subscriptions or the revoked tokens have changed.
     Connections,
@@ -66,18 +67,18 @@ pub enum UserNotification {
     Status,
 }
 
-/// See the module.
+/// The replicated state of one user: subscriptions, attributes and online status.
 #[derive(Clone, Debug)]
 pub struct UserRecord {
-    /// Sorted by field. This is a vector, since most records have one or two fields.
+    /// Sorted by field. This is a vector because most records have one or two fields.
     fields: Vec<FieldState>,
-    /// How long it is kept: the longest time that a change asked for.
+    /// The longest TTL that any change has requested.
     ttl_ms: u64,
-    /// When this node last owned it or was to hold it.
+    /// When this node was last an owner or a designated replica of the record.
     touched_at: Millis,
 }
 
-/// Compares the changes only, not which are known to be committed or how long the record is kept.
+/// Compares only the changes, and ignores their commit state and the TTL.
 impl PartialEq for UserRecord {
     fn eq(&self, other: &Self) -> bool {
         self.changes().eq(other.changes())
@@ -91,7 +92,7 @@ impl MemorySize for UserRecord {
                 Visible::Earlier(stamped) => size_of::<StampedChange>() + stamped.change.len(),
                 Visible::None | Visible::Last => 0,
             };
-            // Twice: its name and its value are a block each, and blocks are larger than what they hold.
+            // Doubled: the name and the value are separate allocations, and allocations are larger than their contents.
             2 * (state.last.change.len() + ALLOC_OVERHEAD) + earlier
         };
         let fields = self.fields.capacity() * size_of::<FieldState>();
@@ -100,7 +101,7 @@ impl MemorySize for UserRecord {
 }
 
 impl UserRecord {
-    /// A record without fields.
+    /// Creates a record without fields.
     pub fn new(now: Millis) -> Self {
         Self { fields: Vec::new(), ttl_ms: RECORD_TTL_MIN_MS, touched_at: now }
     }
@@ -113,14 +114,14 @@ impl UserRecord {
         self.find(field).ok().map(|index| &self.fields[index])
     }
 
-    /// Takes a change, unless a later one of its field is known. Returns whether it was taken.
+    /// Applies a change, unless its field has a later one. Returns whether it was applied.
     pub fn apply(&mut self, stamped: StampedChange, ttl_ms: u64, now: Millis) -> bool {
         self.ttl_ms = self.ttl_ms.max(ttl_ms);
         let field = stamped.change.field();
         match self.find(&field) {
             Ok(index) => {
                 let state = &mut self.fields[index];
-                // No two changes have the same stamp. If they had, all nodes would still take the same one.
+                // Stamps are unique. Even if they weren't, all nodes would pick the same change.
                 if state.last >= stamped && !without(Rule::LaterStampWins) {
                     return false;
                 }
@@ -138,7 +139,7 @@ impl UserRecord {
                     has_conflict: false,
                 };
                 if self.fields.is_empty() {
-                    // Most records have one or two fields, but a vector would begin with room for four.
+                    // Most records have one or two fields, but a vector would start with a capacity of four.
                     self.fields.reserve_exact(1);
                 }
                 self.fields.insert(index, state);
@@ -147,7 +148,7 @@ impl UserRecord {
         true
     }
 
-    /// Notes that a change is committed, and returns what subscribers are told.
+    /// Marks a change as committed, and returns the notification for subscribers.
     pub fn commit(&mut self, stamped: &StampedChange) -> UserNotification {
         let Ok(index) = self.find(&stamped.change.field()) else { return UserNotification::None };
         let state = &mut self.fields[index];
@@ -172,7 +173,7 @@ impl UserRecord {
         }
     }
 
-    /// Notes that all changes are committed.
+    /// Marks all changes as committed.
     pub fn commit_all(&mut self) {
         self.fields.iter_mut().for_each(|state| state.visible = Visible::Last);
     }
@@ -183,12 +184,12 @@ impl UserRecord {
         fields.filter(|state| state.committed() < Some(&state.last)).map(|state| &state.last)
     }
 
-    /// The last change of each field, in the order of the fields.
+    /// The last change of each field, in field order.
     pub fn changes(&self) -> impl Iterator<Item = &StampedChange> {
         self.fields.iter().map(|state| &state.last)
     }
 
-    /// Whether it says that the user is connected.
+    /// Whether the last status change, committed or not, marks the user as online.
     pub(crate) fn is_online(&self) -> bool {
         self.last(&RecordField::Status).is_some_and(|last| last.change == UserChange::Online)
     }
@@ -198,13 +199,13 @@ impl UserRecord {
         self.field_state(field).map(|state| &state.last)
     }
 
-    /// Whether a change may have lost against one that was acknowledged earlier, by an owner that didn't have it.
+    /// Whether a change may have lost to one that was acknowledged earlier, by an owner that didn't have this change.
     pub fn may_have_overwritten(&self, change: &UserChange) -> bool {
         self.field_state(&change.field())
             .is_some_and(|it| it.has_conflict && it.last.change != *change)
     }
 
-    /// Why a change is refused, if it is: there are too many of something.
+    /// Returns the error to refuse a change with, if it would exceed a limit.
     pub fn check_limits(&self, change: &UserChange) -> Option<ErrorCode> {
         let known = self.last(&change.field());
         if known.is_some_and(|known| change.is_tombstone() || !known.change.is_tombstone()) {
@@ -220,7 +221,7 @@ impl UserRecord {
         if same_kind.count() >= max {
             return Some(ErrorCode::LimitExceeded);
         }
-        // This is temporary, because tombstones are forgotten by themselves.
+        // This error is temporary, because tombstones are purged automatically.
         let full = known.is_none() && self.fields.len() >= FIELDS_MAX;
         full.then_some(ErrorCode::TooManyRequests)
     }
@@ -238,7 +239,7 @@ impl UserRecord {
         channels.collect()
     }
 
-    /// The attributes in the order of their keys, or only the one with this key.
+    /// The attributes in key order, or only the one with this key.
     pub fn attributes(&self, key: Option<&str>) -> Vec<Attribute> {
         let attributes = self.committed_changes().filter_map(|change| match change {
             UserChange::Set { key, value } if !is_reserved(key) => {
@@ -249,7 +250,7 @@ impl UserRecord {
         attributes.filter(|it| key.is_none_or(|key| *it.key == *key)).collect()
     }
 
-    /// The connections that are there, as far as they were noted.
+    /// The user's open connections, as far as they were recorded.
     pub fn connections(&self) -> impl Iterator<Item = ClientId> {
         self.changes().filter_map(|last| match last.change {
             UserChange::Connected(client) => Some(client),
@@ -257,13 +258,13 @@ impl UserRecord {
         })
     }
 
-    /// How many connections are noted, with those that have ended.
+    /// The number of recorded connections, including closed ones.
     pub fn connection_field_count(&self) -> usize {
         let fields = self.fields.iter();
         fields.filter(|state| state.last.change.is_connection_change()).count()
     }
 
-    /// The part of the record that the user's connections are told.
+    /// The part of the record that is sent to the user's connections.
     pub fn state(&self) -> UserState {
         let channels = self.subscriptions();
         let revoked = self
@@ -287,17 +288,17 @@ impl UserRecord {
         }
     }
 
-    /// For how many milliseconds it is kept at least.
+    /// The minimum time for which the record is retained, in milliseconds.
     pub fn ttl_ms(&self) -> u64 {
         self.ttl_ms
     }
 
-    /// The highest epoch in which one of its fields was changed.
+    /// The highest epoch in which any field was changed.
     pub fn epoch(&self) -> Option<Epoch> {
         self.changes().map(|stamped| stamped.stamp.epoch).max()
     }
 
-    /// Whether nothing is left of it.
+    /// Whether the record has no fields, not even tombstones.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
@@ -330,9 +331,9 @@ fn shares_limit(one: &UserChange, other: &UserChange) -> bool {
         && is_revocation(one) == is_revocation(other)
 }
 
-// Copies.
+// Snapshots.
 impl UserRecord {
-    /// Copies of all of it, in pieces.
+    /// Returns a full snapshot of the record, in chunks.
     pub fn snapshot_chunks(&self, user: &Channel, now: Millis) -> Vec<UserSnapshot> {
         let to_snapshot = |state: &FieldState| FieldSnapshot {
             stamped: state.last.clone(),
@@ -347,7 +348,8 @@ impl UserRecord {
             .collect()
     }
 
-    /// Adds what a copy has and this record lacks. The functions say which changes each of the two holders has had.
+    /// Merges a snapshot into this record. The two predicates report whether the local and the remote replica have ever
+    /// applied a change.
     pub fn merge(
         &mut self,
         snapshot: UserSnapshot,
@@ -358,8 +360,8 @@ impl UserRecord {
         for FieldSnapshot { stamped, committed, age_ms } in snapshot.fields {
             let field = stamped.change.field();
             let expired = stamped.change.is_tombstone() && age_ms >= 2 * snapshot.ttl_ms;
-            // No node can come back any more with what this tombstone deleted, so it isn't needed. But with its range
-            // and without the tombstone, this node would make others forget it, too.
+            // No node can still come back with the field that this tombstone deleted, so the tombstone isn't needed.
+            // But if this node had its change range without the tombstone, it would make other nodes purge it, too.
             if expired && self.field_state(&field).is_none() && !applied_remotely(&stamped) {
                 continue;
             }
@@ -382,7 +384,7 @@ impl UserRecord {
     }
 }
 
-/// The fingerprint of a user's state, by which gateways and owners compare it; 0 if the state is empty.
+/// The fingerprint that gateways and owners use to compare a user's state, or 0 if the state is empty.
 pub fn user_digest(state: &UserState) -> u64 {
     match state {
         UserState::Subscriptions(channels) if !channels.is_empty() => {
@@ -399,7 +401,7 @@ pub fn user_digest(state: &UserState) -> u64 {
             }
             hash.digest()
         }
-        // How long ago a user left isn't in it, because that changes all the time.
+        // The time since the user went offline is excluded, because it changes constantly.
         UserState::Status(status) => u64::from(status.is_online()),
         UserState::Subscriptions(_) | UserState::None => 0,
     }
@@ -414,7 +416,7 @@ fn hash_channels(channels: &[Channel]) -> Xxh3 {
     hash
 }
 
-/// Adds the fingerprints of users' states, sorted by channel, to the fingerprint of the ends of streams.
+/// Combines the fingerprints of user states, sorted by channel, with the fingerprint of the streams' last positions.
 pub fn combine_user_digests<'a>(
     streams_digest: u64,
     users: impl Iterator<Item = (&'a Channel, u64)>,

@@ -1,9 +1,9 @@
-//! The values of a slot. Each key has its last change, and the table has a history that says which changes it has. A
-//! deleted or expired value leaves a tombstone for a while, so that a guard notices the change. A job is a value that
-//! doesn't expire: its time says for how long it is lent.
+//! The values of a slot: a replicated key-value table. Each key stores its last change, and the table's history records
+//! which changes it has applied. A deleted or expired value leaves a tombstone for a while, so that a guard detects the
+//! change. A job is a value that never expires: its expiry time is the end of its reservation by a worker.
 //!
-//! While the cluster has nodes of version 4, tables have no history. They are merged by stamps alone, and only
-//! tombstones keep deleted values away.
+//! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
+//! tombstones prevent deleted values from reappearing.
 mod changes;
 mod expiry;
 mod history;
@@ -32,7 +32,7 @@ pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 pub use history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 
-/// Bytes of a key in a map beside its name and content. A third of a map's nodes is empty.
+/// Size of a map entry, excluding the key's name and the value. B-tree nodes are one third empty.
 const KEY_OVERHEAD_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOC_OVERHEAD;
 
 /// The last change of a key.
@@ -41,11 +41,11 @@ struct LastChange {
     stamp: Stamp,
     /// Empty in a tombstone.
     bytes: Bytes,
-    /// When the value ends, or has ended. For a job that waits, until when it is lent.
+    /// When the value expires or expired. For a queued job, when its reservation expires.
     expires_at: Option<Millis>,
     /// See [`ValueSnapshot::in_transaction`].
     in_transaction: bool,
-    /// Whether this node has made the tombstone by its own clock.
+    /// Whether this node created the tombstone because the value expired by its own clock.
     has_expired: bool,
 }
 
@@ -60,7 +60,7 @@ impl LastChange {
         xxh3_64_with_seed(key.name(), seed)
     }
 
-    /// The value as it is now, if this isn't a tombstone.
+    /// The current value, assuming that this isn't a tombstone.
     fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
         let ttl_ms = self.expires_at.map(|expires_at| expires_at.since(now));
         let ttl_ms = match (ttl_ms, key.space()) {
@@ -72,28 +72,28 @@ impl LastChange {
     }
 }
 
-/// The values and jobs of one slot, with the replies that rest on them.
+/// The values and jobs of one slot, with the cached replies that depend on them.
 #[derive(Clone, Debug)]
 pub struct ValueTable {
-    /// The epoch of the last owner that has worked on the table.
+    /// The epoch of the last owner that operated on the table.
     epoch: Epoch,
     history: Option<ValueHistory>,
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,
     buffered: Option<Box<BufferedChanges>>,
-    /// Values may stay here for some seconds after their end.
+    /// Values may stay here for a few seconds after they expire.
     live: SmallMap<ValueKey, LastChange>,
-    /// The tombstones. They stand apart, so that no search for a job or a key passes them.
+    /// Stored separately, so that scans for jobs or keys don't have to skip them.
     tombstones: SmallMap<ValueKey, LastChange>,
     replies: ReplyCache,
     bytes: usize,
     /// The sum of the fingerprints of all keys.
     keys_fingerprint: u64,
-    /// Before this time, no value ends and no tombstone can be forgotten.
+    /// Before this time, no value expires and no tombstone can be purged.
     next_expiry: Millis,
-    /// No tombstone is forgotten before this time.
+    /// No tombstone is purged before this time.
     keep_tombstones_until: Millis,
-    /// When this node last owned the slot or was to hold it.
+    /// When this node was last the slot's owner or a designated replica.
     touched_at: Millis,
 }
 
@@ -120,7 +120,8 @@ impl Default for ValueTable {
     }
 }
 
-/// Compares the changes, and whether there is anything else. Each node counts times by itself.
+/// Compares the changes, and whether there is any other content. Times are ignored, because each node has its own
+/// clock.
 impl PartialEq for ValueTable {
     fn eq(&self, other: &Self) -> bool {
         let summary = |it: &Self| (it.fingerprint(), it.is_empty(), it.has_buffered_changes());
@@ -128,9 +129,9 @@ impl PartialEq for ValueTable {
     }
 }
 
-// Reading.
+// Queries.
 impl ValueTable {
-    /// Whether nothing is held.
+    /// Whether nothing is stored.
     pub fn is_empty(&self) -> bool {
         self.history.is_none()
             && self.live.is_empty()
@@ -138,7 +139,7 @@ impl ValueTable {
             && self.replies.is_empty()
     }
 
-    /// Roughly the bytes that all of it takes in memory.
+    /// Approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let buffered = self.buffered.as_deref().map_or(0, BufferedChanges::bytes);
         let history = self.history.as_ref().map_or(0, ValueHistory::bytes);
@@ -148,19 +149,19 @@ impl ValueTable {
         }
     }
 
-    /// Whether the counted bytes are right. Slow: for tests and checkers.
+    /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
     pub fn is_size_consistent(&self) -> bool {
         let all = self.live.iter().chain(&self.tombstones);
         self.bytes == all.map(|(key, last)| last.memory_size(key)).sum::<usize>()
             && self.replies.is_size_consistent()
     }
 
-    /// Equal changes have the same fingerprint on every node. It is 0 if there are none.
+    /// Tables with the same changes have the same fingerprint on every node. It is 0 if there are no changes.
     pub fn fingerprint(&self) -> u64 {
         self.history.as_ref().map_or(self.keys_fingerprint, |it| it.fingerprint(self.epoch))
     }
 
-    /// The epoch of the last owner that has worked on the table.
+    /// The epoch of the last owner that operated on the table.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -175,22 +176,22 @@ impl ValueTable {
         self.history.is_some()
     }
 
-    /// The version for a copy; `None` if the table has no history.
+    /// The version to send with a snapshot, or `None` if the table has no history.
     pub fn version(&self) -> Option<TableVersion> {
         Some(TableVersion { history: self.history.clone()?, committed: self.committed })
     }
 
-    /// The replies that operations got.
+    /// The cached replies of operations.
     pub fn replies(&self) -> &ReplyCache {
         &self.replies
     }
 
-    /// A key as it is now, committed or not.
+    /// The current state of a key, committed or not.
     pub fn state(&self, key: &ValueKey, now: Millis) -> ValueState {
         self.look_up(key, now).0
     }
 
-    /// The value of a key, and whether it stems from a transaction on several keys.
+    /// The value of a key, and whether a multi-key transaction wrote it.
     pub fn value(&self, key: &ValueKey, now: Millis) -> (Option<StoredValue>, bool) {
         let last = self.live.get(key);
         let value = last.and_then(|last| last.value(key, now));
@@ -198,7 +199,7 @@ impl ValueTable {
         (value, in_transaction)
     }
 
-    /// A key as it is now, if its last change is known to be committed.
+    /// The current state of a key, if its last change is known to be committed.
     pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let (state, last) = self.look_up(key, now);
         let is_committed = last.is_none_or(|last| last.stamp <= self.committed);
@@ -206,7 +207,8 @@ impl ValueTable {
         (is_committed && !has_expired).then_some(state)
     }
 
-    /// Whether a value has expired here, and no change says so. Another replica may have got it later, and still have it.
+    /// Whether a value has expired locally without a logged change. Another replica may have received it later, and
+    /// still have it.
     pub fn has_expired(&self, key: &ValueKey, now: Millis) -> bool {
         let has_expired = match self.live.get(key) {
             Some(last) => last.value(key, now).is_none(),
@@ -228,7 +230,7 @@ impl ValueTable {
         self.last(key).is_none_or(|last| last.stamp <= self.committed)
     }
 
-    /// The first job of a queue that isn't lent.
+    /// The first job of a queue that isn't reserved.
     pub fn next_job(&self, queue: &QueueName, now: Millis) -> Option<&ValueKey> {
         let lower_bound = queue.job_key(Stamp { epoch: Epoch::NONE, index: 0 });
         let mut jobs =
@@ -237,7 +239,7 @@ impl ValueTable {
             .map(|(key, _)| key)
     }
 
-    /// The keys of a space that have values, from a place on.
+    /// Lists the keys of a key space that have values, starting at the cursor `from`.
     pub fn list(&self, space: KeySpace, from: u32, now: Millis) -> ValueResponse {
         let first = ValueKey::first_at_cursor(space, from);
         let at_first = self.live.get(&first).map(|last| (&first, last));
@@ -274,9 +276,10 @@ impl ValueTable {
     }
 }
 
-// Changes.
+// Mutations.
 impl ValueTable {
-    /// Takes the later change of each key, and the replies. The gateways of these wait for no operation below `lowest_pending`.
+    /// Merges the later change of each key, and the replies. The gateways of those replies have no pending operation
+    /// below `lowest_pending`.
     fn merge_by_stamps(&mut self, snapshot: &ValuesSnapshot, lowest_pending: u64, now: Millis) {
         self.touched_at = now;
         self.replies.merge(snapshot, self.epoch, lowest_pending, now);

@@ -1,7 +1,7 @@
-//! The claim: the only procedure by which a node becomes the owner of slots, after a start, a crash, a join
-//! or a leave. The claimant promises the slots to itself, asks every live node to promise them and to say
-//! what it holds, pulls what it lacks, and then serves. This file is the claimant's side; `answer` is the
-//! side of the nodes that it asks.
+//! The claim: the only procedure by which a node becomes the owner of slots, after a start, a crash, a join or a leave.
+//! The claimant promises the slots to itself, asks every live node to promise them and to report its data, pulls what
+//! it is missing, and then serves. This file is the claimant's side. `claim/acceptor.rs` is the side of the *acceptors*,
+//! the nodes that it asks.
 mod acceptor;
 mod announce;
 mod backoff;
@@ -40,27 +40,27 @@ use progress::AcceptorProgress;
 pub use values::MissingValues;
 use values::ValueRecovery;
 
-/// After a lost claim, a node pauses before it claims the slot again. If it then keeps the slot for this long, its next
-/// pause is short again.
+/// After a lost claim, a node backs off before it claims the slot again. If it then keeps the slot for this long, the
+/// backoff is reset.
 const BACKOFF_RESET_MS: u64 = 20_000;
-/// Stands for the claim's number in a pull that belongs to no claim.
+/// The claim number of a pull that belongs to no claim.
 pub(crate) const NO_CLAIM: u64 = 0;
-/// Most streams and slots named in one `Pull`. That keeps it under some 3 MB.
+/// The maximum number of streams and slots in one `Pull`. That keeps the frame under about 3 MB.
 const PULL_ENTRIES_MAX: usize = 10_000;
 
 /// One claim of many slots.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    /// The claimed slots, without those that were lost meanwhile.
+    /// The claimed slots, except those that were lost in the meantime.
     slots: BTreeSet<Slot>,
     request: PrepareRequest,
     acceptors: BTreeMap<Incarnation, AcceptorProgress>,
-    /// Members that this node saw vanish, and so didn't ask, although answers name them as living.
+    /// Members that weren't asked because this node saw them disappear, although responses list them as live.
     skipped: BTreeSet<Incarnation>,
     started_at: Millis,
-    /// How many requests this node had received when the claim began. The answers of gateways are newer than these.
+    /// How many requests this node had received when the claim started. The responses of gateways are newer than these.
     requests_received: u64,
-    /// When the slots were won. The claim then stays open for answers that come later.
+    /// When the slots were won. The claim then stays open for late responses.
     won_at: Option<Millis>,
     values: ValueRecovery,
 }
@@ -72,8 +72,8 @@ impl Claim {
         self.request.send(node, 0, out);
     }
 
-    /// Also asks the nodes of `live` that weren't asked yet, except those that this node saw vanish. A claim that is
-    /// won asks them only while it waits for values.
+    /// Sends the request to the nodes in `live` that haven't got it yet, except those that this node saw disappear. A
+    /// claim that is won does so only while it waits for values.
     fn add_acceptors(
         &mut self,
         live: &[Incarnation],
@@ -94,14 +94,13 @@ impl Claim {
         }
     }
 
-    /// How many nodes have promised, this one included.
+    /// How many nodes have promised, including this one.
     fn promise_count(&self) -> usize {
         self.acceptors.values().filter(|acceptor| acceptor.promised).count()
     }
 
-    /// Whether as many nodes have promised as must hold what is acknowledged. With fewer promises, this node
-    /// could acknowledge nothing. It would only take slots from an owner that serves, without knowing their
-    /// whole audience.
+    /// Whether as many nodes have promised as must store an acknowledged change. With fewer promises, this node could
+    /// acknowledge nothing. It would only take slots from an owner that serves, without knowing all their subscribers.
     fn may_win(&self, required: usize) -> bool {
         let serves = required > 0 || without(Rule::ClaimWhenServing);
         serves && self.promise_count() >= required
@@ -111,21 +110,21 @@ impl Claim {
 /// The claims of this node, and when the next ones are due.
 #[derive(Debug)]
 pub(crate) struct Claims {
-    /// By their numbers.
+    /// The open claims, by number.
     open: BTreeMap<u64, Claim>,
     started: u64,
-    /// When to look through the slots for those to claim; `None` = after the next change.
+    /// When to scan for slots to claim; `None` = after the next change.
     due: Option<Millis>,
     backoffs: BTreeMap<Slot, Backoff>,
     view_debounce: Debounce,
     pub(crate) preemptors: Preemptors,
-    /// When this node last told others that it still owns slots of theirs.
+    /// When this node last announced its misplaced slots to their preferred owners.
     announced_at: Millis,
     rng: StdRng,
 }
 
 impl Claims {
-    /// `seed` is for the random part of pauses.
+    /// `seed` seeds the backoff jitter.
     pub(crate) fn new(seed: u64) -> Self {
         let (open, backoffs, debounce) = (BTreeMap::new(), BTreeMap::new(), Debounce::default());
         let rng = StdRng::seed_from_u64(seed);
@@ -142,24 +141,24 @@ impl Claims {
         }
     }
 
-    /// How many claims were begun so far.
+    /// How many claims were started so far.
     pub(crate) fn started(&self) -> u64 {
         self.started
     }
 
-    /// Plans to look for slots to claim at `at`, unless an earlier look is already planned.
+    /// Schedules a scan for slots to claim at `at`, unless an earlier one is scheduled.
     pub(crate) fn schedule(&mut self, at: Millis) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    /// Call this when the view has changed, and has so many nodes now.
+    /// Call this when the view has changed. `nodes` is its new size.
     pub(crate) fn handle_view_change(&mut self, nodes: usize, now: Millis) {
         self.view_debounce.record_change(nodes, now);
     }
 
-    /// Call this when the outlook has changed. This node then looks for slots to claim at the next chance. If a
-    /// slot's owner is dead, the slot's pause ends; `is_owner_live` says whether the owner lives. If this node owns
-    /// slots that belong to other nodes, it tells those nodes again.
+    /// Call this when the cluster state has changed. This node then scans for slots to claim as soon as possible. The
+    /// backoff of a slot ends if its owner is dead, which `is_owner_live` decides. If this node owns slots whose
+    /// preferred owners are other nodes, it announces them again.
     pub(crate) fn handle_cluster_change(
         &mut self,
         now: Millis,
@@ -170,15 +169,15 @@ impl Claims {
         self.due = Some(now);
     }
 
-    /// Gives up a slot of a claim.
+    /// Removes a slot from a claim.
     pub(crate) fn remove_slot(&mut self, number: u64, slot: Slot) {
         if let Some(claim) = self.open.get_mut(&number) {
             claim.slots.remove(&slot);
         }
     }
 
-    /// Compares a node's slots with those here. Returns those that differ, each with the last positions of the
-    /// streams here. Slots that are already being pulled for an earlier answer are left out.
+    /// Compares a node's digests with the local data. Returns the slots that differ, each with the last positions of
+    /// the local streams. Omits slots that are already being pulled for an earlier response.
     fn slots_to_pull(
         &self,
         from: Incarnation,
@@ -202,7 +201,7 @@ impl Claims {
         digests.iter().filter(differs).map(positions).collect()
     }
 
-    /// Notes that a pull from a node is complete.
+    /// Records that a pull from a node is complete.
     pub(crate) fn finish_pull(&mut self, number: u64, from: Incarnation, pull: u64) {
         let acceptor = self.open.get_mut(&number).and_then(|claim| claim.acceptors.get_mut(&from));
         if let Some(acceptor) = acceptor {
@@ -210,15 +209,15 @@ impl Claims {
         }
     }
 
-    /// Ends a claim that was won, except for the slots that wait for their values. `missing`: which nodes are missing now,
-    /// if all have answered.
+    /// Finishes a claim that was won, except for the slots that wait for their values. `missing`: the updated deadlines
+    /// for missing nodes, if all acceptors have responded.
     fn finish(&mut self, number: u64, missing: Option<MissingDataWindow>, slots: &mut Slots) {
         let Some(claim) = self.open.get_mut(&number) else { return };
         for slot in claim.slots.extract_if(.., |slot| !claim.values.undecided.contains(slot)) {
             let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
             };
-            // If the slot was lost since and won again, the later claim still waits for nodes.
+            // If the slot was lost and won again since, the later claim still waits for nodes.
             if claim.won_at == Some(owned.won_at) {
                 owned.unreported_gateways = vec![];
             }
@@ -231,8 +230,8 @@ impl Claims {
 }
 
 impl Ownership {
-    /// Claims all slots that belong to this node, except those that it owns or claims already and those in a
-    /// pause. While the view changes, it claims only those of dead owners.
+    /// Claims all slots whose preferred owner is this node, except those that it already owns or claims and those in
+    /// backoff. While the view is unstable, it claims only the slots of dead owners.
     pub(crate) fn claim_due_slots(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, .. } = &self.node;
         if (cluster.required_replicas() == 0 && !without(Rule::ClaimWhenServing))
@@ -270,12 +269,12 @@ impl Ownership {
         let mut claimed = Vec::new();
         for slot in &due {
             let [before, epoch] = self.slots.start_claim(*slot, number, self.node.me);
-            // The owner before this claim may be dead, and would be asked for the copy for ever.
+            // The previous owner may be dead, and this node would retry the snapshot pull forever.
             self.pulls.pending_snapshots.cancel(*slot);
             claimed.push((*slot, epoch.term));
             if before != Epoch::NONE && !self.node.cluster.is_live(before.owner) {
-                // The former owner isn't asked to promise, because it seems dead. If it lives, it must hear
-                // that its epoch is over.
+                // The previous owner isn't asked to promise, because it seems dead. If it is alive, it must learn that
+                // its epoch is over.
                 self.node.replies.fence(before.owner, *slot, epoch);
             }
         }
@@ -294,7 +293,7 @@ impl Ownership {
         self.claims.open.insert(number, claim);
     }
 
-    /// Takes a part of a node's answer to a claim.
+    /// Handles one part of a node's response to a claim.
     pub(crate) fn handle_promise(
         &mut self,
         from: Incarnation,
@@ -358,7 +357,7 @@ impl Ownership {
         }
         if won && promised {
             for slot in &claim.slots {
-                // If the slot was lost since and won again, the node has yet to answer the later claim.
+                // If the slot was lost and won again since, the node has yet to respond to the later claim.
                 let owned =
                     self.slots.owned(*slot).filter(|it| claim.won_at == Some(it.state.won_at));
                 owned
@@ -369,7 +368,7 @@ impl Ownership {
         self.check_claim(number, now, out);
     }
 
-    /// Gives up a slot for which a node has promised a higher epoch.
+    /// Abandons a slot for which a node has promised a higher epoch.
     fn lose(&mut self, number: u64, slot: Slot, higher: Epoch, now: Millis, out: &mut Output) {
         if higher <= self.slots.promised(slot) || higher.owner == self.node.me {
             return;
@@ -385,8 +384,8 @@ impl Ownership {
         self.serve_parked(slot, now, out);
     }
 
-    /// Wins the claim once each node that was asked has answered or counts as missing. Ends the claim once
-    /// all have answered, or some time after it was won.
+    /// Wins the claim once each acceptor has responded or counts as missing. Finishes the claim once all have
+    /// responded, or some time after it was won.
     pub(crate) fn check_claim(&mut self, number: u64, now: Millis, out: &mut Output) {
         self.decide_values(number, false, now);
         let Some(claim) = self.claims.open.get(&number) else { return };
@@ -398,7 +397,7 @@ impl Ownership {
                 self.win(number, complete, now, out);
             }
             Some(_) if complete => {
-                // None of the nodes that were asked holds anything that isn't known here.
+                // No acceptor has any data that this node doesn't have.
                 let replication_factor = self.node.cluster.replication_factor();
                 let missing = self.node.departures.missing_data_window(
                     replication_factor,
@@ -415,12 +414,12 @@ impl Ownership {
     }
 }
 
-/// Cuts a list of lacking slots into pieces that are short enough for one `Pull` each.
+/// Splits the slots to pull into chunks that fit into one `Pull` each.
 fn split_into_pulls(missing: Vec<SlotTops>) -> Vec<Vec<SlotTops>> {
     let mut pulls: Vec<Vec<SlotTops>> = Vec::new();
     let mut entries = 0;
     for mut positions in missing {
-        // If one slot has more streams, the holder sends the others whole.
+        // If a slot has more streams, the sender sends the remaining ones in full.
         positions.streams.truncate(PULL_ENTRIES_MAX);
         let added = positions.streams.len() + 1;
         entries += added;

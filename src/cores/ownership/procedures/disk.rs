@@ -1,4 +1,4 @@
-//! The node's disk, as the cores know it: they tell it what they hold, and get that back after a start.
+//! The state machines' interface to the node's disk: they produce the writes, and get their data back after a restart.
 use std::collections::BTreeMap;
 
 use super::slots::Slots;
@@ -12,33 +12,34 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{FollowAck, Lane, PeerFrame};
 use crate::protocol::time::Millis;
 
-/// See the module.
+/// A handle to the journal and the slots, for the code that reads and writes the disk.
 pub struct DiskState<'a> {
     pub(super) slots: &'a mut Slots,
     pub(super) node: &'a mut NodeState,
 }
 
 impl DiskState<'_> {
-    /// From now on, this node holds only what its disk has. Call this before the first outlook.
+    /// Makes this node count as a replica only for what is on its disk. Call this before the first cluster state is
+    /// set.
     pub fn require_sync(&mut self) {
         self.node.journal.unsynced.enable();
     }
 
-    /// Begins to note what the disk must be told. The disk may have something of the slots `known`.
+    /// Starts to buffer writes for the disk. The disk may already have data for the slots in `known`.
     pub fn enable_journal(&mut self, known: impl IntoIterator<Item = Slot>) {
         self.node.journal.enabled = true;
         let slots_with_data = self.node.slots_with_data.clone();
         self.rewrite(known.into_iter().chain(slots_with_data));
     }
 
-    /// Marks slots to be written whole: the disk has lost them, or their old file is to go.
+    /// Marks slots to be rewritten in full: the disk has lost them, or their old file will be deleted.
     pub fn rewrite(&mut self, slots: impl IntoIterator<Item = Slot>) {
         let slots = slots.into_iter().filter(|slot| self.slots.get(*slot).is_some());
         slots.for_each(|slot| self.node.journal.mark_for_rewrite(slot));
     }
 
-    /// Takes what the disk is to be told next. Call it again at once if there is more. If whole slots are to be written,
-    /// these come `priority`.
+    /// Takes the next batch to write. Call it again at once if there is more. Among the slots to rewrite, those in
+    /// `priority` come first.
     pub fn take_batch(&mut self, now: Millis, priority: &[Slot]) -> Batch {
         let slots = &*self.slots;
         let slot_records =
@@ -47,12 +48,12 @@ impl DiskState<'_> {
         self.node.journal.take_batch(priority, slot_records, applied)
     }
 
-    /// Notes that a write takes too long. It may still succeed.
+    /// Records that a write takes too long. It may still succeed.
     pub fn record_stall(&mut self) {
         self.node.journal.unsynced.record_stall();
     }
 
-    /// Notes that a batch couldn't be written. These slots must be written again in full.
+    /// Records that a batch couldn't be written. These slots must be rewritten in full.
     pub fn record_write_failure(&mut self, number: u64, slots: Vec<Slot>) {
         self.node.journal.unsynced.record_write_failure(number);
         self.rewrite(slots);
@@ -60,18 +61,18 @@ impl DiskState<'_> {
 }
 
 impl Ownership {
-    /// This node's disk.
+    /// The interface for this node's disk.
     pub fn disk(&mut self) -> DiskState<'_> {
         DiskState { slots: &mut self.slots, node: &mut self.node }
     }
 
-    /// Whether the disk must be written now, because something waits for it. Says so once for each batch.
+    /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
     #[inline]
     pub fn needs_disk_write(&mut self) -> bool {
         self.node.journal.unsynced.needs_disk_write()
     }
 
-    /// Notes that the disk has the batch of this number and all before it.
+    /// Handles the notification that the batch with this number and all earlier ones are synced.
     pub fn handle_synced(&mut self, number: u64, now: Millis, out: &mut Output) {
         let mut acks: BTreeMap<Incarnation, Vec<FollowAck>> = BTreeMap::new();
         for InFlightBatch { ranges: applied, snapshots, .. } in

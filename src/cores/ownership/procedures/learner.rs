@@ -1,6 +1,6 @@
-//! Learners: a joining node follows the owners before it is a member, and gets copies of all that it will own
-//! or follow. Then its claim carries only the latest changes. This is the side of the joining node. It
-//! becomes `up` when every owner says that it holds whole copies.
+//! Learners: a joining node follows the owners before it is a member, and gets snapshots of all slots that it will own
+//! or follow. Its claim then transfers only the latest changes. This is the side of the joining node. It becomes `up`
+//! when every owner has confirmed that it has caught up.
 use std::collections::BTreeSet;
 
 use crate::ownership::slot::node_state::NodeState;
@@ -8,20 +8,20 @@ use crate::ownership::slot::output::Output;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::time::Millis;
 
-/// Joining nodes create a cluster if, for this long, the view is empty and they see the same nodes.
+/// Joining nodes bootstrap a new cluster if, for this long, the view is empty and they see the same nodes.
 const BOOTSTRAP_MS: u64 = 500;
 
-/// See the module.
+/// The progress of this node while it joins.
 #[derive(Debug, Default)]
 pub(crate) struct Learner {
-    /// The live nodes while the view is empty, and since when they are the same.
+    /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
     is_reported: bool,
 }
 
 impl Learner {
-    /// Notes that this node has whole copies of all that it needs from an owner.
+    /// Records that this node has all the snapshots that it needs from an owner.
     pub(crate) fn record_caught_up(
         &mut self,
         owner: Incarnation,
@@ -32,7 +32,7 @@ impl Learner {
         self.check_caught_up(node, out);
     }
 
-    /// Reports, once, that a joining node has what it needs from every member of the view.
+    /// Reports, once, that this joining node has caught up with every member of the view.
     pub(crate) fn check_caught_up(&mut self, node: &NodeState, out: &mut Output) {
         let NodeState { me, cluster, .. } = node;
         let members = cluster.view.members();
@@ -43,7 +43,7 @@ impl Learner {
         }
     }
 
-    /// Nodes that join only each other have nothing to copy: they create the cluster.
+    /// If all live nodes are joining, there is nothing to replicate: they bootstrap a new cluster.
     pub(crate) fn check_bootstrap(&mut self, node: &NodeState, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, .. } = node;
         let has_peers = cluster.live.len() > 1;

@@ -1,4 +1,5 @@
-//! Has other nodes confirm that this one still owns its slots. `slot/lease.rs` says what for.
+//! Requests and grants read leases: other nodes, the *witnesses*, confirm that an owner still owns its slots.
+//! `slot/lease.rs` explains why.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ownership::owner::Ownership;
@@ -10,41 +11,40 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame, SlotTerm};
 use crate::protocol::time::Millis;
 
-/// If this process has handled nothing for this long, it was held up. Another node may own its slots by now.
+/// If this process has handled no event for this long, it has stalled. Another node may have taken over its slots.
 const STALL_MS: u64 = 300;
-/// A lease has ended after this time, even if the owner's clock runs slower than that of its witness.
+/// After this time a lease has expired, even if the owner's clock runs slower than that of its witness.
 const GRANT_MS: u64 = LEASE_MS / 4 * 5;
-/// Slots named in one frame.
+/// The maximum number of slots in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
-/// See the module.
+/// The leases that this node has requested and granted.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// When each question was asked, by its number. A question is kept as long as an answer can be of use.
+    /// When each request was sent, by its number. A request is kept as long as a response can be useful.
     requests: BTreeMap<u64, Millis>,
     last_request: u64,
-    /// When the last question was asked that a witness has confirmed, by slot and term. Empty if one witness is
-    /// enough, and no values are read.
+    /// When the last request that a witness has confirmed was sent, by slot and term. Empty if one witness is enough,
+    /// and no values are read.
     confirmed: BTreeMap<(Slot, u64, Incarnation), Millis>,
-    /// When this node last confirmed a slot of each owner.
+    /// When this node last granted a lease to each owner.
     granted: BTreeMap<Incarnation, Millis>,
-    /// When something was handled last.
     last_event_at: Option<Millis>,
 }
 
 impl Leases {
-    /// Whether this process has handled nothing for so long that its leases don't count.
+    /// Whether this process has handled no event for so long that its leases are invalid.
     pub(super) fn has_stalled(&self, now: Millis) -> bool {
         self.last_event_at.is_some_and(|last| now.since(last) >= STALL_MS)
     }
 
-    /// Milliseconds until all leases have ended that this node gave an owner.
+    /// Milliseconds until all leases that this node has granted to an owner have expired.
     pub(super) fn remaining_grant_ms(&self, owner: Incarnation, now: Millis) -> u32 {
         self.granted.get(&owner).map_or(0, |at| GRANT_MS.saturating_sub(now.since(*at)) as u32)
     }
 
-    /// Notes that a witness confirms a question of the time `at`. If enough witnesses have confirmed the slot lately,
-    /// returns the time of the oldest of their questions.
+    /// Records that a witness has confirmed a request sent at `at`. If enough witnesses have confirmed the slot
+    /// recently, returns the time of the oldest of their requests.
     fn record_confirmation(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
@@ -67,7 +67,7 @@ impl Leases {
 }
 
 impl Ownership {
-    /// Notes that something is handled now, and finds out whether this process was held up before.
+    /// Records the time of the current event, and detects whether this process has stalled since the previous one.
     pub(crate) fn detect_stall(&mut self, now: Millis) {
         if self.leases.has_stalled(now) {
             self.node.stalled_at = Some(now);
@@ -77,7 +77,7 @@ impl Ownership {
         self.leases.last_event_at = Some(now);
     }
 
-    /// Sends the questions that are due.
+    /// Sends the lease requests that are due.
     pub(crate) fn send_lease_requests(&mut self, now: Millis, out: &mut Output) {
         if self.node.pending.needs_lease.is_empty() {
             return;
@@ -85,12 +85,13 @@ impl Ownership {
         let mut requests: BTreeMap<Incarnation, Vec<SlotTerm>> = BTreeMap::new();
         let due = std::mem::take(&mut self.node.pending.needs_lease);
         let timed_out = std::mem::take(&mut self.node.pending.lease_timed_out);
-        // A slot may be lost since. Its term is the new owner's by now, and isn't this node's to ask about.
+        // A slot may have been lost since. Its term is then the new owner's, and this node must not request a lease for
+        // it.
         for slot in due.into_iter().filter(|slot| self.slots.owns(*slot)) {
             let term = self.slots.promised(slot).term;
             let set = self.slots.get(slot).and_then(|it| it.owner()?.values.set.as_deref());
             let followers = set.iter().flat_map(|set| &set.replicas).map(|it| it.incarnation);
-            // A majority can confirm in place of a silent replica.
+            // A majority can confirm in place of an unresponsive replica.
             let broadcast = set.is_some() && timed_out.contains(&slot);
             let others = self.node.cluster.live.iter().copied().take_while(|_| broadcast);
             let witnesses =
@@ -110,7 +111,7 @@ impl Ownership {
         }
     }
 
-    /// Asks again about slots for which requests still wait, and forgets old questions.
+    /// Retries the lease requests of slots that still have parked requests, and drops old lease requests.
     pub(crate) fn check_leases(&mut self, now: Millis, out: &mut Output) {
         self.leases.requests.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
         self.leases.confirmed.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
@@ -143,7 +144,7 @@ impl Ownership {
                 Some(higher) => self.node.replies.fence(owner, slot, higher),
             }
         }
-        // A node that sees too few others may have missed a claim, like the owner that asks.
+        // A node that sees too few others may have missed a claim, just like the requesting owner.
         let cluster = &self.node.cluster;
         let is_partitioned =
             cluster.required_replicas() == 0 && cluster.view.len() < cluster.replication_factor();
@@ -154,7 +155,7 @@ impl Ownership {
         }
     }
 
-    /// Notes a confirmation. If it is the last one that a slot needs, handles the requests that waited for it.
+    /// Handles a confirmation. If it is the last one that a slot needs, serves the parked requests.
     pub(crate) fn handle_confirmed(
         &mut self,
         witness: Incarnation,
@@ -173,7 +174,7 @@ impl Ownership {
             confirmed.into_iter().for_each(|at| owned.state.lease.confirm(at, now));
             let values = &mut owned.state.values;
             if let Some(set) = values.set.as_deref() {
-                // The next owner hears from a replica, and from a majority that knows the set.
+                // The next owner gets a response from a replica, and from a majority that knows the set.
                 let knows_set = |node| self.registrations.has_registered(node, set.number);
                 let is_quorum = |all: &[Incarnation]| {
                     let confirms = |node| node == me || all.contains(&node) && knows_set(node);

@@ -1,4 +1,5 @@
-//! Procedures that span many slots.
+//! Procedures that span many slots: claims, snapshot transfers, replication, leases, handoff and recovery from the
+//! disk.
 pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod learner;

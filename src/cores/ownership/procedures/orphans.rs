@@ -1,10 +1,11 @@
-//! Strays. A *stray* is a node's copy of a slot that belongs to another node, the slot's *home*. Followers' copies
-//! count, too. A node doesn't drop a copy because the ring has changed: the home may lack something that is in it, for
-//! example if others took the home for dead and went on without it. So the node reports a fingerprint of the copy to
-//! the home, and the home pulls what it lacks.
+//! Orphaned replicas and their handoff. An *orphaned replica* (or *orphan*) is a node's replica of a slot whose
+//! preferred owner is another node. That includes the replicas of followers. A node doesn't drop a replica because the
+//! ring has changed: the preferred owner may be missing some of its data, for example if other nodes declared it dead
+//! and continued without it. So the node reports the replica's fingerprint to the preferred owner, which pulls what it
+//! is missing.
 //!
-//! The slot is *astray* at the node until the home owns it and has everything that the node holds. Before
-//! that, the node may have the only copy. Data that came from the home itself doesn't count.
+//! The slot *needs a handoff* until the preferred owner owns it and has all of the node's data. Before that, the node
+//! may have the only replica. Data that came from the preferred owner itself doesn't count.
 use std::collections::BTreeMap;
 
 use super::slots::Slots;
@@ -19,34 +20,37 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotDigest};
 use crate::protocol::time::Millis;
 
-/// How often strays are reported while nothing changes and none is astray.
+/// How often orphans are reported while nothing changes and none needs a handoff.
 const REPORT_INTERVAL_MS: u64 = 5_000;
-/// How often a leaving node reports its copies. It stays until others have them.
+/// How often a leaving node reports its replicas. It stays until other nodes have their data.
 const LEAVING_REPORT_MS: u64 = 200;
-/// Slots in one frame.
+/// The maximum number of slots in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
-/// A stray whose content this owner has.
+/// An orphan whose data this owner has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MergedOrphan {
-    /// The fingerprint of the stray when it was asked for.
+    /// The orphan's fingerprint when it was requested.
     digest: u64,
-    /// The log's term and last index when this owner had all of the stray.
+    /// The log's term and last index when this owner had all of the orphan's data.
     term: u64,
     index: u64,
 }
 
-/// This node's notes on its own strays, and on those that others report to it.
+/// The state of this node's own orphans, and of those that other nodes report to it.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
-    /// Whether this node leaves.
+    /// Whether this node is leaving.
     leaving: bool,
     merged: BTreeMap<(Slot, Incarnation), MergedOrphan>,
 }
 
 impl Orphans {
-    /// `Some(true)`: all nodes that are to hold a slot have what is in the stray with this fingerprint. `Some(false)`:
-    /// this owner has it, and a follower doesn't yet. `None`: this owner lacks some of it.
+    /// Returns how far the data of the orphan with this fingerprint is replicated:
+    ///
+    /// - `Some(true)`: all nodes that must replicate the slot have it.
+    /// - `Some(false)`: this owner has it, and a follower doesn't yet.
+    /// - `None`: this owner is missing some of it.
     fn replication_status(
         &mut self,
         SlotDigest { slot, digest }: SlotDigest,
@@ -64,13 +68,13 @@ impl Orphans {
         let mut merged = self.merged.range_mut(of_slot).map(|(_, merged)| merged);
         let merged = merged.find(|merged| merged.digest == digest)?;
         if merged.term != term {
-            // The log of this term began with what was here before, and so with the stray's content.
+            // The log of this term started with the previous local data, and so with the orphan's data.
             (merged.term, merged.index) = (term, last);
         }
         Some(is_replicated(merged.index))
     }
 
-    /// Notes that this node has what another one holds, by fingerprint.
+    /// Records that this node has the data of another node's replicas, by fingerprint.
     pub(crate) fn record_merged(
         &mut self,
         slots: &Slots,
@@ -83,8 +87,8 @@ impl Orphans {
         }
     }
 
-    /// Adapts to a new outlook: forgets which strays this node has taken in, unless the holder `is_live` and
-    /// the slot is still `is_ours`.
+    /// Adapts to a new cluster state: keeps the record of a merged orphan only if its node `is_reloadable` and the slot
+    /// `is_orbweb_config`.
     pub(crate) fn retain(
         &mut self,
         is_live: impl Fn(Incarnation) -> bool,
@@ -94,10 +98,10 @@ impl Orphans {
     }
 }
 
-// The holder's side.
+// The side of the node with the orphan.
 impl Ownership {
-    /// Reports two kinds of copies to their homes: those that are astray, and those that this node no longer has to
-    /// hold. It repeats the second kind until enough others have them.
+    /// Reports two kinds of replicas to their preferred owners: those that need a handoff, and those that aren't placed
+    /// on this node. It repeats the second kind until enough other nodes have their data.
     pub(crate) fn report_orphans(&mut self, now: Millis, out: &mut Output) {
         if now < self.node.pending.orphan_report.due {
             return;
@@ -118,7 +122,7 @@ impl Ownership {
             {
                 continue;
             }
-            // A copy that is being sent to the home isn't reported.
+            // A replica that is being sent to the preferred owner isn't reported.
             if !served.contains(&(preferred_owner, slot)) {
                 by_preferred_owner
                     .entry(preferred_owner)
@@ -140,13 +144,13 @@ impl Ownership {
         }
     }
 
-    /// Notes that this node leaves. It then reports its copies often, until others have them.
+    /// Records that this node is leaving. It then reports its replicas frequently, until other nodes have their data.
     pub fn leave(&mut self) {
         self.orphans.leaving = true;
         self.node.pending.orphan_report = OrphanReportTimer::default();
     }
 
-    /// Whether others have all that is held here.
+    /// Whether other nodes have all of this node's data.
     pub fn is_handoff_complete(&self) -> bool {
         let mut slots_with_data = self.slots.iter().filter(|slot| slot.has_data());
         without(Rule::StayUntilReplicated)
@@ -156,8 +160,8 @@ impl Ownership {
 
 // The owner's side.
 impl Ownership {
-    /// Answers a node that reports strays. Names those that all holders have by now, and pulls those that
-    /// this owner lacks, once for each state of a stray.
+    /// Handles a report of orphans. Acknowledges those whose data all replicas have, and pulls those that this owner is
+    /// missing, once per fingerprint.
     pub(crate) fn handle_orphan_report(
         &mut self,
         from: Incarnation,
@@ -178,7 +182,7 @@ impl Ownership {
                     let is_full_replica = log.is_some_and(|log| log.is_full_replica(from));
                     replicated.push(AckedOrphan { slot, digest, is_complete: is_full_replica });
                 }
-                // The stray is needed until enough others have what is in it.
+                // The orphan is needed until enough other nodes have its data.
                 Some(false) => {}
                 None if self.pulls.is_pulling(from, orphan) => {}
                 None => {
@@ -188,7 +192,8 @@ impl Ownership {
             }
         }
         if !replicated.is_empty() {
-            // A holder that doesn't know this owner yet hears of it first, and can use its next answer.
+            // A node that doesn't know this owner yet gets an announcement first, so that it accepts the
+            // acknowledgement.
             let slots = replicated.iter().map(|replicated| replicated.slot);
             self.slots.announce(Lane::Control, &[from], (slots, false), out);
             out.send(from, Lane::Control, PeerFrame::OrphanAck { slots: replicated });

@@ -1,15 +1,15 @@
-//! Users whose turn has come, in all owned slots: those who have been away for long enough, and those whose connections
-//! must be looked at again.
+//! Presence timers for all owned slots: marks users offline who have been disconnected for long enough, and rechecks
+//! connections that couldn't be recorded.
 use super::slots::Slots;
 use crate::mutant::{Rule, without};
 use crate::ownership::slot::node_state::SlotContext;
 use crate::protocol::time::Millis;
 
-/// If a slot takes no change, its users are left alone for this long.
+/// The delay before a retry, if a slot can't accept a change.
 const RETRY_MS: u64 = 250;
 
 impl Slots {
-    /// Calls users offline who have been away for long enough.
+    /// Marks users offline who have been disconnected for long enough.
     pub(crate) fn fire_offline_timers(&mut self, cx: &mut SlotContext<'_>) {
         let wait_ms = cx.node.sessions.offline_after_ms;
         let wait_ms = if without(Rule::OfflineGracePeriod) { 0 } else { wait_ms };
@@ -31,7 +31,7 @@ impl Slots {
         }
     }
 
-    /// Looks again at users of whom not everything could be noted.
+    /// Rechecks the users whose connections couldn't all be recorded.
     pub(crate) fn recheck_connections(&mut self, cx: &mut SlotContext<'_>) {
         if cx.node.pending.connection_rechecks.is_empty()
             || cx.now.since(self.connections_rechecked_at) < RETRY_MS

@@ -1,5 +1,5 @@
-//! A promise of a slot to another node. It ends this node's role in the slot, with everything that belongs to
-//! the role. An owner steps down in no other way.
+//! Promises a slot to another node. This ends this node's role in the slot, and drops the role's state. It is the only
+//! way for an owner to step down.
 use crate::mutant::{Rule, without};
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::node_state::NodeState;
@@ -9,10 +9,10 @@ use crate::protocol::ids::{Epoch, Slot};
 use crate::protocol::peer::SlotEpoch;
 use crate::protocol::time::Millis;
 
-/// This node owned a slot and stepped down for a living claimant. By this node's view, the slot still belongs here.
-/// The node waits this long before it claims the slot back. By then, it should have the claimant's view.
+/// The delay before this node reclaims a slot that it lost to a live claimant, if its own view still makes it the
+/// preferred owner. By then, it should have the claimant's view.
 const RECLAIM_DELAY_MS: u64 = 500;
-/// A slot that is lost within this time after it was won isn't claimed back at once.
+/// A slot that is lost within this time after it was won isn't reclaimed at once.
 const EARLY_LOSS_MS: u64 = 10_000;
 
 impl Ownership {
@@ -21,7 +21,7 @@ impl Ownership {
         self.promise_to_claimant(slot, epoch, false, now)
     }
 
-    /// Like [`Self::promise_to`]. `prepares_all`: the claimant asks all nodes that this one sees.
+    /// Like [`Self::promise_to`]. `prepares_all`: the claimant sends its `Prepare` to all nodes that this node sees.
     pub(super) fn promise_to_claimant(
         &mut self,
         slot: Slot,
@@ -37,25 +37,25 @@ impl Ownership {
             }
         };
         let NodeState { me, cluster, .. } = &self.node;
-        // The claimant then asks the old owner itself, and waits for the answer longer than a lease lasts.
+        // The claimant then asks the old owner itself, and waits for the response longer than a lease lasts.
         let gets_prepare = prepares_all && cluster.is_live(previous_epoch.owner);
         let must_fence = matches!(previous_role, Role::Follower(_))
             || (!gets_prepare
                 && cluster.witnesses(previous_epoch.owner, slot).any(|node| node == *me))
             || without(Rule::TargetedFencing);
         if previous_epoch != Epoch::NONE && must_fence {
-            // The old owner may hear of this from nobody else. It counts on its followers and witnesses, so these tell
-            // it. If all nodes did, the end of a split would cost the square of their number.
+            // The old owner may learn of this from no other node. It relies on its followers and witnesses, so these
+            // notify it. If all nodes did, healing a partition would take a quadratic number of frames.
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
         self.pulls.pending_snapshots.cancel(slot);
         if self.slots.get(slot).is_some_and(SlotState::has_data) {
-            // The slot's owner may lack something that is held here.
+            // The slot's owner may be missing some of this node's data.
             self.node.pending.orphan_report.schedule_soon(now);
         }
         self.claims.schedule(now);
-        // This node may be about to see the claimant's view, in which the slot belongs to the claimant. If it
-        // claimed the slot at once, the slot would go to and fro.
+        // This node may be about to get the claimant's view, in which the claimant is the preferred owner. If it
+        // claimed the slot at once, ownership would flap.
         let NodeState { me, cluster, .. } = &self.node;
         let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
         match previous_role {
@@ -79,7 +79,7 @@ impl Ownership {
         None
     }
 
-    /// Steps down as owner of slots that another node has promised to others.
+    /// Steps down as owner of slots that another node has promised to a higher epoch.
     pub(crate) fn handle_fenced(&mut self, slots: &[SlotEpoch], now: Millis, out: &mut Output) {
         for SlotEpoch { slot, epoch } in slots {
             if *epoch > self.slots.promised(*slot) && epoch.owner != self.node.me {

@@ -1,6 +1,6 @@
-//! Pulls: a node asks a holder for what it lacks of some slots. The copies come in parts, within a byte
-//! budget, so that they neither overflow a link nor delay other frames on it. This file is the side that
-//! asks; `served` is the holder's.
+//! Pulls: a node requests the data that it is missing for some slots from a node with a replica, the *sender*. The
+//! snapshots arrive in parts, within a byte budget, so that they neither overflow a link nor delay other frames on it.
+//! This file is the requester's side, and `pull/sender.rs` is the sender's.
 mod sender;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -17,27 +17,27 @@ use crate::protocol::time::Millis;
 pub use sender::PARTS_IN_FLIGHT;
 pub(crate) use sender::ServedPulls;
 
-/// Sent in place of a part's number: no more of the pull is wanted.
+/// Sent in place of a part's number to cancel the pull.
 const CANCEL_PULL: u64 = 0;
-/// Both sides give up a pull if none of its parts has moved for this long.
+/// Both sides abandon a pull that has made no progress for this long.
 const IDLE_TIMEOUT_MS: u64 = 5_000;
-/// A pull is lost if its first part hasn't come for this long and the holder isn't sending it: a question and
-/// its answer take less.
+/// A pull is lost if its first part hasn't arrived after this time and the sender isn't sending it. A round trip takes
+/// less.
 const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
-/// The same once a part has come: the next one may be on a slow link.
+/// The same timeout once a part has arrived. It is longer, because the next part may be on a slow link.
 const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
-/// While the holder sends parts of other pulls, a pull is given up only after this time. It may wait behind
-/// them, or the holder may never have got the question.
+/// While the sender sends parts of other pulls, a pull is abandoned only after this time. It may be queued behind them,
+/// or the sender may never have received the request.
 const QUEUED_TIMEOUT_MS: u64 = 15_000;
 
-/// A pull that this node has begun.
+/// A pull that this node has started.
 #[derive(Debug)]
 struct Pull {
     from: Incarnation,
     slots: Vec<Slot>,
     received: u64,
     assembler: SnapshotAssembler,
-    /// The strays for which it was begun, with their fingerprints.
+    /// The orphaned replicas that it transfers, with their fingerprints.
     orphans: Vec<SlotDigest>,
     last_progress_at: Millis,
 }
@@ -50,37 +50,37 @@ impl Pull {
     }
 }
 
-/// The pulls that this node has begun, by their numbers, the copies that it is still to pull, and the pulls
-/// that it serves.
+/// The pulls that this node has started, by number, the snapshots that it has yet to pull, and the pulls that it
+/// serves.
 #[derive(Debug, Default)]
 pub(crate) struct Pulls {
     open: BTreeMap<u64, Pull>,
     started: u64,
-    /// Slots of which a copy didn't continue what is here. The next pull asks for everything.
+    /// Slots for which a snapshot didn't continue the local data. The next pull requests everything.
     needs_full_pull: BTreeSet<Slot>,
     pub(crate) pending_snapshots: PendingSnapshots,
     /// The pulls of other nodes.
     pub(crate) served: ServedPulls,
 }
 
-/// The result of taking a part.
+/// The result of receiving a part.
 enum PartResult {
-    /// It came before.
+    /// The part was received before.
     Duplicate,
-    /// It can't be used, and the pull is over.
+    /// The part can't be used, and the pull is aborted.
     Refused,
-    /// It completes these copies.
+    /// The part completes these snapshots.
     Accepted(Vec<SlotSnapshot>),
 }
 
 impl Pulls {
-    /// Where this node's streams of a slot end. The holder sends what comes after that.
+    /// The last positions of this node's streams in a slot. The sender sends what follows them.
     pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotTops {
         let known = slots.data(slot).filter(|_| !self.needs_full_pull.contains(&slot));
         SlotTops { slot, streams: known.map(|data| data.last_positions()).unwrap_or_default() }
     }
 
-    /// Asks a holder for what is lacking here of these slots. Returns the pull's number.
+    /// Requests the missing data of these slots from a node. Returns the pull's number.
     pub(crate) fn start(
         &mut self,
         from: Incarnation,
@@ -105,30 +105,31 @@ impl Pulls {
         pull
     }
 
-    /// Notes the strays for which a pull was begun. When it has ended, this node has what is in them.
+    /// Sets the orphaned replicas that a pull transfers. When it finishes, this node has all their data.
     pub(crate) fn set_orphans(&mut self, pull: u64, orphans: Vec<SlotDigest>) {
         if let Some(pull) = self.open.get_mut(&pull) {
             pull.orphans = orphans;
         }
     }
 
-    /// Whether a pull hasn't ended.
+    /// Whether a pull is still in progress.
     pub(crate) fn is_open(&self, pull: u64) -> bool {
         self.open.contains_key(&pull)
     }
 
-    /// Whether a pull from this holder already brings a stray as it is now.
+    /// Whether a pull from this node already transfers an orphaned replica with this fingerprint.
     pub(crate) fn is_pulling(&self, from: Incarnation, orphan: SlotDigest) -> bool {
         self.open.values().any(|pull| pull.from == from && pull.orphans.contains(&orphan))
     }
 
-    /// The strays that these pulls bring, with their fingerprints.
+    /// The orphaned replicas that these pulls transfer, with their fingerprints.
     pub(crate) fn orphans<'a>(&self, pulls: impl Iterator<Item = &'a u64>) -> HashSet<SlotDigest> {
         let pulls = pulls.filter_map(|pull| self.open.get(pull));
         pulls.flat_map(|pull| &pull.orphans).copied().collect()
     }
 
-    /// Drops lost pulls of a stray that its holder reports. A holder doesn't report what it is sending.
+    /// Drops the lost pulls of an orphaned replica that a node has reported. A node doesn't report a replica while it
+    /// is sending it.
     pub(crate) fn drop_lost_for_orphan(
         &mut self,
         from: Incarnation,
@@ -139,14 +140,14 @@ impl Pulls {
         self.open.retain(|_, pull| !is_match(pull) || !pull.is_lost(now));
     }
 
-    /// Drops a pull if it is lost. Call this when the holder reports that it isn't sending it.
+    /// Drops a pull if it is lost. Call this when the sender signals that it isn't sending it.
     pub(crate) fn drop_if_lost(&mut self, pull: u64, now: Millis) {
         if self.open.get(&pull).is_some_and(|pull| pull.is_lost(now)) {
             self.open.remove(&pull);
         }
     }
 
-    /// Gives up pulls of both directions that no longer move.
+    /// Abandons incoming and outgoing pulls that make no progress.
     pub(crate) fn expire(&mut self, slots: &Slots, now: Millis, out: &mut Output) {
         self.served.expire(slots, now, out);
         let mut last_progress: BTreeMap<Incarnation, Millis> = BTreeMap::new();
@@ -181,7 +182,7 @@ impl Pulls {
         match if lost { None } else { assembled.collect() } {
             Some(snapshots) => PartResult::Accepted(snapshots),
             None => {
-                // A part is missing. The next pull goes on from what is here.
+                // A part is missing. The next pull resumes from the local data.
                 self.open.remove(&pull);
                 PartResult::Refused
             }
@@ -190,21 +191,21 @@ impl Pulls {
 }
 
 impl Ownership {
-    /// Notes that the link to a node is new, and that frames on the old one are lost. This node's pulls from
-    /// the other one are over and will be begun anew. The other one is told that parts of its own pulls are
-    /// lost.
+    /// Handles a new link to a node. Frames on the old link are lost. This node's pulls from the peer are dropped, and
+    /// will be restarted. The peer is notified that parts of its own pulls are lost.
     pub fn handle_reconnect(&mut self, node: Incarnation, now: Millis, out: &mut Output) {
         self.pulls.open.retain(|_, pull| pull.from != node);
         self.node.pending.orphan_report.schedule_soon(now);
         self.pulls.served.abort_pulls(node, out);
     }
 
-    /// Ends the pulls of all nodes. A copy whose parts had different versions could pass for a whole one.
+    /// Aborts the pulls of all other nodes. A snapshot whose parts had different protocol versions could be mistaken
+    /// for a complete one.
     pub(crate) fn abort_served_pulls(&mut self, out: &mut Output) {
         self.node.cluster.live.iter().for_each(|node| self.pulls.served.abort_pulls(*node, out));
     }
 
-    /// Takes a part of a pull.
+    /// Handles a part of a pull.
     pub(crate) fn handle_pulled(
         &mut self,
         from: Incarnation,
@@ -214,7 +215,7 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        // This counts even for a pull that was given up: awaited copies may come after its parts.
+        // This counts even for an abandoned pull: the snapshots that a claim waits for may come after its parts.
         self.claims.record_transfer(from, now);
         let assembled = match self.pulls.receive_part((from, pull), number, snapshots, now) {
             PartResult::Duplicate => return,
@@ -229,8 +230,8 @@ impl Ownership {
             }
             let had_data = state.has_data();
             let merged = state.merge(snapshot, from, now, &mut self.node);
-            // An owner must not append under a lower epoch than any in its streams. If the copy has a higher
-            // one, the owner steps down, and claims the slot again.
+            // An owner must not append under a lower epoch than any in its streams. If the snapshot has a higher one,
+            // the owner steps down, and claims the slot again.
             if let Some(higher) = merged.epoch.filter(|higher| *higher > state.promised()) {
                 self.promise_to(slot, higher, now);
             }
@@ -241,9 +242,9 @@ impl Ownership {
                 }
             }
             if !merged.is_complete {
-                // The line that this part continues isn't here any more: the line of another copy has
-                // replaced it meanwhile. The next pull asks for everything. The part that did fit was dealt
-                // with above, because by the next pull it won't be new any more.
+                // The branch that this part continues is gone: the branch of another snapshot has replaced it in the
+                // meantime. The next pull requests everything. The data that could be applied was handled above,
+                // because it won't be new in the next pull.
                 self.pulls.needs_full_pull.insert(slot);
                 self.pulls.open.remove(&pull);
                 return cancel_pull(from, pull, out);
@@ -262,7 +263,7 @@ impl Ownership {
     }
 }
 
-/// Tells a holder that no more of a pull is wanted.
+/// Notifies the sender that a pull is cancelled.
 fn cancel_pull(sender: Incarnation, pull: u64, out: &mut Output) {
     out.send(sender, Lane::Control, PeerFrame::PulledAck { pull, number: CANCEL_PULL });
 }

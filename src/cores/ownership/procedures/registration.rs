@@ -1,5 +1,5 @@
-//! Registers the replica sets of owned slots with all live nodes. A set counts once a majority has answered. Each answer
-//! is also a promise, so an owner that was replaced can't register anything.
+//! Registers the replica sets of owned slots with all live nodes. A set is valid once a majority has acknowledged it.
+//! Each acknowledgement is also a promise, so an owner that was replaced can't register anything.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,18 +15,19 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// Pause before an unanswered `Register` is sent again.
+/// The delay before an unacknowledged `Register` is sent again.
 const REGISTER_RETRY_MS: u64 = 250;
-/// Pause between two reviews of all slots that wait for replicas. After a failover they are thousands.
+/// The interval at which all slots that wait for replicas are reconciled. After a failover there are thousands.
 const RECONCILE_INTERVAL_MS: u64 = 500;
-/// Slots without waiting requests that are reviewed between two ticks. All at once would hold up the node.
+/// The maximum number of slots without waiting requests that are reconciled between two ticks. All at once would stall
+/// the node.
 const RECONCILES_PER_TICK: usize = 512;
 
 /// How far another node has registered this node's batches.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     registered: u64,
-    /// When the frame was sent that it has yet to answer. A node gets one at a time.
+    /// When the unacknowledged frame was sent. Only one is in flight to each node.
     sent_at: Option<Millis>,
 }
 
@@ -34,13 +35,13 @@ struct Progress {
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
     nodes: BTreeMap<Incarnation, Progress>,
-    /// Whether all owned slots were reviewed since the registry became active.
+    /// Whether all owned slots were reconciled since the registry became active.
     has_started: bool,
-    /// Since when slots wait for their next review.
+    /// When the current interval between periodic reconciliations started.
     reconciled_at: Millis,
-    /// How many slots without waiting requests were reviewed since the last tick.
+    /// How many slots without waiting requests were reconciled since the last tick.
     reconciled_this_tick: usize,
-    /// Slots whose review is put off to a later tick.
+    /// Slots whose reconciliation is postponed to a later tick.
     backlog: BTreeSet<Slot>,
 }
 
@@ -51,7 +52,7 @@ impl Registrations {
     }
 }
 
-/// Groups slots, given in order, by their replica sets, and by something else.
+/// Groups sorted slots by their replica sets, and by an additional key.
 fn group_by_set<K: Ord + Copy>(
     slots: impl Iterator<Item = (Slot, Arc<ReplicaSet>, K)>,
 ) -> impl Iterator<Item = (Arc<ReplicaSet>, K, Vec<Slot>)> {
@@ -67,7 +68,7 @@ fn group_by_set<K: Ord + Copy>(
 
 // The owner's side.
 impl Ownership {
-    /// Reviews the slots whose replicas may have changed, and sends the sets that are new. Call this after each event.
+    /// Reconciles the slots whose replicas may have changed, and sends the new sets. Call this after each event.
     pub(crate) fn reconcile_replicas(&mut self, now: Millis, out: &mut Output) {
         if self.node.registry.is_active()
             && !std::mem::replace(&mut self.registrations.has_started, true)
@@ -96,7 +97,8 @@ impl Ownership {
         }
     }
 
-    /// Has the next slots of the backlog reviewed, and those whose wait may have ended by time. Call this at each tick.
+    /// Schedules the reconciliation of the next slots in the backlog, and of those whose wait may have expired. Call
+    /// this at each tick.
     pub(crate) fn schedule_reconciles(&mut self, now: Millis) {
         let (pending, Registrations { reconciled_at, reconciled_this_tick, backlog, .. }) =
             (&mut self.node.pending, &mut self.registrations);
@@ -114,11 +116,11 @@ impl Ownership {
             .extend(std::iter::from_fn(|| backlog.pop_first()).take(RECONCILES_PER_TICK));
     }
 
-    /// Adapts to a new outlook.
+    /// Adapts to a new cluster state.
     pub(crate) fn update_registrations(&mut self, before: &ClusterState) {
         let had_older_nodes = before.has_older_nodes;
         let NodeState { cluster, registry, pending, .. } = &mut self.node;
-        // The answers of a node that still joined don't count: it is asked again.
+        // Acknowledgements from a node that was still joining don't count, so it gets the sets again.
         let has_joined = |node| cluster.view.contains(node) && !before.view.contains(node);
         self.registrations.nodes.retain(|node, _| cluster.is_live(*node) && !has_joined(*node));
         if cluster.has_older_nodes && !had_older_nodes {
@@ -131,7 +133,7 @@ impl Ownership {
         self.count_registrations();
     }
 
-    /// Sends each live node the batches that it lacks, unless it has yet to answer.
+    /// Sends each live node the batches that it is missing, unless a frame to it is in flight.
     pub(crate) fn send_batches(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, registry, .. } = &self.node;
         if registry.batches.is_empty() {
@@ -172,7 +174,7 @@ impl Ownership {
         group_by_set(sets).map(registration).collect()
     }
 
-    /// Notes that a node has registered all batches up to `number`, except for the slots that this node has lost.
+    /// Records that a node has registered all batches up to `number`, except for the slots that this node has lost.
     pub(crate) fn handle_registered(
         &mut self,
         from: Incarnation,
@@ -191,7 +193,8 @@ impl Ownership {
         }
     }
 
-    /// Finds the last batch that a majority has registered, and has the slots reviewed that have waited for it.
+    /// Finds the last batch that a majority has registered, and schedules the reconciliation of the slots that waited
+    /// for it.
     fn count_registrations(&mut self) {
         let NodeState { me, cluster, registry, pending, .. } = &mut self.node;
         let (before, registrations) = (registry.last_registered, &self.registrations);
@@ -213,7 +216,7 @@ impl Ownership {
 
 // The side of all other nodes.
 impl Ownership {
-    /// Remembers the replica sets of an owner, unless their slots are promised to a later one.
+    /// Stores the replica sets of an owner, unless their slots are promised to a later owner.
     pub(crate) fn handle_register(
         &mut self,
         owner: Incarnation,

@@ -1,5 +1,5 @@
-//! Rebuilds from a disk what its node held when it was last synced. Ages count in the time that the cluster has run,
-//! not by a clock.
+//! Replays the records of a disk, to rebuild the data that its node had at the last sync. Ages are measured in cluster
+//! time (how long the cluster has run), not in wall-clock time.
 use std::collections::BTreeMap;
 
 use crate::disk::{Members, Record};
@@ -11,47 +11,47 @@ use crate::protocol::ids::{Epoch, Slot};
 use crate::protocol::peer::SlotSnapshot;
 use crate::protocol::time::Millis;
 
-/// The moment at which the cluster began to live. Data may be older, if it came from another cluster.
+/// The time at which the cluster first started. It isn't 0, because data from another cluster may be older.
 const TIME_ORIGIN: Millis = Millis(1 << 48);
 
-/// All that a disk has.
+/// The state that is recovered from a disk.
 #[derive(Debug, Default)]
 pub struct RecoveredState {
-    /// How long the cluster had lived, in milliseconds.
+    /// How long the cluster had run, in milliseconds.
     pub cluster_time_ms: u64,
     /// The nodes of the cluster.
     pub members: Members,
-    /// Whether the record before named the nodes, too.
+    /// Whether the previous record also listed the members.
     previous_was_members: bool,
     /// Whether the node shut down cleanly, and so wrote everything.
     pub stopped_cleanly: bool,
     slots: BTreeMap<Slot, ReplayedSlot>,
     /// The length of each file that could be read.
     files: BTreeMap<u64, u64>,
-    /// The first file of the present unbroken row of files.
+    /// The first file of the current unbroken sequence of files.
     first_file_of_run: u64,
-    /// The last damaged file; 0 = none.
+    /// The last corrupt file; 0 = none.
     last_corrupt_file: u64,
 }
 
-/// The copy of a slot that a node held.
+/// The recovered replica of a slot.
 #[derive(Debug)]
 struct ReplayedSlot {
     promised: Epoch,
     data: SlotData,
-    /// The owner whose changes were read last, and how far they are committed.
+    /// The epoch of the changes that were read last, and how far they are committed.
     follower: (Epoch, FollowerState),
-    /// The parts of a new copy that have been read.
+    /// The parts of a rewrite that have been read so far.
     rewrite: Option<PartialRewrite>,
-    /// Whether the copy has no hole. Only then may later changes be added.
+    /// Whether the replica has no gap. Only then may later changes be applied.
     is_intact: bool,
-    /// The first and the last file that the copy needs. `None` if it has nothing of any file.
+    /// The first and the last file that the replica needs. `None` if it has no data from any file.
     files: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
 struct PartialRewrite {
-    /// The file in which it begins.
+    /// The file in which the rewrite starts.
     file: u64,
     parts_read: u32,
     assembler: SnapshotAssembler,
@@ -71,7 +71,7 @@ impl ReplayedSlot {
         }
     }
 
-    /// Whether a change in this file counts. If so, the file is needed.
+    /// Returns whether a change in this file may be applied. If so, adds the file to those that the replica needs.
     fn extend_to_file(&mut self, file: u64) -> bool {
         if self.is_intact {
             self.files = Some((self.files.map_or(file, |(first, _)| first), file));
@@ -79,8 +79,8 @@ impl ReplayedSlot {
         self.is_intact
     }
 
-    /// Takes the next part of a copy that replaces the holding once it is complete. Parts of a copy that was never
-    /// finished are forgotten.
+    /// Adds the next part of a snapshot that replaces the data once it is complete. The parts of an unfinished snapshot
+    /// are dropped.
     fn add_part(
         &mut self,
         (part, parts): (u32, u32),
@@ -107,7 +107,7 @@ impl ReplayedSlot {
 }
 
 impl RecoveredState {
-    /// Begins to read a file of so many bytes.
+    /// Starts to read a file with a length of `bytes`.
     pub fn start_file(&mut self, file: u64, bytes: u64) {
         self.files.insert(file, bytes);
     }
@@ -117,12 +117,12 @@ impl RecoveredState {
         &self.files
     }
 
-    /// The first and the last file that the data of each slot needs. `None` if they have nothing of it that counts.
+    /// The first and the last file that the data of each slot needs. `None` if no file has valid data for it.
     pub fn required_files(&self) -> impl Iterator<Item = (Slot, Option<(u64, u64)>)> {
         self.slots.iter().map(|(slot, replayed)| (*slot, replayed.files))
     }
 
-    /// Adds the next record.
+    /// Applies the next record.
     pub fn add(&mut self, record: Record) {
         self.stopped_cleanly = matches!(record, Record::CleanShutdown);
         let previous_was_members = std::mem::replace(
@@ -163,7 +163,7 @@ impl RecoveredState {
             Record::Merged { snapshot, from_owner } => {
                 let slot = self.slot(snapshot.slot);
                 if slot.extend_to_file(file) {
-                    // The node had a hole here, too, if there is one.
+                    // If this leaves a gap, the node had the same gap in memory.
                     let _is_complete = slot.data.merge_from(snapshot, from_owner, now);
                 }
             }
@@ -177,7 +177,7 @@ impl RecoveredState {
         }
     }
 
-    /// Notes that the rest of a file can't be read.
+    /// Records that the rest of a file can't be read.
     pub fn mark_corrupt(&mut self, file: u64) {
         self.last_corrupt_file = file;
         self.mark_all_incomplete();
@@ -196,8 +196,8 @@ impl RecoveredState {
         TIME_ORIGIN + self.cluster_time_ms
     }
 
-    /// Makes the data older by the time that the cluster ran without this node. If there are several `copies` of users'
-    /// records, this node also drops what others may have deleted meanwhile.
+    /// Ages the data by the time that the cluster ran without this node. With a replication factor above 1, this node
+    /// also drops the parts of user records that other nodes may have deleted in the meantime.
     pub fn add_downtime(&mut self, ms: u64, replication_factor: usize) {
         if without(Rule::DiskDataAges) {
             return;
@@ -218,7 +218,7 @@ impl RecoveredState {
         self.slots.iter().map(|(slot, replayed)| (*slot, &replayed.data))
     }
 
-    /// Drops what has expired by now.
+    /// Drops the expired data.
     pub fn expire(&mut self) {
         let now = self.now();
         for slot in self.slots.values_mut() {
@@ -226,7 +226,7 @@ impl RecoveredState {
         }
     }
 
-    /// The slots, as they are by now.
+    /// The slots, without their expired data.
     pub fn into_slots(mut self) -> impl Iterator<Item = (Slot, StoredSlot)> {
         self.expire();
         let now = self.now();

@@ -1,5 +1,5 @@
-//! Sends followers what they lack of all owned slots, and asks them to pull whole copies. Tells joining nodes when they
-//! have all they need.
+//! Replication for all owned slots: sends new changes to followers, asks them to pull snapshots, and notifies joining
+//! nodes when they have caught up.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::pull::ServedPulls;
@@ -13,29 +13,29 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck};
 use crate::protocol::time::Millis;
 
-/// How often followers are told what is committed, if no later change tells them.
+/// How often the commit index is sent to followers, if no later change carries it.
 const COMMIT_INTERVAL_MS: u64 = 100;
-/// How often the owner checks whether joining nodes hold all that they will need.
+/// How often the owner checks whether joining nodes have caught up.
 const LEARNER_CHECK_MS: u64 = 200;
-/// An owner repeats `CaughtUp`, because the frame may be lost. All nodes send it, so the pause grows by this time for each
-/// live node.
+/// An owner resends `CaughtUp`, because the frame may be lost. All nodes send it, so the interval grows by this time for
+/// each live node.
 const CAUGHT_UP_RESEND_MS_PER_NODE: u64 = 20;
-/// The longest such pause.
+/// The upper limit of that interval.
 const CAUGHT_UP_RESEND_MS_MAX: u64 = 2_000;
-/// Slots named in one frame.
+/// The maximum number of slots in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
-/// When followers were told last what happens without new changes.
+/// The timers for the periodic frames to followers.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationTimers {
     commits_sent_at: Millis,
     learners_checked_at: Millis,
-    /// When each joining node was told last that it has all.
+    /// When each joining node was last notified that it has caught up.
     caught_up_sent_at: BTreeMap<Incarnation, Millis>,
 }
 
 impl ReplicationTimers {
-    /// Does what is due for followers.
+    /// Runs the periodic work for followers.
     pub(crate) fn tick(
         &mut self,
         slots: &mut Slots,
@@ -61,7 +61,7 @@ impl ReplicationTimers {
         }
     }
 
-    /// Tells joining nodes once they hold whole copies of all that they will need from this owner.
+    /// Notifies joining nodes once they have all the snapshots that they will need from this owner.
     fn notify_learners(&mut self, slots: &Slots, cx: &mut SlotContext<'_>) {
         let cluster = &cx.node.cluster;
         let resend_ms =
@@ -85,15 +85,14 @@ impl ReplicationTimers {
 }
 
 impl Slots {
-    /// Sends followers the changes that they lack. This is done once after each event, so that changes travel
-    /// together.
+    /// Sends new changes to the followers. This runs once after each event, so that changes are batched.
     pub(crate) fn send_tails(&mut self, cx: &mut SlotContext<'_>) {
         if cx.node.pending.unsent.is_empty() {
             return;
         }
         let mut tails: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
-        // Whether a change is committed as soon as one follower holds it: only if there are to be two copies,
-        // and two are required. An owner that serves with fewer copies must say so itself.
+        // A change is committed as soon as one follower stores it only if the replication factor is 2, and two replicas
+        // are required. An owner that serves with fewer replicas must report that itself.
         let cluster = &cx.node.cluster;
         let one_follower_commits = !cx.node.journal.unsynced.is_enabled()
             && [cluster.required_replicas(), cluster.replication_factor()]
@@ -111,7 +110,7 @@ impl Slots {
         }
     }
 
-    /// Notes which changes a follower holds.
+    /// Handles a follower's acknowledgements of changes.
     pub(crate) fn handle_acks(
         &mut self,
         from: Incarnation,
@@ -125,7 +124,7 @@ impl Slots {
         }
     }
 
-    /// Notes that a follower has whole copies of slots.
+    /// Handles a follower's acknowledgements of snapshots.
     pub(crate) fn handle_snapshot_acks(
         &mut self,
         from: Incarnation,
@@ -139,8 +138,7 @@ impl Slots {
         }
     }
 
-    /// Tells followers what is committed if no later change has told them. They must know it if the owner
-    /// dies.
+    /// Sends the commit index to followers, if no later change has carried it. They must know it if the owner dies.
     fn send_commits(&mut self, cx: &mut SlotContext<'_>) {
         let mut commits: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
         for slot in std::mem::take(&mut cx.node.pending.unsent_commits) {
@@ -156,13 +154,13 @@ impl Slots {
         }
     }
 
-    /// Asks followers that have no whole copy to pull one.
+    /// Asks the followers that need a snapshot to pull one.
     pub(crate) fn request_snapshots(&mut self, served: &ServedPulls, cx: &mut SlotContext<'_>) {
         let slots = std::mem::take(&mut cx.node.pending.needs_snapshot);
         cx.node.pending.needs_snapshot = self.request_snapshots_for(slots, served, cx);
     }
 
-    /// The same for some slots. Returns those that still have such followers.
+    /// Does the same for the given slots. Returns those whose followers still need a snapshot.
     pub(crate) fn request_snapshots_for(
         &mut self,
         mut slots: BTreeSet<Slot>,

@@ -1,37 +1,37 @@
-//! Tells how many nodes hold the slots, for the status and for checkers. It changes nothing.
+//! Reports how well the slots are replicated, for the status and for the checkers of simulations. It changes nothing.
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::node_state::NodeState;
 use crate::ownership::slot::state::SlotState;
 use crate::protocol::ids::Slot;
 
-/// Whether the slots that a node owns have enough copies, and whether others may need its copies.
+/// Whether the slots that a node owns have enough replicas, and whether other nodes may need its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicationReport {
-    /// Nodes that must hold what is acknowledged now; 0 = nothing is acknowledged.
+    /// How many nodes must currently store a change before it is acknowledged; 0 = nothing is acknowledged.
     pub required: u32,
-    /// Nodes that are to hold each slot: the least number that a live node is set to.
+    /// The replication factor in effect: the smallest `copies` setting of any live node.
     pub replication_factor: u32,
-    /// The number that this node is set to.
+    /// This node's `copies` setting.
     pub configured: u32,
-    /// Owned slots with fewer copies than wanted.
+    /// Owned slots with fewer replicas than the replication factor.
     pub under_replicated: u32,
-    /// Under-replicated slots that could have more copies now, because the view has more nodes.
+    /// Under-replicated slots that could have more replicas, because the view has more nodes.
     pub repairable: u32,
     /// Changes that aren't committed.
     pub uncommitted: u64,
-    /// Slots that are astray here: see `stray`.
+    /// Slots that need a handoff from this node: see `procedures/orphans.rs`.
     pub pending_handoff: u32,
 }
 
 impl ReplicationReport {
-    /// Whether the owned slots have all wanted copies, and no slot is astray here.
+    /// Whether the owned slots have all their replicas, and no slot needs a handoff.
     pub fn is_fully_replicated(&self) -> bool {
         self.under_replicated == 0 && self.pending_handoff == 0
     }
 }
 
 impl Ownership {
-    /// Counts the copies of this node's slots, and the slots that are astray here.
+    /// Counts the replicas of this node's slots, and the slots that need a handoff.
     pub fn replication_report(&self) -> ReplicationReport {
         let NodeState { cluster, slots_with_data, .. } = &self.node;
         let replication_factor = cluster.replication_factor();
@@ -55,7 +55,7 @@ impl Ownership {
         report
     }
 
-    /// Describes the holders of an owned slot, for debugging.
+    /// Describes the replicas of an owned slot, for debugging.
     pub fn describe_replicas(&self, slot: Slot) -> String {
         let Some(log) = self.slots.get(slot).and_then(SlotState::log) else {
             return "no log".to_owned();
@@ -64,7 +64,7 @@ impl Ownership {
         format!("changes {committed}/{last}, followers {:?}", log.followers)
     }
 
-    /// The most changes of one slot that wait to be committed.
+    /// The largest number of uncommitted changes in any one slot.
     pub fn max_uncommitted(&self) -> usize {
         self.slots.logs(&self.node).map(|(_, log)| log.uncommitted_len()).max().unwrap_or(0)
     }

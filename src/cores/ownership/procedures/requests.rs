@@ -1,5 +1,5 @@
-//! Requests of gateways. The owner of a slot serves them. Other nodes name the owner, or keep a request while they claim
-//! the slot.
+//! Routes requests from gateways. The owner of a slot serves them. Other nodes redirect them to the owner, or park them
+//! while they claim the slot.
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::node_state::NodeState;
 use crate::ownership::slot::output::Output;
@@ -12,17 +12,17 @@ use crate::protocol::value::{ValueKey, ValueState};
 
 /// Where a request can be served.
 enum Route {
-    /// Here and now.
+    /// On this node, at once.
     Serve,
-    /// Probably here, but not yet.
+    /// Probably on this node, but not yet.
     Park,
-    /// At this other node, if one is known.
+    /// On this other node, if one is known.
     Redirect(Option<Incarnation>),
 }
 
 impl Ownership {
-    /// Takes a request that has just come. If its sender has promised a higher epoch than all that this node knows, this
-    /// node's ownership is over.
+    /// Handles a request that has just arrived. If its sender has promised a higher epoch than any that this node
+    /// knows, this node's ownership ends.
     pub(crate) fn handle_request(
         &mut self,
         from: Incarnation,
@@ -38,7 +38,7 @@ impl Ownership {
         self.dispatch_request(slot, request, now, out);
     }
 
-    /// The answer to a request of this node to read a key of the slot, if this node would give it at once.
+    /// Reads a key for a request of this node, if this node can serve it at once.
     pub fn try_read_value(&self, slot: Slot, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let NodeState { me, cluster, parked, .. } = &self.node;
         let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
@@ -48,7 +48,7 @@ impl Ownership {
         self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)
     }
 
-    /// Serves the requests that have waited for a slot, in order, or sends them on.
+    /// Serves or redirects the parked requests of a slot, in order.
     pub(crate) fn serve_parked(&mut self, slot: Slot, now: Millis, out: &mut Output) {
         for request in self.node.unpark(slot) {
             self.dispatch_request(slot, request, now, out);
@@ -81,8 +81,7 @@ impl Ownership {
         }
     }
 
-    /// Decides where a request for a slot can be served. That depends on who owns the slot, never on what the request
-    /// asks for.
+    /// Decides where a request for a slot can be served. That depends on who owns the slot, never on the request.
     fn route(&self, slot: Slot, now: Millis) -> Route {
         let (me, cluster) = (self.node.me, &self.node.cluster);
         let preferred_owner = cluster.placement.preferred_owner(slot);
@@ -91,7 +90,7 @@ impl Ownership {
             Role::Owner(_) if cluster.required_replicas() > 0 => Route::Serve,
             Role::Owner(_) | Role::Claimant(_) => Route::Park,
             Role::Idle | Role::Follower(_) if preferred_owner == Some(me) => {
-                // The living node to which this one leaves the slot for now.
+                // The live node from which this node doesn't reclaim the slot yet.
                 let claimant = Some(state.promised().owner).filter(|claimant| {
                     let must_wait = self.claims.is_backing_off(slot, now)
                         || self.claims.preemptors.defers_to(*claimant, now);
@@ -104,7 +103,7 @@ impl Ownership {
     }
 }
 
-/// The slot that a request is about, and the highest epoch that its sender promised for it.
+/// The slot of a request, and the highest epoch that its sender has promised for it.
 fn slot_and_epoch(request: &PeerFrame) -> Option<(Slot, Epoch)> {
     match request {
         PeerFrame::Operation(operation) => Some((operation.slot, operation.epoch)),

@@ -1,5 +1,5 @@
-//! Gives this node what its disk has. The node is a new incarnation then: it has no role, and its data is that of any
-//! holder. Claims bring together what the nodes have.
+//! Restores this node's data from its disk. The node is then a new incarnation: it has no role, and its data is an
+//! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
 use crate::mutant::{Rule, without};
 use crate::ownership::data::slot_data::SnapshotAssembler;
@@ -8,17 +8,17 @@ use crate::protocol::ids::{Epoch, Slot};
 use crate::protocol::peer::SlotSnapshot;
 use crate::protocol::time::Millis;
 
-/// The data that a disk has of a slot.
+/// The data of a slot, as read from a disk.
 #[derive(Clone, PartialEq, Debug)]
 pub struct StoredSlot {
     /// The highest epoch that the node had promised.
     pub promised: Epoch,
-    /// All that it held, in parts.
+    /// A snapshot of all its data, in parts.
     pub parts: Vec<SlotSnapshot>,
 }
 
 impl DiskState<'_> {
-    /// Takes what was kept of a slot. Call this before the first outlook.
+    /// Restores a slot. Call this before the first cluster state is set.
     pub fn restore(&mut self, slot: Slot, stored: StoredSlot, now: Millis) {
         let Some(state) = self.slots.get_mut(slot) else { return };
         let (mut assembler, mut highest) = (SnapshotAssembler::default(), stored.promised);
@@ -27,12 +27,12 @@ impl DiskState<'_> {
             let streams = snapshot.streams.iter().map(|stream| &stream.channel);
             let channels: Vec<Channel> =
                 streams.chain(snapshot.users.iter().map(|user| &user.user)).cloned().collect();
-            // The disk doesn't know of subscribers. They come back in a moment, with their positions. So a quiet stream
-            // stays for one more time to live.
+            // The disk doesn't know the subscribers. They reconnect soon, with their positions. So an idle stream is
+            // kept for one more TTL.
             for stream in &mut snapshot.streams {
                 stream.idle_ms = stream.idle_ms.min(stream.options.history_ttl_ms);
             }
-            // The disk has events of all kinds.
+            // The disk has events of all kinds, including those that the backend doesn't subscribe to.
             if let Some(events) = snapshot.extras.as_mut().and_then(|extras| extras.events.as_mut())
             {
                 events.pending.retain(|event| self.node.webhook_filter.includes_pending(event));
@@ -46,7 +46,7 @@ impl DiskState<'_> {
         } else {
             self.node.memory.usage.record_resize(data, 0);
         }
-        // The next epoch must be above all that there were, or a client could take a later publication for an
+        // The next epoch must be above all earlier ones. Otherwise a client could mistake a later publication for an
         // earlier one.
         if !without(Rule::EpochFloor) {
             state.restore(highest);

@@ -16,42 +16,42 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use crate::protocol::time::Millis;
 
-/// How often the memory in use is counted. Changes of data in between are added at once.
+/// How often the memory usage is measured. Changes of data in between are accounted for at once.
 const MEASURE_INTERVAL_MS: u64 = 500;
-/// While half of the memory is free, one count of the data is skipped for every so many slots that have data.
+/// While half of the memory is free, one measurement of the data is skipped per this many slots with data.
 const SLOTS_PER_SKIP: usize = 2_048;
-/// Most slots with data in which one tick looks for what has expired.
+/// The maximum number of slots that one tick scans for expired data.
 const EXPIRY_SLOTS_PER_TICK: usize = 160;
-/// So many ticks together look at all of them, unless there are too many.
+/// A scan of all slots takes this many ticks, unless there are too many slots.
 const EXPIRY_TICKS: usize = 20;
 
-/// The slots that a node owns, and how many it claims.
+/// The slots that a node owns, and how many it is claiming.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Roles {
-    /// Slots that it owns.
+    /// The number of slots that it owns.
     pub owned: u32,
-    /// Slots that it claims, or has yet to claim.
+    /// The number of slots that it is claiming, or has yet to claim.
     pub claiming: u32,
     /// The slots that it owns, in order.
     pub ranges: Arc<[SlotRange]>,
 }
 
-/// See the module.
+/// The states of all slots of a node.
 #[derive(Debug)]
 pub(crate) struct Slots {
     states: Vec<SlotState>,
-    /// The roles as they were last counted, if none has changed since.
+    /// The last count of the roles, if no role has changed since.
     cached_roles: RefCell<Option<Roles>>,
-    /// The slot at which the next look for expired data begins.
+    /// The slot at which the next expiry scan starts.
     expire_from: Slot,
-    /// How many counts of the data were skipped in a row.
+    /// How many consecutive measurements of the data were skipped.
     skipped_measurements: usize,
-    /// When users were last looked at of whom not everything could be noted.
+    /// When the connections that couldn't be recorded were last rechecked.
     pub(super) connections_rechecked_at: Millis,
 }
 
 impl Slots {
-    /// So many slots without promises.
+    /// Creates `slots` empty slots without promises.
     pub(crate) fn new(slots: u16) -> Self {
         let states = (0..slots).map(|slot| SlotState::new(Slot(slot))).collect();
         let (expire_from, connections_rechecked_at) = (Slot(0), Millis(0));
@@ -82,12 +82,12 @@ impl Slots {
         self.states.iter_mut()
     }
 
-    /// A slot as its owner sees it, if this node owns it.
+    /// The owner's handle to a slot, if this node owns it.
     pub(crate) fn owned(&mut self, slot: Slot) -> Option<OwnedSlot<'_>> {
         self.get_mut(slot)?.owned()
     }
 
-    /// The same, if this node owns it in this term.
+    /// The owner's handle to a slot, if this node owns it in this term.
     pub(crate) fn owned_in(&mut self, slot: Slot, term: u64) -> Option<OwnedSlot<'_>> {
         self.owned(slot).filter(|owned| owned.epoch.term == term)
     }
@@ -112,16 +112,15 @@ impl Slots {
         self.get(slot).is_some_and(|slot| slot.owner().is_some())
     }
 
-    /// This node's data of a slot.
+    /// This node's data for a slot.
     pub(crate) fn data(&self, slot: Slot) -> Option<&SlotData> {
         self.get(slot)?.data()
     }
 }
 
-// Each change of a role goes through here, because the roles are counted.
+// Each role change goes through these methods, because they invalidate the cached roles.
 impl Slots {
-    /// Promises an epoch unless a higher one was promised. A promise to another node than this one, `me`, ends this
-    /// node's role.
+    /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
     pub(crate) fn promise(&mut self, slot: Slot, epoch: Epoch, me: Incarnation) -> PromiseResult {
         let Some(state) = self.states.get_mut(slot.index()) else {
             return PromiseResult::Refused(Epoch::NONE);
@@ -133,14 +132,15 @@ impl Slots {
         promised
     }
 
-    /// Takes the next epoch for a claim and promises it to this node, `me`. Returns the promise before, and this one.
+    /// Picks the next epoch for a claim and promises it to this node, `me`. Returns the previous promise and the new
+    /// one.
     pub(crate) fn start_claim(&mut self, slot: Slot, claim: u64, me: Incarnation) -> [Epoch; 2] {
         self.invalidate_roles();
         let Some(state) = self.get_mut(slot) else { return [Epoch::NONE; 2] };
         [state.promised(), state.start_claim(claim, me)]
     }
 
-    /// Makes this node the owner of a slot that it has claimed. Returns what gateways want of the slot.
+    /// Makes this node the owner of a slot that it has claimed. Returns the interest that gateways have reported.
     pub(crate) fn win(
         &mut self,
         slot: Slot,
@@ -157,13 +157,13 @@ impl Slots {
         self.get_mut(slot).into_iter().for_each(SlotState::abandon_claim);
     }
 
-    /// Counts this node's roles. `home`: whether a slot belongs to this node.
+    /// Counts this node's roles. `is_preferred_owner` returns whether this node is the preferred owner of a slot.
     pub(crate) fn roles(&self, is_preferred_owner: impl Fn(Slot) -> bool) -> Roles {
         let mut cached_roles = self.cached_roles.borrow_mut();
         cached_roles.get_or_insert_with(|| self.count_roles(is_preferred_owner)).clone()
     }
 
-    /// Counts the roles anew next time, because slots may belong to other nodes now.
+    /// Invalidates the cached roles, because a role or the placement may have changed.
     pub(crate) fn invalidate_roles(&mut self) {
         *self.cached_roles.get_mut() = None;
     }
@@ -174,7 +174,7 @@ impl Slots {
             match state.role() {
                 Role::Owner(_) => owned.push(state.id),
                 Role::Claimant(_) => claiming += 1,
-                // A slot that belongs here is claimed when its pause is over, or when this node may serve.
+                // The preferred owner claims a slot when its backoff ends, or when it may serve.
                 Role::Idle | Role::Follower(_) => {
                     claiming += u32::from(is_preferred_owner(state.id))
                 }
@@ -186,7 +186,7 @@ impl Slots {
 
 // Work on many slots.
 impl Slots {
-    /// Tells nodes which slots this one owns. `is_preferred_owner`: the slots belong to these nodes.
+    /// Announces to nodes that this node owns slots. `is_preferred_owner`: the receivers are their preferred owners.
     pub(crate) fn announce(
         &self,
         lane: Lane,
@@ -203,7 +203,7 @@ impl Slots {
         }
     }
 
-    /// Compares a gateway's interest, by fingerprints, with what owners have noted here.
+    /// Compares the fingerprints of a gateway's interest with this node's records for the slots that it owns.
     pub(crate) fn compare_interest(
         &mut self,
         gateway: Incarnation,
@@ -219,10 +219,10 @@ impl Slots {
         }
     }
 
-    /// Drops what has expired in some slots.
+    /// Drops the expired data of the next few slots.
     pub(crate) fn expire_some(&mut self, cx: &mut SlotContext<'_>) {
         let limit = cx.node.slots_with_data.len().div_ceil(EXPIRY_TICKS).min(EXPIRY_SLOTS_PER_TICK);
-        // After the last slot, the first one is next.
+        // The scan wraps around after the last slot.
         let mut rest = cx.node.slots_with_data.range(self.expire_from..).copied();
         let slots: Vec<Slot> = rest.by_ref().take(limit).collect();
         self.expire_from = rest.next().unwrap_or(Slot(0));
@@ -231,12 +231,12 @@ impl Slots {
         }
     }
 
-    /// Forgets a dead gateway.
+    /// Removes a dead gateway from all owned slots.
     pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
         self.all_owned().for_each(|mut slot| slot.remove_gateway(gateway, cx));
     }
 
-    /// Forgets dead gateways that were missed. A late frame can bring a dead gateway back into an audience.
+    /// Removes dead gateways that are still subscribed. A late frame can add a dead gateway to the subscribers again.
     pub(crate) fn sweep_subscribers(&mut self, cx: &mut SlotContext<'_>) {
         let NodeState { me, departures, cluster, pending, .. } = cx.node;
         let subscribers =
@@ -247,7 +247,7 @@ impl Slots {
         }
     }
 
-    /// Counts the memory in use from time to time, and finds out whether there is room for more.
+    /// Measures the memory usage periodically, and updates the headroom.
     pub(crate) fn measure_memory(&mut self, now: Millis, node: &mut NodeState) {
         let usage = &mut node.memory.usage;
         if now.since(usage.measured_at) >= MEASURE_INTERVAL_MS {
@@ -315,6 +315,6 @@ mod tests {
             visited
                 .extend(with_data.into_iter().filter(|slot| !node.slots_with_data.contains(slot)));
         }
-        assert_eq!(visited, [1, 3, 6, 1].map(Slot), "a look drops what is empty");
+        assert_eq!(visited, [1, 3, 6, 1].map(Slot), "the scan drops empty slot data");
     }
 }

@@ -1,4 +1,4 @@
-//! Whole copies: an owner asks a node to hold a copy of a slot, and the node pulls it. It pulls a few at a
+//! Snapshot transfer: an owner asks a node to replicate a slot, and the node pulls a snapshot. It pulls only a few at a
 //! time.
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,25 +12,25 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{FollowAck, FollowRequest};
 use crate::protocol::time::Millis;
 
-/// Most pulls of whole copies at once. With the byte budget of pulls, this bounds what a node takes in at
-/// once while the ring moves, and so what may delay the copies that a claim waits for.
+/// The maximum number of concurrent snapshot pulls. With the byte budget of pulls, this bounds how much a node receives
+/// at once during rebalancing, and so how much may delay the snapshots that a claim waits for.
 const CONCURRENT_PULLS_MAX: usize = 2;
-/// Slots in one of these pulls.
+/// The maximum number of slots in one of these pulls.
 const SLOTS_PER_PULL: usize = 64;
 
-/// A whole copy that this node is to pull.
+/// A snapshot that this node must pull.
 #[derive(Clone, Copy, Debug)]
 struct PendingSnapshot {
     owner: Incarnation,
     term: u64,
     snapshot_id: u64,
-    /// Whether the owner had all that this node held when it asked this node to follow.
+    /// Whether the owner had all of this node's data when it asked this node to follow.
     owner_has_data: bool,
-    /// The copy has all changes up to this index: they were committed when this node asked for it.
+    /// The snapshot includes all changes up to this index: they were committed when this node requested it.
     snapshot_index: u64,
     /// Whether requests wait for it.
     urgent: bool,
-    /// The pull that brings it.
+    /// The pull that transfers it.
     pull: Option<u64>,
 }
 
@@ -40,26 +40,26 @@ impl PendingSnapshot {
     }
 }
 
-/// The whole copies that owners want this node to hold, and that aren't here yet.
+/// The snapshots that owners have asked this node to pull, and that aren't complete yet.
 #[derive(Debug, Default)]
 pub(crate) struct PendingSnapshots(BTreeMap<Slot, PendingSnapshot>);
 
 impl PendingSnapshots {
-    /// Forgets the copy that this node was to pull, because the slot has another owner. That owner says
-    /// itself whether this node is to hold a copy.
+    /// Cancels the pending snapshot of a slot, because the slot has another owner. That owner sends its own request if
+    /// this node must be a replica.
     pub(crate) fn cancel(&mut self, slot: Slot) {
         self.0.remove(&slot);
     }
 
-    /// Notes that a pull has brought loose publications. An owner has none, so the sender isn't the slot's
-    /// owner any more, or not yet.
+    /// Records that a pull has returned detached publications. An owner has none, so the sender has lost the slot, or
+    /// has not won it yet.
     pub(crate) fn record_detached(&mut self, slot: Slot, pull: u64) {
         let pending = self.0.get_mut(&slot).filter(|pending| pending.pull == Some(pull));
         pending.into_iter().for_each(|pending| pending.owner_has_data = false);
     }
 
-    /// The owner and the slots of the next pull. `None` if there is nothing more to pull, or enough is on its
-    /// way. Urgent copies go first, and may take one pull more.
+    /// The owner and the slots of the next pull. `None` if there is nothing more to pull, or enough is in flight.
+    /// Urgent snapshots go first, and may use one extra pull.
     fn next_pull(&self, pulls: &Pulls) -> Option<(Incarnation, Vec<Slot>)> {
         let in_flight = self.0.values().filter(|pending| pending.is_in_flight(pulls));
         let in_flight: BTreeSet<Option<u64>> = in_flight.map(|pending| pending.pull).collect();
@@ -76,22 +76,22 @@ impl PendingSnapshots {
         Some((owner, of_owner.map(|(slot, _)| *slot).take(SLOTS_PER_PULL).collect()))
     }
 
-    /// Notes that a pull brings a copy that has all changes up to the index `copied`.
+    /// Records that a pull transfers a snapshot with all changes up to `snapshot_index`.
     fn record_pull(&mut self, slot: Slot, pull: u64, snapshot_index: u64) {
         if let Some(pending) = self.0.get_mut(&slot) {
             (pending.pull, pending.snapshot_index) = (Some(pull), snapshot_index);
         }
     }
 
-    /// Takes out the copies that a pull has brought.
+    /// Removes and returns the snapshots that a pull has transferred.
     fn take(&mut self, pull: u64) -> Vec<(Slot, PendingSnapshot)> {
         self.0.extract_if(.., |_, pending| pending.pull == Some(pull)).collect()
     }
 }
 
 impl Ownership {
-    /// Notes the slots of which an owner wants this node to hold whole copies. Tells the owner which of them
-    /// are here already.
+    /// Handles an owner's request to replicate slots. Acknowledges at once the slots for which this node already has
+    /// the data.
     pub(crate) fn handle_follow(
         &mut self,
         owner: Incarnation,
@@ -104,7 +104,7 @@ impl Ownership {
             slots.iter().copied()
         {
             let epoch = Epoch { term, owner };
-            // From now on, the owner may count on this copy.
+            // From here on, the owner may rely on this replica.
             if let Some(state) = self.slots.get_mut(slot) {
                 state.handoff_mut().is_redundant = false;
             }
@@ -126,12 +126,12 @@ impl Ownership {
                 term,
                 number: snapshot_id,
             }) {
-                // The owner asks again, because the disk is slow.
+                // The owner has retried, because the disk is slow.
             } else if let Some(pending) = self.pulls.pending_snapshots.0.get_mut(&slot)
                 && (pending.term, pending.snapshot_id) == (term, snapshot_id)
             {
                 pending.urgent |= urgent;
-                // The owner asks again, so it isn't sending the copy.
+                // The owner has retried, so it isn't sending the snapshot.
                 if let Some(pull) = pending.pull {
                     self.pulls.drop_if_lost(pull, now);
                 }
@@ -154,7 +154,7 @@ impl Ownership {
         self.pull_snapshots(now, out);
     }
 
-    /// Pulls the copies that owners want this node to hold, a few at a time.
+    /// Pulls the pending snapshots, a few at a time.
     pub(crate) fn pull_snapshots(&mut self, now: Millis, out: &mut Output) {
         while let Some((owner, slots)) = self.pulls.pending_snapshots.next_pull(&self.pulls) {
             let missing =
@@ -168,7 +168,7 @@ impl Ownership {
         }
     }
 
-    /// Notes that a pull has ended, and tells the owner which whole copies are here now.
+    /// Handles a finished pull, and acknowledges its snapshots to the owner.
     pub(crate) fn finish_snapshots(
         &mut self,
         owner: Incarnation,
@@ -180,8 +180,8 @@ impl Ownership {
         for (slot, PendingSnapshot { term, snapshot_id, owner_has_data, snapshot_index, .. }) in
             self.pulls.pending_snapshots.take(pull)
         {
-            // Only if nobody has claimed the slot meanwhile: a claimant was told what was here before this
-            // copy.
+            // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
+            // snapshot.
             let state = self.slots.get_mut(slot);
             if let Some(state) = state.filter(|it| it.promised() == Epoch { term, owner }) {
                 state.complete_snapshot(

@@ -1,6 +1,6 @@
-//! Tells the operator's backend what happens in the slots that this node owns. The owner sends only committed events,
-//! and for each slot one batch at a time. The slot keeps the events until the backend has confirmed them, and repeats
-//! them if that takes too long. If the owner changes meanwhile, the next one tells them again.
+//! Dispatches the webhook events of the slots that this node owns. The owner sends only committed events, and one batch
+//! at a time per slot. The slot keeps the events until the backend has acknowledged them, and redelivers them after a
+//! timeout. If the owner changes in the meantime, the next owner sends them again.
 use std::collections::BTreeMap;
 
 use crate::mutant::{Rule, without};
@@ -13,33 +13,33 @@ use crate::protocol::ids::Slot;
 use crate::protocol::peer::{Change, EventWatermark};
 use crate::protocol::time::Millis;
 
-/// A batch that isn't confirmed is told again after this time. The node must have given up sending it by then.
+/// An unacknowledged batch is redelivered after this time. The node must have stopped trying to send it by then.
 pub const REDELIVERY_MS: u64 = 10_000;
-/// Batches that may wait for the backend. Other slots have their turn when some are confirmed.
+/// The maximum number of batches in flight. Other slots wait until some are acknowledged.
 pub const BATCHES_MAX: usize = 64;
 
-/// A batch that the backend hasn't confirmed.
+/// A batch that the backend hasn't acknowledged.
 #[derive(Debug)]
 struct InFlightBatch {
     number: u64,
     sent_at: Millis,
-    /// The events that all holders forget once the backend confirms the batch.
+    /// The events that all replicas delete once the backend acknowledges the batch.
     watermarks: Vec<EventWatermark>,
     /// The user or channel of the last event.
     subject: Channel,
 }
 
-/// See the module. Empty if the backend wants no events.
+/// The batches in flight. Empty if the backend subscribes to no events.
 #[derive(Debug, Default)]
 pub(crate) struct WebhookDispatch {
     in_flight: BTreeMap<Slot, InFlightBatch>,
     last_batch: u64,
-    /// The slot that has the next turn.
+    /// The next slot in round-robin order.
     next_slot: Slot,
 }
 
 impl Ownership {
-    /// Tells the backend what is new.
+    /// Dispatches new events to the backend.
     pub(crate) fn dispatch_webhooks(&mut self, now: Millis, out: &mut Output) {
         let due = &self.node.pending.with_events;
         if due.is_empty() || self.node.cluster.required_replicas() == 0 {
@@ -74,10 +74,10 @@ impl Ownership {
         }
     }
 
-    /// Notes that the backend has confirmed a batch. All nodes that hold the slot forget its events.
+    /// Handles the backend's acknowledgement of a batch. All replicas of the slot delete its events.
     pub fn handle_webhook_ack(&mut self, slot: Slot, number: u64, now: Millis, out: &mut Output) {
         let owned = self.slots.owned(slot);
-        // If the slot takes no change now, the batch is told again.
+        // If the slot can't accept a change, the batch is redelivered later.
         if owned.as_ref().is_some_and(|owned| !owned.state.can_append(&self.node))
             || self.webhooks.in_flight.get(&slot).is_none_or(|batch| batch.number != number)
         {

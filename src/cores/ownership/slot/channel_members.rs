@@ -1,13 +1,13 @@
-//! Notes which users are in a channel, if the operator's backend is told of it. A user in a channel has a
-//! [seat](Channel::presence_entry), and the seat has a record. So all that holds for users who come online and go offline holds for
-//! those who join and leave a channel.
+//! Tracks which users are in a channel, if the backend subscribes to these events. A user in a channel has a [presence
+//! entry](Channel::presence_entry), and the entry has a record. So joining and leaving a channel works like going online and
+//! offline.
 use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
 use super::subscribers::{self, PresenceChange};
 use crate::protocol::channel::Channel;
 
 impl PresenceTracker<'_, '_> {
-    /// Tells gateways that clients are `joined`, or have left, and notes what that means for their users.
+    /// Notifies gateways that clients have `joined`, or have left, and syncs the presence entries of their users.
     pub(super) fn broadcast(
         &mut self,
         changes: impl IntoIterator<Item = PresenceChange>,
@@ -25,7 +25,7 @@ impl PresenceTracker<'_, '_> {
         entries.iter().for_each(|entry| self.sync_status(entry, cx));
     }
 
-    /// Notes users of whom it wasn't noted yet that they are in a channel.
+    /// Records the users who are in a channel and aren't recorded yet.
     pub(super) fn sync_members(&mut self, cx: &mut SlotContext<'_>) {
         if cx.node.webhook_filter.members.is_none() {
             return;

@@ -1,6 +1,6 @@
-//! Notes each connection of a user in the user's record, if the operator's backend is told of connections. The owner
-//! compares the record with the clients that follow the user's inbox. So the next owner also knows which connections
-//! the backend was told of, and tells when they have ended.
+//! Records each connection of a user in the user's record, if the backend subscribes to connection events. The owner
+//! compares the record with the clients that subscribe to the user's inbox. So the next owner also knows which
+//! connections were reported to the backend, and reports when they have closed.
 use std::collections::BTreeSet;
 
 use super::node_state::SlotContext;
@@ -12,12 +12,12 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::ClientId;
 use crate::protocol::user::UserChange;
 
-/// Connections in a user's record, with those that ended a few minutes ago. The backend isn't told of further ones
-/// until there is room again.
+/// The maximum number of connections in a user's record, including those that closed in the last few minutes. Further
+/// ones aren't reported to the backend until there is capacity again.
 const CONNECTIONS_MAX: usize = 512;
 
 impl PresenceTracker<'_, '_> {
-    /// Notes the connections of a user that have begun or ended.
+    /// Records the connections of a user that have opened or closed.
     pub(crate) fn sync_connections(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
         if !cx.node.tracks_connections(user) {
             return;
@@ -35,7 +35,7 @@ impl PresenceTracker<'_, '_> {
             connected.difference(&recorded).take(capacity).copied().map(UserChange::Connected);
         let left = recorded.difference(&connected).copied().map(UserChange::Disconnected);
         let (joined, left): (Vec<_>, Vec<_>) = (joined.collect(), left.collect());
-        // A gateway may not have told yet that a client is there.
+        // A gateway may not have reported yet that a client is connected.
         let is_certain = left.is_empty() || !self.slot.state.may_miss_replica(cx.now);
         let left = left.into_iter().filter(|_| is_certain);
         let mut changes = left.chain(joined);
@@ -44,7 +44,7 @@ impl PresenceTracker<'_, '_> {
         }
     }
 
-    /// Looks at the connections of all users of a slot that was just won.
+    /// Syncs the connections of all users of a slot that was just won.
     pub(super) fn sync_all_connections(&mut self, cx: &mut SlotContext<'_>) {
         if !cx.node.webhook_filter.connections || without(Rule::NewOwnerChecksConnections) {
             return;

@@ -1,5 +1,5 @@
-//! Events for the operator's backend, as the owner of a slot tells them. Only committed events are told, and all that
-//! hold the slot forget them when the backend has confirmed them.
+//! Builds the batches of webhook events that a slot's owner dispatches. Only committed events are dispatched, and all
+//! replicas delete them when the backend has acknowledged them.
 use super::node_state::NodeState;
 use super::owned::OwnedSlot;
 use crate::protocol::backend::{BackendEvent, EventKind, event_id};
@@ -8,33 +8,33 @@ use crate::protocol::peer::{EventWatermark, PendingEvent};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
-/// Most events in a batch.
+/// The maximum number of events in a batch.
 const BATCH_MAX: usize = 256;
-/// A batch takes no further event after so many bytes. Several batches may go into one request, and PHP takes
-/// 8 MB by default.
+/// A batch is closed once it has this many bytes. Several batches may go into one request, and PHP accepts 8 MB by
+/// default.
 const BATCH_BYTES: usize = 32 << 10;
 
-/// The events that are told next.
+/// The events to dispatch next.
 pub(crate) struct NextBatch {
     pub(crate) events: Vec<BackendEvent>,
-    /// The events that all holders forget once the backend has confirmed these.
+    /// The events that all replicas delete once the backend has acknowledged this batch.
     pub(crate) watermarks: Vec<EventWatermark>,
     /// The user or channel of the last event.
     pub(crate) subject: Channel,
 }
 
 impl OwnedSlot<'_> {
-    /// Notes that there may be something to tell.
+    /// Schedules a dispatch if the slot has events.
     pub(crate) fn schedule_events(&self, node: &mut NodeState) {
         if self.data().is_some_and(|data| !data.events().is_empty()) {
             node.pending.with_events.insert(self.id);
         }
     }
 
-    /// The events to tell now.
+    /// The next batch to dispatch, if there is one.
     pub(crate) fn next_batch(&mut self, now: Millis, node: &mut NodeState) -> Option<NextBatch> {
-        // Missing nodes may hold earlier events that nobody here has. Once later ones are confirmed, nobody would tell
-        // those any more.
+        // Missing nodes may have earlier events that no live node has. Once later ones are acknowledged, those would
+        // never be dispatched.
         if self.state.may_miss_data(now) {
             return None;
         }
@@ -43,7 +43,7 @@ impl OwnedSlot<'_> {
             node.pending.with_events.remove(&self.id);
             return None;
         };
-        // If this owner dies, the next one may lack changes that aren't committed.
+        // If this owner dies, the next one may not have the uncommitted changes.
         let committed = |stamp: Stamp| stamp.epoch != self.epoch || stamp.index <= log.committed();
         let waiting = events.pending(now).take_while(|event| committed(event.stamp));
         let mut bytes = 0;

@@ -1,5 +1,5 @@
-//! Drops what has expired of a slot: publications, idle streams, values, tombstones, and an empty holding. Only the
-//! owner decides which streams and tombstones are forgotten, and it tells its followers.
+//! Drops the expired data of a slot: publications, idle streams, values, tombstones, and the slot data itself once it
+//! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::state::{Role, SlotState};
@@ -9,21 +9,21 @@ use crate::ownership::data::slot_data::IDEMPOTENCY_TTL_MS;
 use crate::ownership::data::values::REPLY_TTL_MS;
 use crate::protocol::peer::Change;
 
-/// No operation of a gateway is on its way, or has a reply, once the gateway has been gone for so long.
+/// After a gateway has been gone for this long, none of its operations is in flight or has a stored reply.
 const GATEWAY_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
 
 impl SlotState {
     /// Drops what has expired.
     pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) {
-        // A follower keeps streams and tombstones until the owner forgets them. A claimant decides nothing
-        // before it owns the slot.
+        // A follower keeps streams and tombstones until the owner deletes them. A claimant decides nothing before it
+        // owns the slot.
         let (is_owner, is_claimant) = match self.role() {
             Role::Owner(_) => (true, false),
             Role::Claimant(_) => (false, true),
             Role::Idle | Role::Follower(_) => (false, false),
         };
         let cluster = cx.node.cluster.clone();
-        // A living owner keeps this copy up to date, and then decides what is forgotten.
+        // A live owner keeps this replica up to date, and decides what is deleted.
         let is_follower = self.follower().is_some() && cluster.is_live(self.promised().owner);
         let must_keep = is_claimant || is_follower;
         if let Some(log) = self.owner_mut().and_then(|owned| owned.log.as_deref_mut()) {
@@ -50,7 +50,7 @@ impl SlotState {
         }
         data.expire(cx.now, is_owner);
         data.prune_gateways(|gateway| cluster.is_live(gateway));
-        // Nodes of version 4 compare fingerprints without ranges.
+        // Protocol version 4 compares fingerprints without ranges.
         let mut dropped = cluster.has_older_nodes && data.drop_ranges();
         if is_replica {
             data.touch(cx.now);
@@ -73,8 +73,8 @@ impl SlotState {
             cx.node.journal.mark_for_rewrite(self.id);
         }
         for (channel, position) in idle {
-            // The stream shows that an idempotency key stands for something that was published. Without the
-            // stream, a repeat would be appended again.
+            // The stream proves that an idempotency key belongs to a publication. Without the stream, a retry would be
+            // appended again.
             let has_idempotency_key =
                 self.data().is_some_and(|it| it.idempotency_keys().has_any_for(&channel));
             let has_subscribers = self.owner().is_some_and(|owned| owned.has_subscribers(&channel));
@@ -110,8 +110,8 @@ impl SlotState {
 }
 
 impl OwnedSlot<'_> {
-    /// Forgets the operations of gateways that are gone, once their publications and idempotency keys have expired. Each
-    /// restart of a node leaves such a gateway behind in every slot.
+    /// Deletes the deduplication state of gateways that are gone, once their publications and idempotency keys have
+    /// expired. Each restart of a node leaves such a gateway behind in every slot.
     fn expire_gateways(&mut self, cx: &mut SlotContext<'_>) {
         let can_append = self.state.can_append(cx.node) && !cx.node.cluster.has_older_nodes;
         let Some(data) = self.data().filter(|_| can_append) else { return };

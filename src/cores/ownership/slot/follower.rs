@@ -1,7 +1,6 @@
-//! Following: a node holds copies of slots that another node owns. It takes the owner's changes as they come,
-//! and tells the owner what it holds. The data from before these changes comes as a whole copy
-//! (`procedures/snapshot_transfer.rs`). A promise to another node ends the role: the follower then takes nothing more from the
-//! owner.
+//! The follower role: a node replicates a slot that another node owns. It applies the owner's changes as they arrive,
+//! and acknowledges them. The data from before these changes arrives as a snapshot (`procedures/snapshot_transfer.rs`). A promise to
+//! another node ends the role: the follower then accepts nothing more from the old owner.
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -17,34 +16,34 @@ use crate::protocol::ids::{Incarnation, Position, Slot};
 use crate::protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
 use crate::protocol::time::Millis;
 
-/// Changes of a slot that are remembered until their commit is known. Above it, the oldest are forgotten. If
-/// this node then claims the slot, it takes them for uncommitted, and commits them again before it shows
-/// them.
+/// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
+/// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
+/// before it serves them.
 const PENDING_MAX: usize = 16_384;
-/// With this many copies, one follower is enough to commit a change: the owner is the other holder.
+/// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
 
-/// How far this node holds the changes of a slot's owner.
+/// A follower's progress in the owner's log.
 #[derive(Debug)]
 pub(crate) struct FollowerState {
     from: u64,
     index: u64,
     committed: u64,
-    /// Publications after this index, up to `index`, were shown to clients here before the owner heard that
-    /// they are held.
+    /// The publications after this index, up to `index`, were delivered to this node's clients before the owner got the
+    /// acknowledgement.
     delivered_after: u64,
     /// The changes that aren't known to be committed, by index.
     pending: VecDeque<(u64, ChangeTarget)>,
 }
 
 impl FollowerState {
-    /// Begins with the changes after an index.
+    /// Starts with the changes after index `from`.
     pub(crate) fn new(from: u64) -> Self {
         let (committed, pending) = (0, VecDeque::new());
         Self { from, index: from, committed, delivered_after: from, pending }
     }
 
-    /// This node holds the changes after the first index, up to the second.
+    /// This node has the changes after the first index, up to and including the second.
     pub(crate) fn range(&self) -> (u64, u64) {
         (self.from, self.index)
     }
@@ -54,7 +53,7 @@ impl FollowerState {
         self.committed
     }
 
-    /// Publications from the owner that may have no place in this node's stream yet.
+    /// Publications from the owner that may not be attached to this node's stream yet.
     pub(crate) fn pending_publications(&self) -> HashSet<(&Channel, Position)> {
         let targets = self.pending.iter().filter_map(|(_, target)| match target {
             ChangeTarget::Stream(channel, position) => Some((channel, *position)),
@@ -63,14 +62,14 @@ impl FollowerState {
         targets.collect()
     }
 
-    /// Gives back room that isn't needed.
+    /// Releases unused capacity.
     pub(crate) fn shrink(&mut self) {
         if self.pending.is_empty() {
             self.pending = VecDeque::new();
         }
     }
 
-    /// Notes that the next change is held.
+    /// Records that the next change is stored.
     fn append(&mut self, change: &Change) {
         self.index += 1;
         let target = match change {
@@ -89,7 +88,7 @@ impl FollowerState {
         self.pending.push_back((self.index, target));
     }
 
-    /// Applies changes from the disk again: those after the index `after`.
+    /// Replays changes from the disk, starting after the index `after`.
     pub(crate) fn replay(
         &mut self,
         data: &mut SlotData,
@@ -109,8 +108,7 @@ impl FollowerState {
         self.commit(data);
     }
 
-    /// Notes in the data which changes are committed. Publications that have no place on a line yet must wait
-    /// for it.
+    /// Marks the committed changes in the data. Publications that aren't attached to a branch yet stay pending.
     fn commit(&mut self, data: &mut SlotData) {
         let committed = self.committed;
         self.pending.retain(|(index, target)| match target {
@@ -132,16 +130,16 @@ impl FollowerState {
         self.pending.drain(..excess);
     }
 
-    /// Notes that a whole copy is here. It has all changes up to the index `snapshot_index`.
+    /// Records that a snapshot is complete. It includes all changes up to `snapshot_index`.
     fn finish_snapshot(&mut self, data: Option<&mut SlotData>, snapshot_index: u64) {
         data.into_iter().for_each(|data| self.commit(data));
         self.pending.retain(|(index, _)| *index > snapshot_index);
     }
 
-    /// Shows new publications to this node's clients without waiting for the owner, if they are committed as soon as
-    /// this node holds them (`enough`). Publishers among its clients are answered. The frames are those that the
-    /// owner would send, and the owner then leaves them out. If this node can't show all of the publications, it
-    /// shows none, and the owner shows them.
+    /// Early delivery: delivers new publications to this node's clients without waiting for the owner, if they are
+    /// committed as soon as this node stores them (`commits_on_receipt`). It also responds to publishers among its
+    /// clients. The frames are those that the owner would send, and the owner then omits them. If this node can't
+    /// deliver all of the publications, it delivers none, and the owner delivers them.
     fn deliver_early(
         &mut self,
         (slot, data): (Slot, &mut SlotData),
@@ -152,7 +150,7 @@ impl FollowerState {
         let (committed, index) = (self.committed, self.index);
         let new = self.pending.iter().filter(|(index, _)| *index > committed);
         let mut targets = new.map(|(_, target)| target);
-        // Only the owner knows what to tell of users and values.
+        // Only the owner knows what to send for changes of users and values.
         let is_deliverable = |target: &ChangeTarget| match target {
             ChangeTarget::Stream(channel, _) => !awaits_position(slot, channel),
             ChangeTarget::User(..) | ChangeTarget::KeyOnly(..) | ChangeTarget::Values(_) => false,
@@ -184,9 +182,9 @@ impl FollowerState {
 }
 
 impl SlotState {
-    /// Takes changes from the owner to which the slot is promised. `awaits_position` says whether this node waits for the owner's
-    /// answer about a channel's position. If it waits for a channel that has a new publication, the owner shows all of
-    /// the slot's new publications instead.
+    /// Applies changes from the owner to which the slot is promised. `awaits_position` returns whether this node waits
+    /// for the owner's response about a channel's position. If it does for a channel with a new publication, the owner
+    /// delivers all of the slot's new publications instead.
     pub(crate) fn apply_tail(
         &mut self,
         tail: SlotTail,
@@ -208,7 +206,7 @@ impl SlotState {
         }
         let Some(follower) = self.follow(from) else { return };
         if from < follower.from {
-            // This tail is from before the owner began anew with this node: `from` only ever grows.
+            // This tail is from before the owner restarted replication to this node: `from` never decreases.
             return;
         }
         if from > follower.from {
@@ -239,10 +237,10 @@ impl SlotState {
             cx.node.journal.unsynced.add(slot);
         }
         if waits_for_disk {
-            // The rest is told once the disk has it.
+            // The rest is acknowledged once it is on the disk.
             index = from;
         }
-        // A tail that only tells commits is answered only if something was missed.
+        // A tail that only carries the commit index is acknowledged only if changes are missing.
         if behind || !changes.is_empty() && !waits_for_disk {
             let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
             cx.node.replies.ack(owner, ack);
@@ -269,8 +267,8 @@ impl SlotState {
         }
     }
 
-    /// Notes that a whole copy is here that the owner wanted this node to pull. It has all changes up to the index
-    /// `snapshot_index`. `owner_has_data`: the owner had all that was here when it asked for this.
+    /// Records that a snapshot that the owner asked this node to pull is complete. It includes all changes up to
+    /// `snapshot_index`. `owner_has_data`: the owner had all of this node's data when it asked.
     pub(crate) fn complete_snapshot(
         &mut self,
         snapshot_index: u64,

@@ -1,6 +1,6 @@
-//! Whether there is memory for more data that must be kept, and a disk for it if it must be on one: here, and on the
-//! nodes that would hold the copies. While there is none, an owner refuses new data of clients. Copies from other nodes
-//! are never refused: they were acknowledged, or will be.
+//! Headroom: whether this node and the other replicas have memory for more data, and a working disk if the data must be
+//! durable. Without headroom, an owner refuses new data from clients. Replicated data is never refused, because it was
+//! acknowledged or will be.
 use std::collections::BTreeMap;
 
 use crate::ownership::cluster::state::ClusterState;
@@ -11,24 +11,24 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::time::Millis;
 
-/// Whether a node has room for more data that it must keep.
+/// Whether a node has capacity for more data that it must keep.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Headroom {
-    /// It takes everything.
+    /// The node accepts everything.
     #[default]
     Enough,
-    /// It refuses publications to streams, but still takes small things: new streams, records of users.
+    /// The node refuses publications to streams, but still accepts small data: new streams and user records.
     Low,
-    /// It refuses all of that.
+    /// The node refuses all of these.
     Exhausted,
-    /// It refuses the same as with `Exhausted`, but for another reason: it can't write to its disk, and it acknowledges only
-    /// what its disk has.
+    /// The node refuses the same as with [`Headroom::Exhausted`], because it can't write to its disk and acknowledges only
+    /// what is on the disk.
     DiskFailed,
 }
 
 impl Headroom {
-    /// The room that is left when `used` of `max` bytes are in use. It comes back only a sixteenth
-    /// below the point at which it was lost, so that it doesn't change all the time.
+    /// The next headroom when `used` of `max` bytes are in use. A level is regained only a sixteenth below the
+    /// threshold at which it was lost, so that it doesn't flap.
     #[must_use]
     pub fn updated(self, used: u64, max: u64) -> Self {
         let reaches = |sixteenths: u64| used >= (max / 16).saturating_mul(sixteenths);
@@ -41,43 +41,43 @@ impl Headroom {
         }
     }
 
-    /// Whether there is too little memory.
+    /// Whether memory is low or exhausted.
     pub fn is_low_on_memory(self) -> bool {
         matches!(self, Self::Low | Self::Exhausted)
     }
 
-    /// All of them.
+    /// All levels.
     pub const ALL: [Self; 4] = [Self::Enough, Self::Low, Self::Exhausted, Self::DiskFailed];
 }
 
-/// The bytes that a node keeps, and how many it may.
+/// The memory that a node uses for slots, and its limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryUsage {
-    /// Streams, values, records of users with what is remembered with them, and the clients that presence shows.
+    /// Streams, values, user records with their metadata, and the clients in presence.
     pub stored_bytes: u64,
-    /// The largest parts of that, counted from time to time.
+    /// The largest kinds of stored data, measured periodically.
     pub breakdown: MemoryBreakdown,
-    /// How many streams there were then.
+    /// The number of streams at the last measurement.
     pub streams: u64,
-    /// The logs of this node's slots, with committed changes that followers still lack, and the requests that wait.
+    /// The logs of this node's slots, including committed changes that followers still need, and the parked requests.
     pub queued_bytes: u64,
-    /// The most that both together may take.
+    /// The limit for stored and queued bytes together.
     pub max_bytes: u64,
-    /// Whether there is room for more.
+    /// Whether there is capacity for more.
     pub headroom: Headroom,
     pub(crate) measured_at: Millis,
 }
 
-/// Bytes that the data of one kind takes.
+/// Memory usage by kind of data, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryBreakdown {
-    /// Publications that channels keep.
+    /// Publications in the history of channels.
     pub streams: u64,
     /// Attributes and subscriptions of users.
     pub users: u64,
     /// Values and jobs.
     pub values: u64,
-    /// Clients that presence shows.
+    /// Clients in presence.
     pub presence: u64,
 }
 
@@ -98,22 +98,22 @@ impl Default for MemoryUsage {
 }
 
 impl MemoryUsage {
-    /// Whether at least half of the room is free.
+    /// Whether the stored data uses at most half of the limit.
     pub(crate) fn is_half_free(&self) -> bool {
         self.stored_bytes <= self.max_bytes / 2
     }
 
-    /// Notes that a holding that took `before` bytes takes what it takes now.
+    /// Accounts for slot data whose size has changed from `before` bytes.
     pub(crate) fn record_resize(&mut self, data: &SlotData, before: usize) {
         self.stored_bytes = (self.stored_bytes + data.bytes() as u64).saturating_sub(before as u64);
-        // Whether there are any values can't wait for the next count: older nodes are refused from the first one on.
+        // The first value must be counted before the next measurement: from then on, nodes of older versions are
+        // refused.
         if self.breakdown.values == 0 && !data.values.is_unallocated() {
             self.breakdown.values = data.values.bytes() as u64;
         }
     }
 
-    /// Finds out again whether there is room. If a member dies, the others take over its copies: room for
-    /// that stays free.
+    /// Recomputes the headroom. If a member dies, the others take over its replicas, so memory is reserved for that.
     pub(crate) fn update_headroom(&mut self, cluster: &ClusterState) {
         let members = cluster.view.len() as u64;
         let max = match members > u64::from(cluster.copies) {
@@ -124,14 +124,13 @@ impl MemoryUsage {
     }
 }
 
-/// The memory of this node, and the room that others have.
+/// The memory usage of this node, and the headroom of its peers.
 #[derive(Debug, Default)]
 pub(crate) struct SlotMemory {
     pub(crate) usage: MemoryUsage,
-    /// Other nodes that have little room, or none.
+    /// Other nodes that have little or no headroom.
     pub(crate) peers: BTreeMap<Incarnation, Headroom>,
-    /// How often something was refused because there was no room, here or on a node that would have held a
-    /// copy.
+    /// How many requests were refused because this node, or a node that would have stored a replica, was out of memory.
     refused: u64,
 }
 
@@ -140,15 +139,15 @@ impl SlotMemory {
         self.refused
     }
 
-    /// Whether this node has no memory for one more client in a presence.
+    /// Whether this node has no memory for one more client in presence.
     pub(crate) fn refuses_presence(&mut self) -> bool {
         let refused = self.usage.headroom == Headroom::Exhausted;
         self.refused += u64::from(refused);
         refused
     }
 
-    /// The error with which more data is refused, because this node, or one of those that would hold the copies, has no
-    /// room for it. `is_large` data, such as a publication, is refused before small data.
+    /// Returns the error for new data if this node or one of the `replicas` has no headroom for it. Large data, such as
+    /// a publication, is refused before small data.
     fn check_headroom(
         &mut self,
         replicas: impl FnOnce() -> Vec<Incarnation>,
@@ -169,8 +168,8 @@ impl SlotMemory {
 }
 
 impl OwnerState {
-    /// The error with which more data is refused that must be kept; `None` if there is room. `is_large`
-    /// data, such as a publication, is refused before small data.
+    /// Returns the error for new data that must be kept, or `None` if there is capacity. Large data, such as a
+    /// publication, is refused before small data.
     pub(crate) fn check_capacity(
         &self,
         slot: Slot,
@@ -189,7 +188,7 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Changes what is held, and notes by how much that has grown or shrunk.
+    /// Modifies the data, and accounts for the change in its size.
     pub(super) fn update_data<T>(
         &mut self,
         node: &mut NodeState,

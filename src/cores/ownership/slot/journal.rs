@@ -1,8 +1,9 @@
-//! Notes what this node's disk must be told, so that the disk has what the node holds. The node takes the notes from
-//! time to time, and writes and syncs them elsewhere. `unsynced.rs` has what waits for that, if anything does.
+//! The journal: a buffer of what must be written to this node's disk, so that the disk matches the data in memory. The
+//! node takes batches from it periodically, and writes and syncs them outside the state machines. `slot/unsynced.rs`
+//! has the acknowledgements that wait for the sync, if any do.
 //!
-//! The disk is told as a follower is: the owner's changes one by one, and copies as they came. After any other change
-//! of what is held, and if too much waits for a slow disk, it is told the whole slot anew.
+//! The disk is updated like a follower: with the owner's changes one by one, and with snapshots as they arrive. After
+//! any other change of the data, or if a slow disk lets the buffer overflow, the whole slot is rewritten.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -15,41 +16,41 @@ use crate::protocol::ids::{Epoch, Slot};
 use crate::protocol::peer::{Change, SlotSnapshot};
 use crate::protocol::time::Millis;
 
-/// Most bytes of changes that wait for the disk. Above it, they are forgotten, and their slots written anew. The
-/// holdings have most of them, too.
+/// The maximum bytes of changes that wait for the disk. Above it, they are dropped, and their slots are rewritten. Most
+/// of these bytes are shared with the slot data.
 pub const BUFFER_BYTES_MAX: usize = 32 << 20;
-/// Most changes and copies that wait for the disk.
+/// The maximum number of changes and snapshots that wait for the disk.
 pub const BUFFER_ENTRIES_MAX: usize = 1 << 17;
-/// Bytes of whole slots that are taken at once: the cores do nothing else meanwhile.
+/// The bytes of rewritten slots in one batch. The state machines are blocked while the batch is built.
 const REWRITE_BYTES_PER_BATCH: usize = 4 << 20;
-/// A longer copy isn't noted. Its slot is written whole, and so in parts.
+/// A larger snapshot isn't buffered. Its slot is rewritten instead, which happens in parts.
 const SNAPSHOT_BYTES_MAX: usize = 4 << 20;
-/// Counted for each slot beside its data.
+/// The bytes counted for each slot in addition to its data.
 const SLOT_OVERHEAD_BYTES: usize = 4 << 10;
-/// Most bytes of changes in one record, so that damage costs little.
+/// The maximum bytes of changes in one record, so that corruption loses little.
 const RECORD_BYTES: usize = 256 << 10;
 
-/// A change or a copy that the disk lacks.
+/// A change or a snapshot that isn't on the disk yet.
 #[derive(Clone, Debug)]
 enum Entry {
     Change { epoch: Epoch, index: u64, committed: u64, change: Arc<Change> },
     Record(Box<Record>),
 }
 
-/// See the module. Without a disk, it stays empty.
+/// The buffer of pending disk writes. Without a disk, it stays empty.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) enabled: bool,
     entries: Vec<(Slot, Entry)>,
     bytes: usize,
-    /// Slots that are to be written anew. No change of them is noted until then.
+    /// Slots that must be rewritten in full. Their changes aren't buffered until then.
     to_rewrite: BTreeSet<Slot>,
     /// Acknowledgements that wait for the disk.
     pub(crate) unsynced: UnsyncedAcks,
 }
 
 impl Journal {
-    /// Notes a change of an owner, which is held now. `committed`: changes up to this index are committed.
+    /// Appends an owner's change that this node has just applied. `committed`: changes up to this index are committed.
     pub(crate) fn append_change(
         &mut self,
         slot: Slot,
@@ -63,7 +64,7 @@ impl Journal {
         }
     }
 
-    /// Notes a copy that is merged now.
+    /// Appends a snapshot that is being merged.
     pub(crate) fn append_snapshot(&mut self, snapshot: &SlotSnapshot, from_owner: bool) {
         if !self.enabled {
             return;
@@ -80,7 +81,7 @@ impl Journal {
         }
     }
 
-    /// Notes that all that is held of a slot is known to be committed.
+    /// Records that all data of a slot is known to be committed.
     pub(crate) fn commit_all(&mut self, slot: Slot) {
         if self.enabled {
             self.add(
@@ -91,15 +92,16 @@ impl Journal {
         }
     }
 
-    /// Notes that a slot has changed in a way that only all of it can tell.
+    /// Marks a slot to be rewritten in full, after a change that no journal entry can express.
     pub(crate) fn mark_for_rewrite(&mut self, slot: Slot) {
         if self.enabled {
             self.to_rewrite.insert(slot);
         }
     }
 
-    /// Takes what the disk is to be told next. If whole slots are to be written, these come `priority`. `whole`: the bytes
-    /// of a slot's data, and the records of all of it. `applied_range`: how far this node holds the changes of a slot.
+    /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first. `slot_records`
+    /// returns the size of a slot's data, and the records for all of it. `applied_range` returns which changes of a
+    /// slot this node has.
     pub(crate) fn take_batch(
         &mut self,
         priority: &[Slot],
@@ -139,16 +141,16 @@ impl Journal {
     }
 }
 
-/// The changes that the disk is to be told next.
+/// The next writes for the disk.
 #[derive(Debug, Default)]
 pub struct Batch {
     entries: Vec<(Slot, Entry)>,
     /// Later batches have higher numbers.
     pub number: u64,
-    /// Whether something waits until this batch is synced. Then the cores must be told: see
+    /// Whether something waits until this batch is synced. If so, the state machines must be notified: see
     /// [`Event::JournalSynced`](crate::delivery::event::Event::JournalSynced).
     pub has_waiters: bool,
-    /// Whether there is more to write already.
+    /// Whether more writes are already pending.
     pub has_more: bool,
 }
 
@@ -158,12 +160,12 @@ impl Batch {
         self.entries.is_empty()
     }
 
-    /// The slots of which it has something.
+    /// The slots that the batch writes to.
     pub fn slots(&self) -> BTreeSet<Slot> {
         self.entries.iter().map(|(slot, _)| *slot).collect()
     }
 
-    /// The records to write, those of each slot in order.
+    /// The records to write, in order for each slot.
     pub fn into_records(mut self) -> Vec<Record> {
         self.entries.sort_by_key(|(slot, _)| *slot);
         let (mut records, mut bytes) = (Vec::new(), 0);
@@ -204,7 +206,7 @@ impl Batch {
 }
 
 impl SlotState {
-    /// The bytes of the data, and the records of all that is held, for a disk.
+    /// The size of the data in bytes, and the disk records for all of it.
     pub(crate) fn to_records(&self, now: Millis) -> (usize, Vec<Record>) {
         let empty = SlotData::default();
         let snapshots = self.data().unwrap_or(&empty).snapshot_parts(self.id, &[], now);

@@ -1,7 +1,7 @@
-//! Leases. An owner answers reads as current only if enough other nodes confirmed a moment ago that they have
-//! promised the slot to nobody else. So an owner that was paused or cut off asks first, and hears that its
-//! time is over. Operations need no lease, because other nodes hold them before they are answered. Only after
-//! a pause the owner asks before it takes operations, too: the next owner may have them already.
+//! Read leases. An owner serves reads only if enough other nodes have confirmed recently that they have promised the
+//! slot to no other node. So an owner that was stalled or partitioned asks first, and learns that it was replaced.
+//! Operations need no lease, because they are replicated before they are acknowledged. The exception is a stall: after
+//! it, the owner also needs a lease for operations, because the next owner may have applied them already.
 use super::log::Log;
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnerState;
@@ -9,30 +9,30 @@ use crate::mutant::{Rule, without};
 use crate::protocol::ids::Slot;
 use crate::protocol::time::Millis;
 
-/// How long a confirmation holds, counted from the question.
+/// How long a confirmation is valid, counted from the request.
 pub(crate) const LEASE_MS: u64 = 500;
-/// Pause before an unanswered question is asked again.
+/// The delay before a lease request is retried.
 const RETRY_MS: u64 = 100;
 
-/// Whether other nodes have confirmed an owned slot.
+/// The read lease of an owned slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lease {
-    /// When the last confirmation was asked for.
+    /// When the last confirmed request was sent.
     confirmed_at: Option<Millis>,
-    /// When other nodes were asked last, if that was a moment ago.
+    /// When the pending request was sent, if there is one.
     requested_at: Option<Millis>,
-    /// When this process was found to have been held up, if no node has confirmed the ownership since. One
-    /// confirmation is enough, however often the process is held up meanwhile.
+    /// When a stall of this process was detected, if no node has confirmed the ownership since. One confirmation is
+    /// enough, even if the process stalls again in the meantime.
     suspect_since: Option<Millis>,
 }
 
 impl Lease {
-    /// Notes that another node may have taken over the slot.
+    /// Invalidates the lease, because another node may have taken over the slot.
     pub(crate) fn invalidate(&mut self, now: Millis) {
         *self = Self { suspect_since: self.suspect_since.or(Some(now)), ..Self::default() };
     }
 
-    /// Notes that enough nodes have confirmed the ownership, as asked at `at`.
+    /// Records that enough nodes have confirmed the ownership, in response to a request sent at `at`.
     pub(crate) fn confirm(&mut self, at: Millis, now: Millis) {
         self.suspect_since = self.suspect_since.filter(|since| at < *since);
         if now.since(at) < LEASE_MS {
@@ -40,19 +40,19 @@ impl Lease {
         }
     }
 
-    /// Whether other nodes were asked so short a time ago that their answer may still come.
+    /// Whether a request was sent so recently that its response may still arrive.
     pub(crate) fn is_request_pending(&self, now: Millis) -> bool {
         self.requested_at.is_some_and(|at| now.since(at) < RETRY_MS)
     }
 
-    /// Stops waiting for answers, so that the next question goes at once. Returns whether there was a question.
+    /// Stops waiting for responses, so that the next request is sent at once. Returns whether a request was pending.
     pub(crate) fn cancel_request(&mut self) -> bool {
         self.requested_at.take().is_some()
     }
 }
 
 impl OwnerState {
-    /// Whether operations may be taken. If not, other nodes are asked.
+    /// Whether operations may be applied. If not, requests a lease.
     pub(super) fn accepts_operations(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
         if self.lease.suspect_since.is_none() {
             return true;
@@ -64,8 +64,8 @@ impl OwnerState {
         has_lease
     }
 
-    /// Whether the content of the slot may be shown as current. If only a confirmation is missing, this node asks for
-    /// one, and the parked requests wait for the answer.
+    /// Whether reads may be served. If only a confirmation is missing, this node requests one, and the parked requests
+    /// wait for it.
     pub(crate) fn ensure_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
         let has_lease = self.has_lease(cx.node, cx.now);
         if !has_lease {
@@ -74,7 +74,7 @@ impl OwnerState {
         has_lease
     }
 
-    /// Asks other nodes for a confirmation, unless they were asked a moment ago.
+    /// Requests a confirmation from other nodes, unless a request is pending.
     pub(crate) fn request_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) {
         if self.has_committed_inherited() && !self.lease.is_request_pending(cx.now) {
             self.lease.requested_at = Some(cx.now);
@@ -83,7 +83,8 @@ impl OwnerState {
         }
     }
 
-    /// Whether values may be shown as current. That takes a lease from nodes of which the next owner must hear one.
+    /// Whether reads of values may be served. That needs a lease from a set of nodes of which the next owner must reach
+    /// at least one.
     pub(super) fn has_lease_for_values(&self, node: &NodeState, now: Millis) -> bool {
         let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
         let confirmed = self.values.lease_confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
@@ -91,16 +92,16 @@ impl OwnerState {
             && (confirmed || !has_followers || without(Rule::LeaseFromReplicas))
     }
 
-    /// The same without asking. All that was taken over with the slot must be committed, and enough nodes must have
-    /// confirmed a moment ago that this node still owns the slot.
+    /// Whether reads may be served, without requesting a lease. All inherited changes must be committed, and enough
+    /// nodes must have confirmed recently that this node still owns the slot.
     pub(super) fn has_lease(&self, node: &NodeState, now: Millis) -> bool {
         let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
         let confirmed = self.lease.confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
         self.has_committed_inherited() && (alone || confirmed || without(Rule::ReadLease))
     }
 
-    /// An earlier owner may have acknowledged what was taken over with the slot. It must be committed here before
-    /// anything of the slot is shown.
+    /// An earlier owner may have acknowledged the inherited changes. They must be committed here before any data of the
+    /// slot is served.
     pub(super) fn has_committed_inherited(&self) -> bool {
         self.log.as_deref().is_none_or(Log::has_committed_inherited)
             || without(Rule::CommitInheritedFirst)

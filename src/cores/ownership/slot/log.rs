@@ -1,7 +1,7 @@
-//! The log of one owned slot: its changes in order, which nodes hold them, and what waits for them to be
-//! committed. It is only the owner's bookkeeping and sends nothing. A slot is *settled* when all that its
-//! owner took over with it is committed. A follower is *whole* when it has a copy of all that came before the
-//! changes that it is sent.
+//! The log of one owned slot: its changes in order, the progress of each follower, and the requests that wait for a
+//! commit. It is only the owner's bookkeeping and sends nothing. The *inherited* changes are those that the owner took
+//! over with the slot. A follower is a *full replica* when it has a snapshot of everything before the changes that it
+//! is sent.
 mod followers;
 mod outcomes;
 mod uncommitted;
@@ -18,56 +18,56 @@ use crate::small_map::SmallMap;
 pub(crate) use followers::FollowerProgress;
 pub(crate) use uncommitted::{ChangeTarget, DEFERRED_MAX, UncommittedChange, Waiters};
 
-/// Committed changes of a slot that are kept for followers that lag. A follower that lags further pulls a
-/// copy instead.
+/// The maximum number of committed changes per slot that are retained for lagging followers. A follower that lags
+/// further pulls a snapshot instead.
 pub(crate) const RETAINED_MAX: usize = 8_192;
-/// Most bytes of the changes that are kept for followers that lag.
+/// The maximum bytes of the changes that are retained for lagging followers.
 pub(crate) const RETAINED_BYTES_MAX: usize = 8 << 20;
-/// Changes of a slot that may wait to be committed. Above it, operations are refused for now.
+/// The maximum number of uncommitted changes per slot. Above it, operations are refused temporarily.
 pub const UNCOMMITTED_MAX: usize = 8_192;
-/// Most bytes of a slot's uncommitted changes: what one link carries to a slow follower in four seconds.
+/// The maximum bytes of a slot's uncommitted changes: what one link carries to a slow follower in four seconds.
 pub const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
 
-/// See the module.
+/// The replication log of an owned slot.
 #[derive(Debug)]
 pub(crate) struct Log {
-    /// The index of the first change that is kept.
+    /// The index of the first retained change.
     first: u64,
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
     committed: u64,
-    /// Up to this index, this node counts itself among the holders. `u64::MAX`: always, because it doesn't wait for its
-    /// disk. `None`: not yet, because the disk lacks even what came before the log. See `unsynced.rs`.
+    /// Up to this index, this node counts itself as a replica. `u64::MAX`: always, because it doesn't wait for its
+    /// disk. `None`: not yet, because even the data from before the log isn't on the disk. See `slot/unsynced.rs`.
     durable: Option<u64>,
-    /// Bytes of the changes that aren't committed.
+    /// The size of the uncommitted changes.
     uncommitted_bytes: usize,
-    /// Changes up to this index were taken over with the slot. Some of them may have been acknowledged.
+    /// Changes up to this index were inherited with the slot. Some of them may have been acknowledged.
     last_inherited: u64,
-    /// Whether nothing was held before the first change. A follower that has all changes then needs no copy.
+    /// Whether the slot was empty before the first change. A follower that has all changes then needs no snapshot.
     started_empty: bool,
-    /// The last number that was given to a copy.
+    /// The last snapshot ID that was assigned.
     last_snapshot_id: u64,
-    /// Whether a follower lags so far that it must pull a new copy.
+    /// Whether a follower lags so far that it must pull a new snapshot.
     has_lagging_follower: bool,
     pub(crate) uncommitted: VecDeque<UncommittedChange>,
-    /// A follower may have shown its clients the changes up to this index before they are committed here.
+    /// A follower may have delivered the changes up to this index to its clients before they are committed here.
     pub(crate) maybe_delivered: u64,
-    /// Until this index is committed, only the owner shows new publications. It must show one before them that isn't in
-    /// the log, so followers don't know it.
+    /// Until this index is committed, only the owner delivers new publications. It must first deliver an earlier
+    /// publication that isn't in the log, and that followers therefore don't know.
     pub(crate) owner_delivers_upto: u64,
     pub(crate) followers: SmallMap<Incarnation, FollowerProgress>,
-    /// For each gateway, the first and the last number of a row of operations without a gap. This owner knows the
-    /// outcome of each of them. Some changed nothing, so they aren't in the log.
+    /// For each gateway, the first and the last number of a contiguous range of operations. This owner knows the
+    /// outcome of each. Some changed nothing, so they aren't in the log.
     decided: SmallMap<Incarnation, (u64, u64)>,
-    /// Operations that were refused. If one of them is still on its way a second time, it is refused again.
+    /// Operations that were refused. If a duplicate of one is still in flight, it is refused again.
     refused: BTreeMap<OperationId, ErrorCode>,
     /// The index of the last change at the previous call of `shrink`.
     last_at_shrink: u64,
 }
 
 impl Log {
-    /// The log of a slot that was just won. `started_empty`: nothing was ever held of the slot. `waits_for_disk`: this node holds
-    /// only what its disk has.
+    /// Creates the log of a slot that was just won. `started_empty`: the slot never had data. `waits_for_disk`: this
+    /// node counts as a replica only for what is on its disk.
     pub(crate) fn new(started_empty: bool, waits_for_disk: bool) -> Self {
         Self {
             first: 1,
@@ -90,7 +90,7 @@ impl Log {
         }
     }
 
-    /// Gives back unused room, if no change has come since the last time and nothing waits.
+    /// Releases unused capacity, if no change was appended since the last call and all changes are committed.
     pub(crate) fn shrink(&mut self) {
         let last = self.last();
         let idle = std::mem::replace(&mut self.last_at_shrink, last) == last;
@@ -109,47 +109,47 @@ impl Log {
         self.committed
     }
 
-    /// Notes that this node's disk has the changes up to an index, and all that came before them.
+    /// Records that this node's disk has the changes up to an index, and all data from before the log.
     pub(crate) fn record_durable(&mut self, index: u64) {
         self.durable = self.durable.max(Some(index));
     }
 
-    /// Up to this index, this node counts itself among the holders.
+    /// Up to this index, this node counts itself as a replica.
     pub(crate) fn durable(&self) -> u64 {
         self.durable.unwrap_or(0).min(self.last())
     }
 
-    /// Notes that everything in the log was taken over with the slot.
+    /// Marks all changes in the log as inherited with the slot.
     pub(crate) fn mark_inherited(&mut self) {
         self.last_inherited = self.last();
     }
 
-    /// Whether everything that was taken over is committed, and so can be shown.
+    /// Whether all inherited changes are committed, and so may be served.
     pub(crate) fn has_committed_inherited(&self) -> bool {
         self.committed >= self.last_inherited
     }
 
-    /// Whether followers may show new publications by themselves: everything before them is shown.
+    /// Whether followers may deliver new publications by themselves: all earlier ones are delivered.
     pub(crate) fn allows_early_delivery(&self) -> bool {
         self.has_committed_inherited() && self.committed >= self.owner_delivers_upto
     }
 
-    /// How many changes aren't committed.
+    /// The number of uncommitted changes.
     pub(crate) fn uncommitted_len(&self) -> usize {
         (self.last() - self.committed) as usize
     }
 
-    /// Bytes of all changes that are kept.
+    /// The size of all retained changes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether there is room for more changes that aren't committed.
+    /// Whether there is capacity for more uncommitted changes.
     pub(crate) fn has_capacity(&self) -> bool {
         self.uncommitted_len() < UNCOMMITTED_MAX && self.uncommitted_bytes < UNCOMMITTED_BYTES_MAX
     }
 
-    /// Adds the next change, and returns it.
+    /// Appends the next change, and returns it.
     pub(crate) fn push(
         &mut self,
         index: u64,
@@ -169,16 +169,16 @@ impl Log {
         change
     }
 
-    /// Notes that changes up to `index` are committed, and returns what waited for that.
+    /// Commits the changes up to `index`, and returns them with their waiters.
     pub(crate) fn commit(&mut self, index: u64) -> VecDeque<UncommittedChange> {
-        // All changes that aren't committed are kept.
+        // All uncommitted changes are retained.
         let start = (self.committed + 1 - self.first) as usize;
         let end = (index.min(self.last()).max(self.committed) + 1 - self.first) as usize;
         let newly_committed = self.changes.range(start..end);
         self.uncommitted_bytes -= newly_committed.map(|change| change_bytes(change)).sum::<usize>();
         self.committed = self.committed.max(index);
         let ready = self.uncommitted.iter().take_while(|waiting| waiting.index <= index).count();
-        // Usually these are all. Their room goes with them: thousands of slots would each keep some.
+        // Usually all are ready. Their allocation goes with them: otherwise thousands of slots would each keep one.
         let ready = match ready == self.uncommitted.len() {
             true => std::mem::take(&mut self.uncommitted),
             false => self.uncommitted.drain(..ready).collect(),
@@ -187,8 +187,8 @@ impl Log {
         ready
     }
 
-    /// Drops committed changes that all followers have, and the oldest ones if they are too many. A follower
-    /// that lacks a dropped change pulls a new copy.
+    /// Drops the committed changes that all followers have, and the oldest ones if there are too many. A follower that
+    /// needs a dropped change pulls a new snapshot.
     pub(crate) fn compact(&mut self) {
         let acked = self.followers.values().map(|f| f.acked).min().unwrap_or(self.committed);
         let needed = acked.min(self.committed);
@@ -211,7 +211,7 @@ impl Log {
     }
 }
 
-/// Roughly the bytes of a change.
+/// The approximate size of a change in bytes.
 pub(crate) fn change_bytes(change: &Change) -> usize {
     match change {
         Change::Publish { entry, .. } => {

@@ -1,4 +1,4 @@
-//! Takes in a copy of a slot that this node has pulled.
+//! Merges a pulled snapshot into a slot's data.
 use super::node_state::NodeState;
 use super::state::SlotState;
 use crate::protocol::channel::Channel;
@@ -6,18 +6,18 @@ use crate::protocol::ids::{Epoch, Incarnation};
 use crate::protocol::peer::SlotSnapshot;
 use crate::protocol::time::Millis;
 
-/// The result of merging a copy.
+/// The result of merging a snapshot.
 pub(crate) struct MergeResult {
     /// Whether the data has changed.
     pub(crate) changed: bool,
-    /// Whether all of the copy fitted to what was here.
+    /// Whether all of the snapshot could be applied to the local data.
     pub(crate) is_complete: bool,
-    /// The highest epoch in the streams and records that it names.
+    /// The highest epoch in the streams and records that the snapshot contains.
     pub(crate) epoch: Option<Epoch>,
 }
 
 impl SlotState {
-    /// Merges a copy from a node with what is held.
+    /// Merges a snapshot from a node into the local data.
     pub(crate) fn merge(
         &mut self,
         mut snapshot: SlotSnapshot,
@@ -33,7 +33,8 @@ impl SlotState {
         let channels: Vec<Channel> = streams.chain(users).cloned().collect();
         let promised = self.promised();
         let from_owner = promised.owner == from;
-        // The disk knows less of what is committed, and may lack early changes. So it could merge two tables differently.
+        // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
+        // two tables differently.
         let has_table = snapshot.extras.as_ref().is_some_and(|extras| extras.table_part.is_some());
         let table = self.data().map(|data| &data.values).filter(|_| has_table);
         if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes()) {

@@ -1,5 +1,5 @@
-//! One slot: its state (`state.rs`), and all that its owner (`owned.rs`) or a follower does with it. Nothing here knows
-//! another slot. `node_state.rs` has everything that slots share.
+//! One slot: its state (`slot/state.rs`), and the logic of its owner (`slot/owned.rs`) and its followers. Nothing here
+//! knows about other slots. `slot/node_state.rs` has the state that all slots share.
 mod channel_members;
 mod connections;
 pub mod counters;

@@ -1,5 +1,5 @@
-//! The node, as its slots see it. A slot gets this while it handles an event. Beside its own state, it may read and
-//! change nothing else.
+//! The state that all slots of a node share. A slot gets it while it handles an event, and may access nothing else
+//! besides its own state.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -20,46 +20,44 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, NodeId, Slot};
 use crate::protocol::time::Millis;
 
-/// For this long after it was held up, this process may still read frames that were sent to it during that
-/// time.
+/// For this long after a stall, the process may still read frames that were sent to it during the stall.
 const STALL_RECOVERY_MS: u64 = 1_000;
 
 /// Everything that a slot may use while it handles an event.
 pub(crate) struct SlotContext<'a> {
-    /// When the event came.
+    /// The time of the event.
     pub(crate) now: Millis,
     pub(crate) node: &'a mut NodeState,
-    /// Takes the frames to send.
+    /// Collects the frames to send.
     pub(crate) out: &'a mut Output,
 }
 
-/// See the module.
+/// The state that all slots of a node share.
 #[derive(Debug)]
 pub(crate) struct NodeState {
     pub(crate) me: Incarnation,
     pub(crate) cluster: Arc<ClusterState>,
     pub(crate) departures: Departures,
     pub(crate) sessions: SessionTimeouts,
-    /// The events that the operator's backend wants.
+    /// The webhook events that the backend subscribes to.
     pub(crate) webhook_filter: EventFilter,
     pub(crate) memory: SlotMemory,
     pub(crate) journal: Journal,
-    /// The slots of which this node has data.
     pub(crate) slots_with_data: BTreeSet<Slot>,
     pub(crate) parked: Parked,
     pub(crate) counters: SlotCounters,
     pub(crate) replies: PendingReplies,
     pub(crate) refusals: Refusals,
     pub(crate) registry: ReplicaSetRegistry,
-    /// Slots that have gone on without their latest values, with the replicas that are still missing.
+    /// Slots that have continued without their latest values, with the replicas that are still missing.
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     pub(crate) pending: PendingWork,
-    /// When this process was found to have been held up last.
+    /// When a stall of this process was last detected.
     pub(crate) stalled_at: Option<Millis>,
 }
 
 impl NodeState {
-    /// A node that has just started.
+    /// Creates the state of a node that has just started.
     pub(crate) fn new(me: Incarnation, sessions: SessionTimeouts) -> Self {
         Self {
             me,
@@ -81,18 +79,17 @@ impl NodeState {
         }
     }
 
-    /// Everything that slots may use for the event that is handled now.
+    /// The context for the current event.
     pub(crate) fn context<'a>(&'a mut self, now: Millis, out: &'a mut Output) -> SlotContext<'a> {
         SlotContext { now, node: self, out }
     }
 
-    /// Whether this process was held up a moment ago. The frames that it reads may then be old, and their
-    /// senders dead.
+    /// Whether this process has stalled recently. The frames that it reads may then be stale, and their senders dead.
     pub(crate) fn recently_stalled(&self, now: Millis) -> bool {
         self.stalled_at.is_some_and(|at| now.since(at) < STALL_RECOVERY_MS)
     }
 
-    /// Takes out the requests that wait for a slot, in order, to serve them now.
+    /// Removes the parked requests of a slot and returns them in order, to be served.
     pub(crate) fn unpark(&mut self, slot: Slot) -> Vec<OwnerRequest> {
         let mut waiting: Vec<OwnerRequest> = self.parked.take(slot).into();
         waiting
@@ -101,12 +98,12 @@ impl NodeState {
         waiting
     }
 
-    /// Whether the owner notes who is there: always for users, and for channels if the backend is told of it.
+    /// Whether the owner tracks presence: always for users, and for channels if the backend subscribes to their events.
     pub(crate) fn tracks_presence(&self, subject: &Channel) -> bool {
         subject.inbox_user().is_some() || self.webhook_filter.includes_subject(subject)
     }
 
-    /// Whether the owner notes the connections of the user whose inbox this is.
+    /// Whether the owner tracks the connections of the user with this inbox.
     pub(crate) fn tracks_connections(&self, subject: &Channel) -> bool {
         self.webhook_filter.connections && subject.inbox_user().is_some()
     }

@@ -1,10 +1,10 @@
-//! Frames that the cores want to send, collected in order while an event is handled.
+//! The output of the state machines: the frames to send, collected in order while an event is handled.
 use crate::ownership::slot::subscribers::Gateways;
 use crate::protocol::backend::EventBatch;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{Lane, PeerFrame};
 
-/// A frame to be sent. This node itself may be one of the receivers.
+/// A frame to send. This node itself may be one of the receivers.
 #[derive(Debug)]
 pub struct OutgoingFrame {
     /// The receivers.
@@ -15,14 +15,14 @@ pub struct OutgoingFrame {
     pub frame: PeerFrame,
 }
 
-/// See the module.
+/// The output of handling one event.
 #[derive(Debug, Default)]
 pub struct Output {
     /// The frames, in order.
     pub frames: Vec<OutgoingFrame>,
-    /// Whether this node, which is joining, now has copies of all that it will own or follow.
+    /// Whether this node, which is joining, has replicas of all slots that it will own or follow.
     pub caught_up: bool,
-    /// Events for the operator's backend.
+    /// Webhook events for the backend.
     pub webhook_batches: Vec<EventBatch>,
 }
 
@@ -32,7 +32,7 @@ impl Output {
         self.frames.push(OutgoingFrame { to: [to].into_iter().collect(), lane, frame });
     }
 
-    /// Sends a frame to several nodes; nothing if there are none.
+    /// Sends a frame to several nodes. Does nothing if there are none.
     pub fn send_all(&mut self, to: &[Incarnation], lane: Lane, frame: PeerFrame) {
         if !to.is_empty() {
             self.frames.push(OutgoingFrame { to: to.iter().copied().collect(), lane, frame });

@@ -1,5 +1,5 @@
-//! Requests that wait until this node serves their slot, in the order in which they came. Their number, bytes
-//! and age are bounded. If there is no room for a request, its sender is told and tries again.
+//! Parked requests: they wait in order of arrival until this node serves their slot. Their number, size and age are
+//! bounded. If the queue is full, the sender is notified and retries.
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::ownership::slot::output::Output;
@@ -8,34 +8,34 @@ use crate::protocol::peer::{Lane, Operation, Outcome, PeerFrame};
 use crate::protocol::time::Millis;
 pub use crate::protocol::time::PARKED_TIMEOUT_MS;
 
-/// Frames that may wait in all slots together.
+/// The maximum number of parked frames in all slots together.
 pub const PARKED_MAX: usize = 65_536;
-/// Payload bytes that may wait in all slots together.
+/// The maximum payload bytes of the parked frames in all slots together.
 pub const PARKED_BYTES_MAX: usize = 64 << 20;
 
-/// A frame for a slot's owner. It comes from a gateway, or from a node that took this one for the owner.
+/// A frame for a slot's owner. It comes from a gateway, or from a node that assumed that this node is the owner.
 #[derive(Clone, PartialEq, Debug)]
 pub struct OwnerRequest {
-    /// Its place among all requests to this node. Those of one sender are served in this order, wherever they
-    /// have to wait.
+    /// Its sequence number among all requests to this node. The requests of one sender are served in this order,
+    /// wherever they have to wait.
     pub sequence: u64,
     /// The sender.
     pub from: Incarnation,
     /// The frame.
     pub frame: PeerFrame,
-    /// When it came.
+    /// When it was received.
     pub received_at: Millis,
 }
 
 impl OwnerRequest {
-    /// Tells the sender to turn to `owner`, or to try again if that is `None`.
+    /// Redirects the sender to `owner`, or asks it to retry if that is `None`.
     pub(crate) fn redirect(self, owner: Option<Incarnation>, out: &mut Output) {
         let frame = match self.frame {
             PeerFrame::Operation(Operation { slot, number, .. }) => {
                 PeerFrame::Result { slot, number, outcome: Outcome::NotOwner(owner) }
             }
             PeerFrame::Query { number, .. } => PeerFrame::NotOwner { number, owner },
-            // Other requests need no answer: comparing fingerprints repairs a gateway's interest, and
+            // Other requests need no response: the comparison of fingerprints repairs a gateway's interest, and
             // ephemeral publications are sent at most once.
             _ => return,
         };
@@ -43,10 +43,10 @@ impl OwnerRequest {
     }
 }
 
-/// See the module.
+/// The queues of parked requests, by slot.
 #[derive(Debug, Default)]
 pub struct Parked {
-    /// How many requests came so far, parked or not.
+    /// The number of requests received so far, parked or not.
     requests: u64,
     slots: BTreeMap<Slot, VecDeque<OwnerRequest>>,
     len: usize,
@@ -54,7 +54,7 @@ pub struct Parked {
 }
 
 impl Parked {
-    /// Gives a request that has just come its place among all others.
+    /// Assigns the next sequence number to a request that has just arrived.
     pub(crate) fn receive(
         &mut self,
         from: Incarnation,
@@ -65,21 +65,20 @@ impl Parked {
         OwnerRequest { sequence: self.requests, from, frame, received_at: now }
     }
 
-    /// How many requests came so far. Each that comes later has a higher [`OwnerRequest::sequence`].
+    /// The number of requests received so far. Each later one has a higher [`OwnerRequest::sequence`].
     pub(crate) fn received(&self) -> u64 {
         self.requests
     }
 
-    /// Keeps a request until this node serves the slot. If there is no room, the request goes back to its
-    /// sender.
+    /// Parks a request until this node serves the slot. If the queue is full, asks the sender to retry.
     pub(crate) fn park(&mut self, slot: Slot, request: OwnerRequest, out: &mut Output) {
         if let Err(request) = self.try_push(slot, request) {
             request.redirect(None, out);
         }
     }
 
-    /// Keeps a request, or gives it back if there is no room.
-    #[expect(clippy::result_large_err, reason = "the request itself, given back")]
+    /// Parks a request, or returns it if the queue is full.
+    #[expect(clippy::result_large_err, reason = "the error is the request itself")]
     pub fn try_push(&mut self, slot: Slot, request: OwnerRequest) -> Result<(), OwnerRequest> {
         let bytes = payload_bytes(&request.frame);
         if self.len >= PARKED_MAX || self.bytes + bytes > PARKED_BYTES_MAX {
@@ -92,7 +91,7 @@ impl Parked {
         Ok(())
     }
 
-    /// Takes out all requests that wait for a slot, in order.
+    /// Removes all parked requests of a slot, and returns them in order.
     pub fn take(&mut self, slot: Slot) -> VecDeque<OwnerRequest> {
         let taken = self.slots.remove(&slot).unwrap_or_default();
         self.len -= taken.len();
@@ -100,7 +99,7 @@ impl Parked {
         taken
     }
 
-    /// Drops the requests for a slot of which `goes` is true.
+    /// Drops the parked requests of a slot for which `should_drop` returns true.
     pub(crate) fn drop_if(&mut self, slot: Slot, should_drop: impl Fn(&OwnerRequest) -> bool) {
         let Some(queue) = self.slots.get_mut(&slot) else { return };
         let (len, bytes) = (&mut self.len, &mut self.bytes);
@@ -116,19 +115,19 @@ impl Parked {
         }
     }
 
-    /// Whether something waits for a slot.
+    /// Whether a slot has parked requests.
     pub fn has_requests(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
     }
 
-    /// Whether an earlier request of the same sender waits for a slot. A request must not overtake it.
+    /// Whether an earlier request of the same sender is parked for a slot. A request must not overtake it.
     pub fn has_earlier_request(&self, slot: Slot, request: &OwnerRequest) -> bool {
         let before =
             |other: &OwnerRequest| other.sequence < request.sequence && other.from == request.from;
         self.slots.get(&slot).is_some_and(|queue| queue.iter().any(before))
     }
 
-    /// Slots for which something waits.
+    /// The slots with parked requests.
     pub fn slots(&self) -> Vec<Slot> {
         self.slots.keys().copied().collect()
     }
@@ -150,17 +149,17 @@ impl Parked {
         (self.len, self.bytes) = (len, bytes);
     }
 
-    /// Payload bytes that wait.
+    /// The payload bytes of the parked requests.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many frames wait.
+    /// The number of parked requests.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether none waits.
+    /// Whether no request is parked.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -1,53 +1,53 @@
-//! Slots leave some work to be done for all of them together, after the event or at a later tick. This is the list.
+//! Work that slots defer, so that it is done for all of them together: after the current event, or at a later tick.
 use std::collections::BTreeSet;
 
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Slot;
 use crate::protocol::time::Millis;
 
-/// Strays are reported this long after a change.
+/// Orphaned replicas are reported this long after a change.
 const REPORT_DELAY_MS: u64 = 500;
-/// As long as a slot is astray, it is reported again, each time after twice the pause, up to this one.
+/// While a slot needs a handoff, the report is repeated with exponential backoff, up to this delay.
 const REPORT_BACKOFF_MS_MAX: u64 = 2_000;
 
-/// See the module. Some of the slots may have been lost since.
+/// The slots with deferred work, by kind of work. This node may have lost some of these slots since.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWork {
-    /// Slots with changes that followers haven't been sent.
+    /// Slots with changes that have not been sent to the followers.
     pub(crate) unsent: BTreeSet<Slot>,
     /// Slots with changes that a follower hasn't acknowledged.
     pub(crate) unacked: BTreeSet<Slot>,
-    /// Slots whose followers don't know the last commit.
+    /// Slots whose followers don't know the latest commit index.
     pub(crate) unsent_commits: BTreeSet<Slot>,
-    /// Slots with followers that have no whole copy.
+    /// Slots with followers that need a snapshot.
     pub(crate) needs_snapshot: BTreeSet<Slot>,
-    /// Those for which requests wait, so that their followers are asked at once.
+    /// Slots whose snapshots block requests, so that their followers are asked at once.
     pub(crate) urgent_snapshots: BTreeSet<Slot>,
-    /// Slots whose replica sets must be reviewed after this event.
+    /// Slots whose replica sets must be reconciled after this event.
     pub(crate) to_reconcile: BTreeSet<Slot>,
-    /// Slots whose values wait for replicas. They are reviewed when a follower answers, and from time to time.
+    /// Slots whose values wait for replicas. They are reconciled when a follower responds, and periodically.
     pub(crate) awaiting_replicas: BTreeSet<Slot>,
-    /// Those for which requests wait. They are reviewed at each tick.
+    /// Slots whose missing replicas block requests. They are reconciled at each tick.
     pub(crate) blocking_requests: BTreeSet<Slot>,
-    /// Slots of which other nodes must confirm that this node still owns them.
+    /// Slots for which a lease request must be sent.
     pub(crate) needs_lease: BTreeSet<Slot>,
-    /// Slots for which others were asked to do so, and may have to be asked again.
+    /// Slots with a lease request in flight, which may need a retry.
     pub(crate) lease_requested: BTreeSet<Slot>,
-    /// Slots that got too few confirmations. If they have replicas, all nodes are asked next.
+    /// Slots that got too few confirmations. If they have a replica set, the next lease request goes to all nodes.
     pub(crate) lease_timed_out: BTreeSet<Slot>,
-    /// Slots with an audience.
+    /// Slots with subscribers.
     pub(crate) with_subscribers: BTreeSet<Slot>,
-    /// Slots that may have events to tell.
+    /// Slots that may have webhook events to dispatch.
     pub(crate) with_events: BTreeSet<Slot>,
-    /// Users who have lost their last connection, in the order of their turns. Each is in it once, however often the
-    /// user comes and goes.
+    /// Users who have lost their last connection, ordered by the start of their offline timers. Each user appears once,
+    /// however often the user reconnects.
     pub(crate) offline_timers: BTreeSet<(Millis, Slot, Channel)>,
-    /// Users whose connections must be looked at again.
+    /// Users whose connections must be checked again.
     pub(crate) connection_rechecks: BTreeSet<(Slot, Channel)>,
     pub(crate) orphan_report: OrphanReportTimer,
 }
 
-/// When strays are to be reported.
+/// When to report orphaned replicas.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OrphanReportTimer {
     pub(crate) due: Millis,
@@ -61,13 +61,13 @@ impl Default for OrphanReportTimer {
 }
 
 impl OrphanReportTimer {
-    /// Plans a report after a short pause: slots may have other owners now. The pause gives these time
-    /// to claim them.
+    /// Schedules a report after a short delay, because slots may have new owners. The delay gives these nodes time to
+    /// claim them.
     pub(crate) fn schedule_soon(&mut self, now: Millis) {
         *self = Self { due: self.due.min(now + REPORT_DELAY_MS), delay_ms: REPORT_DELAY_MS };
     }
 
-    /// Plans the next report after `delay_ms`, or after a pause that grows each time.
+    /// Schedules the next report after `fixed_delay_ms`, or else with exponential backoff.
     pub(crate) fn schedule_next(&mut self, now: Millis, fixed_delay_ms: Option<u64>) {
         let due = now + fixed_delay_ms.unwrap_or(self.delay_ms);
         *self = Self { due, delay_ms: (2 * self.delay_ms).min(REPORT_BACKOFF_MS_MAX) };

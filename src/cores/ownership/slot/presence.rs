@@ -1,6 +1,6 @@
-//! Notes which users of an owned slot are connected. Each connection of a user follows the user's inbox, so the
-//! owner sees in the audience whether there is one. It writes this into the user's record. A new owner has
-//! the record, and is told the interest again.
+//! Tracks which users of an owned slot are online. Each connection of a user subscribes to the user's inbox, so the
+//! owner can tell from the subscribers whether there is one. It writes the status into the user's record. A new owner
+//! has the record, and the gateways report their interest again.
 use std::collections::btree_map::Entry;
 
 use super::node_state::SlotContext;
@@ -16,7 +16,7 @@ use crate::protocol::user::UserChange;
 /// When users count as offline, and when their data is deleted. This must be the same on all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionTimeouts {
-    /// How long a user may be without a connection before the owner calls the user offline, in milliseconds.
+    /// How long a user may be without a connection before the owner marks the user offline, in milliseconds.
     pub offline_after_ms: u64,
     /// How long subscriptions and attributes outlive the last connection, in milliseconds.
     pub ttl_ms: u64,
@@ -32,8 +32,8 @@ impl Default for SessionTimeouts {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DisconnectedUser {
     since: Millis,
-    /// The user is called offline `offline_after_ms` after this time. It is `since` at first, and later if
-    /// the slot then takes no change.
+    /// The user is marked offline `offline_after_ms` after this time. It starts as `since`, and is postponed if the
+    /// slot can't accept the change then.
     timer_start: Millis,
 }
 
@@ -58,7 +58,7 @@ impl OwnerState {
     }
 }
 
-/// An owned slot, as far as it notes who is there.
+/// The presence tracking of an owned slot.
 pub(crate) struct PresenceTracker<'a, 'owned> {
     pub(super) slot: &'a mut OwnedSlot<'owned>,
 }
@@ -70,8 +70,8 @@ impl<'owned> OwnedSlot<'owned> {
 }
 
 impl PresenceTracker<'_, '_> {
-    /// Compares a user's record with the connections that the owner sees. A user who has come is online at
-    /// once. For one who has gone, the time until offline begins.
+    /// Syncs a user's record with the connections that the owner sees. A user who has connected is online at once. For
+    /// a user who has disconnected, the offline timer starts.
     pub(super) fn sync_status(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
         if !cx.node.tracks_presence(user) {
             return;
@@ -108,8 +108,7 @@ impl PresenceTracker<'_, '_> {
         self.sync_all_connections(cx);
     }
 
-    /// The `timer_start` of a user has come who has been away for long enough: calls the user offline. If that can't be done
-    /// now, the user's next turn is at `next_start`.
+    /// Marks a user offline whose timer has fired. If that isn't possible yet, the timer restarts at `next_start`.
     pub(crate) fn handle_offline_timer(
         &mut self,
         user: &Channel,
@@ -129,7 +128,7 @@ impl PresenceTracker<'_, '_> {
         cx.node.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
         let is_gone = !self.slot.state.has_subscribers(user) && self.is_online(user);
         if is_gone && self.slot.state.may_miss_replica(cx.now) {
-            // A gateway may not have told yet that the user is there.
+            // A gateway may not have reported yet that the user is connected.
             return;
         }
         if !is_gone || self.slot.log_user_change(user, change, cx) {
@@ -137,8 +136,7 @@ impl PresenceTracker<'_, '_> {
         }
     }
 
-    /// Deletes the subscriptions and attributes of users who have been away for too long, and revocations whose
-    /// time is over.
+    /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations.
     pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
         let ttl_ms = cx.node.sessions.ttl_ms;
         let records = self.slot.data().into_iter().flat_map(|data| data.users());

@@ -1,6 +1,6 @@
-//! The last operation on values that this node has refused, for each slot and gateway. A gateway sends an operation more
-//! than once, and tells its client after the first refusal that nothing has run. So no later copy may run, even if
-//! this node has lost the slot and won it again.
+//! The last operation on values that this node has refused, for each slot and gateway. A gateway may send an operation
+//! more than once, and reports to its client after the first refusal that nothing was executed. So no later duplicate
+//! may be executed, even if this node has lost the slot and won it again.
 use std::collections::BTreeMap;
 
 use crate::mutant::{Rule, without};
@@ -12,7 +12,7 @@ use crate::protocol::time::Millis;
 
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 
-/// The refusals of this period and of the one before. A period lasts as long as a reply is kept.
+/// The refusals of the current period and of the previous one. A period is as long as the TTL of a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     recent: LastRefused,
@@ -25,7 +25,8 @@ impl Refusals {
         self.recent.insert((slot, id.gateway), (id.number, code));
     }
 
-    /// The error for an operation that must not run any more. One before the last refused one may have run elsewhere.
+    /// The error for an operation that must not be executed. An operation before the last refused one may have been
+    /// executed on another node.
     pub(crate) fn get(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
         let key = (slot, id.gateway);
         let (last, code) = *self.recent.get(&key).or_else(|| self.previous.get(&key))?;

@@ -1,6 +1,6 @@
 //! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
-//! `procedures/registration.rs` exchanges them with other nodes. Until the first request about values, a cluster has none, or
-//! with `partition = "majority"` only empty ones.
+//! `procedures/registration.rs` exchanges them with other nodes. Until the first request for values, a cluster has no sets,
+//! or only empty ones with `partition = "majority"`.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,24 +12,24 @@ use crate::protocol::peer::ReplicaSet;
 #[derive(Clone, Debug)]
 pub(crate) struct LearnedSet {
     pub(crate) set: Arc<ReplicaSet>,
-    /// Whether this set or an earlier one came from the owner that chose it.
+    /// Whether this set or an earlier one came directly from the owner that chose it.
     pub(crate) is_from_owner: bool,
 }
 
 /// The replica sets that one node knows.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaSetRegistry {
-    /// By slot.
+    /// Indexed by slot.
     sets: Vec<Option<LearnedSet>>,
     /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
-    /// For owned slots, the number of the batch in which others are sent the set.
+    /// For each owned slot, the number of the batch that carries its set to other nodes.
     pub(crate) batches: BTreeMap<Slot, u64>,
-    /// The number of the last batch that is closed.
+    /// The number of the last closed batch.
     pub(crate) last_closed: u64,
     /// A majority has registered all batches up to this one.
     pub(crate) last_registered: u64,
-    /// Whether the next batch has anything.
+    /// Whether the next batch is non-empty.
     has_changes: bool,
     /// The sets that this node has chosen for the next batch. Slots with the same replicas share one.
     chosen: Vec<Arc<ReplicaSet>>,
@@ -40,7 +40,7 @@ impl ReplicaSetRegistry {
         self.sets.get(slot.index())?.as_ref()
     }
 
-    /// Whether a slot has gone on without replicas that may come back.
+    /// Whether a slot has continued without replicas that may return.
     pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
         self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
     }
@@ -53,12 +53,12 @@ impl ReplicaSetRegistry {
         self.is_active
     }
 
-    /// Notes that the cluster works with values.
+    /// Records that the cluster uses values.
     pub(crate) fn activate(&mut self) {
         self.is_active = true;
     }
 
-    /// Notes a set, unless a later one is known.
+    /// Stores a set, unless a later one is known.
     pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_from_owner: bool) {
         self.is_active |= !set.replicas.is_empty();
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
@@ -74,7 +74,7 @@ impl ReplicaSetRegistry {
         }
     }
 
-    /// Makes a new set for an owned slot, which other nodes are sent with the next batch.
+    /// Creates a new set for an owned slot. It is sent to other nodes with the next batch.
     pub(crate) fn choose(
         &mut self,
         slot: Slot,
@@ -89,20 +89,20 @@ impl ReplicaSetRegistry {
             self.chosen.push(set.clone());
             set
         });
-        // It may replace a set of the same batch, which nobody has seen.
+        // It may replace a set of the same batch, which no other node has seen.
         self.sets.get_mut(slot.index()).into_iter().for_each(|known| *known = None);
         self.learn(slot, &set, true);
         self.publish(slot);
         set
     }
 
-    /// Has other nodes sent the set of an owned slot with the next batch.
+    /// Adds the set of an owned slot to the next batch.
     pub(crate) fn publish(&mut self, slot: Slot) {
         self.batches.insert(slot, self.last_closed + 1);
         self.has_changes = true;
     }
 
-    /// Closes the next batch, if it has anything. Returns whether it did so.
+    /// Closes the next batch, unless it is empty. Returns whether it did so.
     pub(crate) fn close_batch(&mut self) -> bool {
         let has_changes = std::mem::take(&mut self.has_changes);
         if has_changes {
@@ -112,7 +112,7 @@ impl ReplicaSetRegistry {
         has_changes
     }
 
-    /// Forgets all sets, because owners of version 4 commit on any nodes.
+    /// Drops all sets, because owners with protocol version 4 commit on any nodes.
     pub(crate) fn clear(&mut self) {
         *self = Self {
             last_closed: self.last_closed,
@@ -123,7 +123,7 @@ impl ReplicaSetRegistry {
 }
 
 /// Removes the missing replicas that have restarted, and returns whether the values are still missing. A replica that
-/// has kept running has all of them.
+/// returns without a restart has all of them.
 pub(crate) fn are_still_missing(replicas: &mut Vec<NodeId>, cluster: &ClusterState) -> bool {
     let has_returned = replicas.iter().any(|it| cluster.is_live(it.incarnation));
     replicas.retain(|it| !cluster.names.values().any(|name| *name == it.name));

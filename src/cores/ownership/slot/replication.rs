@@ -1,5 +1,5 @@
-//! Replication, the owner's side. The owner sends its changes to followers. Once as many nodes hold a change
-//! as must, the change is committed: the owner answers the operation, and delivers the publication.
+//! The owner's side of replication. The owner sends its changes to the followers. Once the required number of nodes
+//! store a change, it is committed: the owner responds to the operation, and delivers the publication.
 mod changes;
 mod followers;
 
@@ -15,7 +15,7 @@ use crate::protocol::peer::{Lane, Outcome, PeerFrame};
 pub use followers::FOLLOWER_TIMEOUT_MS;
 
 impl OwnedSlot<'_> {
-    /// Commits the changes that enough nodes hold, answers their operations, and delivers them.
+    /// Commits the changes that enough nodes store, responds to their operations, and delivers them.
     pub(crate) fn try_commit(&mut self, cx: &mut SlotContext<'_>) {
         let required = cx.node.cluster.required_replicas();
         let required = if without(Rule::AckAfterReplication) { required.min(1) } else { required };
@@ -25,7 +25,7 @@ impl OwnedSlot<'_> {
             && self.state.values.takeover_index > 0
             && !without(Rule::OnlyReplicasCommit)
         {
-            // Any nodes can commit other changes, but only the replicas can commit values.
+            // Any nodes can commit other changes, but only the registered replicas can commit values.
             let replicated = self.state.replicated_index(cx.node).unwrap_or(0);
             if let Some(first) = log.first_value_change(replicated).filter(|it| *it <= committable)
             {
@@ -48,11 +48,11 @@ impl OwnedSlot<'_> {
                     !cx.node.departures.departed_since(query.from, query.received_at)
                 });
                 self.complete_change(waiting, replicas, cx);
-                // Answer these questions before the next commit: a client that subscribes before a
-                // publication must get it.
+                // Serve these queries before the next commit: a client that subscribes before a publication must get
+                // it.
                 queries.sort_unstable_by_key(|query| query.sequence);
                 for query in queries {
-                    // Only parked requests of its sender can still be before it.
+                    // Only parked requests of the same sender can still precede it.
                     match cx.node.parked.has_earlier_request(self.id, &query) {
                         true => cx.node.parked.park(self.id, query, cx.out),
                         false => self.serve(query, cx),
@@ -83,7 +83,7 @@ impl OwnedSlot<'_> {
         let UncommittedChange { index, target, mut waiters, .. } = waiting;
         let outcome = match target {
             Some(ChangeTarget::Stream(channel, position)) => {
-                // This can only shrink the holding, so its bytes are counted later.
+                // This can only shrink the data, so the memory accounting can wait.
                 let data = self.data_mut();
                 let committed = data.and_then(|data| data.commit(&channel, position));
                 if let Some(CommittedPublication { previous: follows, publication, operation }) =

@@ -1,5 +1,5 @@
-//! Requests of gateways to a slot's owner: operations, questions and interest. This file decides whether a request is
-//! served now or waits.
+//! Requests from gateways to a slot's owner: operations, queries and interest. This file decides whether a request is
+//! served at once or waits.
 mod interest;
 mod operations;
 mod queries;
@@ -22,7 +22,7 @@ use crate::protocol::value::ValueQuery;
 pub(super) use operations::PublicationOrigin;
 
 impl OwnerState {
-    /// Sends a publication that isn't kept to the gateways that have subscribers.
+    /// Sends an ephemeral publication to the gateways that have subscribers.
     pub(super) fn fan_out(
         &self,
         slot: Slot,
@@ -35,16 +35,16 @@ impl OwnerState {
         out.send_all(&gateways, Lane::Data, frame);
     }
 
-    /// Whether another node may know a position that isn't known here: one that was missing when the slot was
-    /// won, or one that has come back since and may have gone on by itself.
+    /// Whether another node may know a position that this node doesn't: a node that was missing when the slot was won,
+    /// or one that has returned since and may have continued on its own.
     pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
         let has_returned = cx.node.departures.has_recent_rejoin(cx.now);
         has_returned && !without(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
     }
 
-    /// A gateway names a position that this owner doesn't know. Returns whether another node may know it. That can be
-    /// so if the gateway vanished and sends frames again, but isn't in the outlook yet: it may come from a part of
-    /// the cluster that went on by itself.
+    /// Whether another node may know a position that a gateway sent and that this owner doesn't know. That is also
+    /// possible if the gateway had disappeared and sends frames again, but isn't in the cluster state yet: it may come
+    /// from a side of a partition that continued on its own.
     pub(crate) fn peers_or_sender_may_be_ahead(
         &self,
         gateway: Incarnation,
@@ -56,17 +56,16 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Serves a request, or lets it wait: for earlier requests of its sender, or until another node has confirmed that
-    /// this one still owns the slot.
+    /// Serves a request, or makes it wait: behind earlier requests of its sender, or until another node has confirmed
+    /// that this node still owns the slot.
     pub(crate) fn handle_request(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
-        // Whether this node is still the owner is asked here, when the request comes. It isn't asked again
-        // after the request has waited for a commit, because the answer must go out before anything that is
-        // committed later.
+        // The lease is checked here, when the request arrives. It isn't checked again after the request has waited for
+        // a commit, because the response must be sent before anything that is committed later.
         let must_wait = cx.node.parked.has_earlier_request(self.id, &request)
             || match &request.frame {
-                // This only hands on a message, and shows nothing as current.
+                // This only fans out a message, and reads nothing.
                 PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
-                // Nor does this: the worker takes its job by an operation.
+                // This reads nothing either: the worker takes its job with an operation.
                 PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
                 PeerFrame::Query { query: Query::Values(_), .. } => {
                     !OwnedValues(self).accepts_reads(cx)
@@ -89,7 +88,7 @@ impl OwnedSlot<'_> {
         request.into_iter().for_each(|request| self.serve(request, cx));
     }
 
-    /// Serves the requests that have waited, in order.
+    /// Serves the parked requests, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
         cx.node.unpark(self.id).into_iter().for_each(|request| self.handle_request(request, cx));
     }
@@ -116,7 +115,7 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// The frame that hands a publication to gateways.
+/// The frame that delivers a publication to gateways.
 pub(super) fn delivery_frame(
     slot: Slot,
     channel: &Channel,

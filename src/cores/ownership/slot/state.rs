@@ -1,5 +1,5 @@
-//! The state of one slot: the highest promise, this node's role, the data, and how far others have it. Promises are
-//! given only here, and never decrease. When a role ends, all that belongs to it is gone.
+//! The state of one slot: the highest promise, this node's role, the data, and its handoff state. Promises are made
+//! only here, and never decrease. When a role ends, all of its state is dropped.
 use std::collections::{BTreeSet, HashSet};
 
 use super::follower::FollowerState;
@@ -18,60 +18,59 @@ use crate::protocol::time::Millis;
 /// This node's role in a slot, with the state that it needs only in that role.
 #[derive(Debug, Default)]
 pub(crate) enum Role {
-    /// No role. It may have a copy that it keeps for others.
+    /// No role. The node may still keep a replica for other nodes.
     #[default]
     Idle,
-    /// It takes the changes of the slot's owner, to which it has promised the slot.
+    /// The node replicates the changes of the owner to which it has promised the slot.
     Follower(Box<FollowerState>),
-    /// It claims the slot.
+    /// The node is claiming the slot.
     Claimant(Box<ClaimantState>),
-    /// It owns the slot, under the epoch that it promised to itself.
+    /// The node owns the slot, under the epoch that it promised to itself.
     Owner(Box<OwnerState>),
 }
 
-/// A claimant's state of a slot.
+/// A claimant's state for a slot.
 #[derive(Debug)]
 pub(crate) struct ClaimantState {
-    /// The number of the claim.
+    /// The claim's number.
     pub(crate) claim: u64,
-    /// The channels that gateways want, from their answers so far.
+    /// The interest that gateways have reported in their responses so far.
     pub(crate) interest: Vec<GatewayInterest>,
 }
 
-/// A gateway, and what it wants of a slot.
+/// A gateway, and the channels of a slot that it subscribes to.
 pub(crate) type GatewayInterest = (Incarnation, Vec<ChannelInterest>);
 
-/// The answer to a node that asks for a promise.
+/// The result of a request for a promise.
 #[derive(Debug)]
 pub(crate) enum PromiseResult {
-    /// It is given to another node now. That has ended this node's role.
+    /// The slot was promised to another node, which has ended this node's role.
     Granted {
-        /// The promise before.
+        /// The epoch that was promised before.
         previous_epoch: Epoch,
-        /// This node's role before.
+        /// This node's previous role.
         previous_role: Role,
     },
-    /// It was given before, or this node gives it to itself. No role ends.
+    /// The epoch was already promised, or this node promises it to itself. The role doesn't change.
     RoleUnchanged,
-    /// It is refused, because this higher epoch was promised.
+    /// The request was refused, because this higher epoch was promised.
     Refused(Epoch),
 }
 
-/// All that a node has and knows of one slot.
+/// Everything that a node stores and knows about one slot.
 #[derive(Debug)]
 pub(crate) struct SlotState {
     pub(crate) id: Slot,
     promised: Epoch,
     role: Role,
-    /// The data. It stands beside the role because it outlives each role: the next owner may lack something
-    /// that is in it.
+    /// The data isn't part of the role because it outlives each role: the next owner may be missing some of it.
     data: Option<Box<SlotData>>,
     handoff: Option<Box<HandoffState>>,
 }
 
-// The promise, and the roles.
+// The promise and the role transitions.
 impl SlotState {
-    /// A slot that this node knows nothing of.
+    /// Creates an empty slot without a promise.
     pub(crate) fn new(id: Slot) -> Self {
         Self { id, promised: Epoch::NONE, role: Role::Idle, data: None, handoff: None }
     }
@@ -85,7 +84,7 @@ impl SlotState {
         &self.role
     }
 
-    /// Changes the promise, and returns the one before. The new owner hasn't been told yet what is held here.
+    /// Sets the promise, and returns the previous one. This node's data has not been reported to the new owner yet.
     fn set_promised(&mut self, epoch: Epoch) -> Epoch {
         let before = std::mem::replace(&mut self.promised, epoch);
         if let Some(handoff) = self.handoff.as_mut().filter(|_| epoch != before) {
@@ -94,8 +93,7 @@ impl SlotState {
         before
     }
 
-    /// Promises an epoch unless a higher one was promised. A promise to another node than this one, `me`, ends this
-    /// node's role.
+    /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
     pub(crate) fn promise(&mut self, epoch: Epoch, me: Incarnation) -> PromiseResult {
         if epoch < self.promised && !without(Rule::Fence) {
             return PromiseResult::Refused(self.promised);
@@ -110,12 +108,12 @@ impl SlotState {
         }
     }
 
-    /// Takes over the promise of an earlier start. No role ends, because there is none yet.
+    /// Restores the promise of an earlier incarnation. No role ends, because there is none yet.
     pub(crate) fn restore(&mut self, promised: Epoch) {
         self.set_promised(promised.max(self.promised));
     }
 
-    /// Takes the next epoch for a claim and promises it to this node, `me`.
+    /// Picks the next epoch for a claim and promises it to this node, `me`.
     pub(crate) fn start_claim(&mut self, claim: u64, me: Incarnation) -> Epoch {
         let epoch = Epoch { term: self.promised.term + 1, owner: me };
         self.set_promised(epoch);
@@ -123,7 +121,7 @@ impl SlotState {
         epoch
     }
 
-    /// Makes this node the owner of the slot that it has claimed. Returns what gateways want of the slot.
+    /// Makes this node the owner of the slot that it has claimed. Returns the interest that gateways have reported.
     pub(crate) fn win(&mut self, now: Millis, missing: MissingDataWindow) -> Vec<GatewayInterest> {
         let owner = Role::Owner(Box::new(OwnerState::new(now, missing)));
         match std::mem::replace(&mut self.role, owner) {
@@ -132,12 +130,12 @@ impl SlotState {
         }
     }
 
-    /// Ends this node's claim, without a promise to another node.
+    /// Ends this node's claim without a promise to another node.
     pub(crate) fn abandon_claim(&mut self) {
         self.role = Role::Idle;
     }
 
-    /// This node's state of the slot in the claim of this number.
+    /// The claimant state, if the slot is part of the claim with this number.
     pub(crate) fn claimant_mut(&mut self, claim: u64) -> Option<&mut ClaimantState> {
         match &mut self.role {
             Role::Claimant(claimant) if claimant.claim == claim => Some(claimant),
@@ -146,9 +144,9 @@ impl SlotState {
     }
 }
 
-// The state of an owner, and of a follower.
+// Access to the owner state and the follower state.
 impl SlotState {
-    /// The slot as its owner sees it. `None` if this node doesn't own it.
+    /// The owner's handle to the slot. `None` if this node doesn't own it.
     pub(crate) fn owned(&mut self) -> Option<OwnedSlot<'_>> {
         let Self { id, promised, role: Role::Owner(state), data, .. } = self else {
             return None;
@@ -178,12 +176,12 @@ impl SlotState {
         self.owner()?.subscribers.as_deref()
     }
 
-    /// Where the log stands: its term, and the index of its last change.
+    /// The log's term, and the index of its last change.
     pub(crate) fn log_position(&self) -> (u64, u64) {
         (self.promised.term, self.log().map_or(0, Log::last))
     }
 
-    /// Follows the owner to which the slot is promised, from a change on, if this node doesn't do so yet.
+    /// Makes an idle node a follower of the promised owner, starting after index `from`. Returns the follower state.
     pub(crate) fn follow(&mut self, from: u64) -> Option<&mut FollowerState> {
         if matches!(self.role, Role::Idle) {
             self.role = Role::Follower(Box::new(FollowerState::new(from)));
@@ -198,7 +196,7 @@ impl SlotState {
         }
     }
 
-    /// A follower's state, and the data.
+    /// The follower state, and the data.
     pub(crate) fn follower_mut(&mut self) -> Option<(&mut FollowerState, Option<&mut SlotData>)> {
         match &mut self.role {
             Role::Follower(follower) => Some((follower, self.data.as_deref_mut())),
@@ -207,7 +205,7 @@ impl SlotState {
     }
 }
 
-// The data, and how far others are known to have it.
+// The data and its handoff state.
 impl SlotState {
     pub(crate) fn data(&self) -> Option<&SlotData> {
         self.data.as_deref()
@@ -217,12 +215,12 @@ impl SlotState {
         self.data.as_deref_mut()
     }
 
-    /// The holding. It is made if there is none yet, and noted among those that are `held`.
+    /// Returns the data. If there is none yet, creates it and adds the slot to `slots_with_data`.
     pub(crate) fn data_or_insert(&mut self, slots_with_data: &mut BTreeSet<Slot>) -> &mut SlotData {
         data_or_insert(self.id, &mut self.data, slots_with_data)
     }
 
-    /// Forgets all that is held, if there is anything, and takes the slot out of the list of those that are held.
+    /// Drops the data, if there is any, and removes the slot from the set of slots with data.
     pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
         if node.slots_with_data.remove(&self.id) {
             node.journal.mark_for_rewrite(self.id);
@@ -231,12 +229,11 @@ impl SlotState {
         }
     }
 
-    /// Whether anything is held.
     pub(crate) fn has_data(&self) -> bool {
         self.data().is_some_and(|data| !data.is_empty())
     }
 
-    /// The fingerprint of what is held.
+    /// The fingerprint of the data.
     pub(crate) fn digest(&self) -> Option<u64> {
         self.data().map(SlotData::digest)
     }
@@ -249,12 +246,12 @@ impl SlotState {
         self.handoff.get_or_insert_default()
     }
 
-    /// Forgets which copy others have, because there may be another owner.
+    /// Forgets which data is known to be replicated, because the owner may have changed.
     pub(crate) fn reset_replicated_digest(&mut self) {
         self.handoff.iter_mut().for_each(|handoff| handoff.replicated_digest = None);
     }
 
-    /// Notes that data has come from a node. `held`: there was some before.
+    /// Records that data has arrived from a node. `had_data`: the slot had data before.
     pub(crate) fn record_source(
         &mut self,
         from: Incarnation,
@@ -272,10 +269,9 @@ impl SlotState {
         }
     }
 
-    /// Drops loose publications from before the present epoch. Call this only if the epoch's owner has all
-    /// that was here, and this node has all that the owner has. The owner has then appended those
-    /// publications anew, and may have dropped them since by its limits. Publications from the owner's log
-    /// that wait for their places stay, because they count as held.
+    /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
+    /// was here, and this node has all of the owner's data. The owner has then appended those publications again, and
+    /// may have evicted them since. Detached publications from the owner's log are kept, because they count as stored.
     pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
         let Self { promised, role, data, .. } = self;
         let Some(data) = data.as_mut().filter(|data| data.detached_count() > 0) else { return };
@@ -293,7 +289,7 @@ impl SlotState {
     }
 }
 
-/// The holding of a slot. It is made if there is none yet, and noted among those that are `held`.
+/// Returns the data of a slot. If there is none yet, creates it and adds the slot to `slots_with_data`.
 pub(super) fn data_or_insert<'a>(
     slot: Slot,
     data: &'a mut Option<Box<SlotData>>,
@@ -352,6 +348,6 @@ mod tests {
         assert!(slot.follower().is_some(), "the owner is the same");
         assert!(matches!(slot.promise(epoch(2, OTHER), ME), PromiseResult::Granted { .. }));
         assert!(slot.follower().is_none());
-        assert_eq!(slot.handoff_mut().report(8), 8, "the next owner is told what is here now");
+        assert_eq!(slot.handoff_mut().report(8), 8, "the next owner gets the current fingerprint");
     }
 }

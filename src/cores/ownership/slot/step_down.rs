@@ -1,4 +1,4 @@
-//! A slot that was just lost. Gateways that wait for its changes are sent on to the new owner.
+//! Cleanup after an owner has lost a slot. Gateways that wait for its changes are redirected to the new owner.
 use super::log::{ChangeTarget, UncommittedChange};
 use super::node_state::NodeState;
 use super::owned::OwnerState;
@@ -7,9 +7,9 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{Outcome, PeerFrame};
 
 impl OwnerState {
-    /// Tells the gateways that wait for changes of the lost slot to ask its new `owner`. If the log has only a
-    /// publication's key, the publication is shown now: the new owner may know the key, and think that it was shown
-    /// already.
+    /// Redirects the gateways that wait for changes of the lost slot to its new `owner`. If the log has only a
+    /// publication's idempotency key, the publication is delivered right away: the new owner may know the key, and
+    /// assume that it was delivered.
     pub(crate) fn redirect_waiters(self, slot: Slot, owner: Incarnation, node: &mut NodeState) {
         let Self { log: Some(log), subscribers, .. } = self else { return };
         node.counters.changes_fenced += log.uncommitted_len() as u64;

@@ -1,5 +1,5 @@
-//! The audience of one slot: which gateways want which channels, and which clients are present there. Only
-//! the owner keeps it. Gateways tell the owner what they want, and tell each new owner again.
+//! The subscribers of one slot: which gateways subscribe to which channels, and which clients are present in them. Only
+//! the owner keeps this. Gateways report their interest to the owner, and again to each new owner.
 mod channel;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,33 +18,32 @@ use crate::protocol::peer::{
 use crate::small_map::SmallMap;
 pub use channel::{ChannelSubscribers, PresenceStats};
 
-/// Most clients in the presence of a channel. Further ones are subscribed, but not shown.
+/// The maximum number of clients in the presence of a channel. Further clients are subscribed, but not listed.
 pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
-/// Most bytes in the presence of a channel: the answer to a question about it is one frame.
+/// The maximum size of a channel's presence in bytes, because the response to a presence query is one frame.
 pub const PRESENCE_BYTES_MAX: usize = 20 << 20;
-const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a frame has room for it");
-/// Roughly the bytes of one part of a gateway's interest. Parts are small, so that no frame holds up others
-/// for long.
+const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "it must fit in a frame");
+/// The approximate size in bytes of one part of a gateway's interest. Parts are small to limit head-of-line blocking.
 pub(crate) const PART_BYTES: usize = 256 * 1024;
 
-/// Bytes counted for a channel in a part, beside its name and its clients.
+/// The bytes counted for each channel in a part, in addition to its name and its clients.
 const CHANNEL_OVERHEAD_BYTES: usize = 128;
 
 /// A list of gateways.
 pub type Gateways = SmallVec<[Incarnation; 4]>;
 
-/// A client that came or left, and the gateways to tell.
+/// A client that has joined or left a channel, and the gateways to notify.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PresenceChange {
     /// The channel.
     pub channel: Channel,
-    /// The gateways to tell.
+    /// The gateways to notify.
     pub gateways: Gateways,
     /// The client.
     pub info: ClientInfo,
 }
 
-/// Tells gateways that clients are `here`, or have left.
+/// Notifies gateways that clients have `joined`, or have left.
 pub(crate) fn broadcast_presence(
     slot: Slot,
     changes: impl IntoIterator<Item = PresenceChange>,
@@ -56,26 +55,26 @@ pub(crate) fn broadcast_presence(
     }
 }
 
-/// See the module.
+/// The subscribers of all channels of one slot.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Subscribers {
     channels: SmallMap<Channel, Box<ChannelSubscribers>>,
-    /// Bytes of the clients in all channels.
+    /// The size in bytes of the clients in all channels.
     bytes: usize,
 }
 
 impl Subscribers {
-    /// About the bytes that the clients in all channels take in memory.
+    /// The approximate memory usage of the clients in all channels, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The gateways that want a channel.
+    /// The gateways that subscribe to a channel.
     pub fn gateways(&self, channel: &Channel) -> &[Incarnation] {
         self.channels.get(channel).map_or(&[], |subscribers| &subscribers.gateways)
     }
 
-    /// Whether any gateway wants a channel. For a seat: whether its user is in the channel.
+    /// Whether any gateway subscribes to a channel. For a presence entry: whether its user is in the channel.
     pub fn has_subscribers(&self, channel: &Channel) -> bool {
         match channel.as_presence_entry() {
             Some((user, channel)) => {
@@ -85,14 +84,14 @@ impl Subscribers {
         }
     }
 
-    /// The seats of a channel's users.
+    /// The presence entries of a channel's users.
     pub(crate) fn presence_entries(&self, channel: &Channel) -> impl Iterator<Item = Channel> {
         let users =
             self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.users());
         users.filter_map(|user| channel.presence_entry(user))
     }
 
-    /// Whether a gateway wants a channel, and has told this client as present, if one is named.
+    /// Whether a gateway subscribes to a channel and, if a client is given, has reported it as present.
     pub(crate) fn contains(
         &self,
         gateway: Incarnation,
@@ -105,8 +104,8 @@ impl Subscribers {
         })
     }
 
-    /// Adds a gateway to a channel, and a client to its presence. Returns the gateways to tell of
-    /// the client, if it is new and the channel announces clients.
+    /// Adds a gateway to a channel, and a client to its presence. Returns the join to broadcast, if the client is new
+    /// and the channel has join and leave events.
     pub fn subscribe(
         &mut self,
         gateway: Incarnation,
@@ -128,8 +127,8 @@ impl Subscribers {
         announced.filter(|_| is_listed).map(|info| subscribers.presence_change(channel, info))
     }
 
-    /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with
-    /// all its clients. Returns the gateways to tell of the clients that left.
+    /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with all its
+    /// clients. Returns the leaves to broadcast.
     pub fn unsubscribe(
         &mut self,
         gateway: Incarnation,
@@ -161,8 +160,7 @@ impl Subscribers {
         changes
     }
 
-    /// Replaces a gateway's interest within one span of the slot. Returns the gateways to tell of the clients
-    /// that came, and those to tell of the clients that left.
+    /// Replaces a gateway's interest within one span of the slot. Returns the joins and the leaves to broadcast.
     pub fn replace(
         &mut self,
         gateway: Incarnation,
@@ -189,13 +187,13 @@ impl Subscribers {
         (joined, left)
     }
 
-    /// Forgets a gateway. Returns the gateways to tell of the clients that left with it.
+    /// Removes a gateway with all its clients. Returns the leaves to broadcast.
     pub fn remove_gateway(&mut self, gateway: Incarnation) -> Vec<PresenceChange> {
         self.retain(gateway, |_, _| None)
     }
 
-    /// Removes a part of a gateway's interest. `keep` returns `None` if the gateway doesn't want the channel
-    /// any more, and otherwise whether the client stays.
+    /// Removes a part of a gateway's interest. `keep` returns `None` if the gateway has unsubscribed from the channel,
+    /// and otherwise whether to keep the client.
     fn retain(
         &mut self,
         gateway: Incarnation,
@@ -223,7 +221,7 @@ impl Subscribers {
         left
     }
 
-    /// The clients that a channel's presence shows.
+    /// The clients that a channel's presence lists.
     pub fn present(&self, channel: &Channel) -> impl Iterator<Item = &ClientInfo> {
         self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.present())
     }
@@ -237,7 +235,7 @@ impl Subscribers {
     }
 
     /// The fingerprint of a gateway's interest, as the owner knows it. If the gateway's own ([`interest_digest`])
-    /// differs, it sends everything again. It also differs once presence has room for clients that weren't shown.
+    /// differs, the gateway resends everything. It also differs once presence has capacity for unlisted clients.
     pub fn digest(&self, gateway: Incarnation) -> u64 {
         let channels = self.channels.iter().filter(|(_, a)| a.gateways.contains(&gateway));
         interest_digest(channels.map(|(channel, subscribers)| {
@@ -249,25 +247,25 @@ impl Subscribers {
         }))
     }
 
-    /// The gateways that want any channel. Some come more than once.
+    /// The gateways that subscribe to any channel, possibly with duplicates.
     pub fn all_gateways(&self) -> impl Iterator<Item = Incarnation> {
         self.channels.values().flat_map(|subscribers| subscribers.gateways.iter().copied())
     }
 
-    /// The channels that any gateway wants.
+    /// The channels that any gateway subscribes to.
     pub fn channels(&self) -> impl Iterator<Item = &Channel> {
         self.channels.keys()
     }
 
-    /// The channels that a gateway wants.
+    /// The channels that a gateway subscribes to.
     pub fn channels_of(&self, gateway: Incarnation) -> impl Iterator<Item = &Channel> {
         let subscribed = self.channels.iter().filter(move |(_, a)| a.gateways.contains(&gateway));
         subscribed.map(|(channel, _)| channel)
     }
 }
 
-/// Cuts a gateway's interest in a slot into parts of about `PART_BYTES`, in order. The span beside each part says
-/// which stretch it replaces.
+/// Splits a gateway's interest in a slot into parts of about `PART_BYTES`, in order. Each part comes with the span that
+/// it replaces.
 pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInterest>, InterestSpan)> {
     let mut parts = Vec::new();
     let mut part: Vec<ChannelInterest> = Vec::new();
@@ -294,7 +292,7 @@ pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInteres
         for info in present {
             reserve(&mut part, &mut bytes, info.size_bytes());
             if part.is_empty() {
-                // An earlier part has told how far it was delivered.
+                // An earlier part already carries the channel's position.
                 part.push(empty_interest(None));
             }
             part.last_mut().into_iter().for_each(|channel| channel.present.push(info.clone()));
@@ -304,7 +302,7 @@ pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInteres
     parts
 }
 
-/// Roughly the bytes that interest takes in a frame.
+/// The approximate size of interest in a frame, in bytes.
 pub(crate) fn interest_bytes(interest: &[ChannelInterest]) -> usize {
     let channels = interest.iter().map(|it| {
         let present = it.present.iter().map(ClientInfo::size_bytes);
@@ -313,7 +311,7 @@ pub(crate) fn interest_bytes(interest: &[ChannelInterest]) -> usize {
     channels.sum()
 }
 
-/// The end of a part whose last channel is this one.
+/// The end of a part, given its last channel.
 fn end_mark(last: &ChannelInterest) -> InterestBound {
     let client = last.present.last().map(|info| info.client);
     InterestBound { channel: last.channel.clone(), client }
@@ -332,7 +330,7 @@ pub fn interest_digest<'a>(channels: impl Iterator<Item = (&'a Channel, Vec<Clie
     hash.digest()
 }
 
-/// The fingerprint of the ends of streams. The channels must be sorted.
+/// The fingerprint of the last positions of streams. The channels must be sorted.
 pub fn positions_digest<'a>(positions: impl Iterator<Item = (&'a Channel, Position)>) -> u64 {
     let mut hash = Xxh3::new();
     for (channel, position) in positions {

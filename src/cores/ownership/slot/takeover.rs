@@ -1,5 +1,5 @@
-//! A slot that was just won. The owner begins with what this node holds and with the interest that gateways have told,
-//! and appends loose publications anew. Nodes that were missing may still tell their interest later.
+//! Initializes a slot that was just won. The owner starts with this node's data and with the interest that gateways
+//! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
 use super::log::Log;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
@@ -11,7 +11,7 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::ChannelInterest;
 
 impl OwnedSlot<'_> {
-    /// Begins to own the slot. `interest`: what gateways have told that they want.
+    /// Starts to own the slot. `interest`: what the gateways have reported.
     pub(crate) fn start_ownership(
         &mut self,
         interest: Vec<GatewayInterest>,
@@ -40,7 +40,7 @@ impl OwnedSlot<'_> {
         self.presence().sync_all(cx);
     }
 
-    /// Takes the interest of a gateway that answers only now that the slot is won.
+    /// Adds the interest of a gateway that responds after the slot was won.
     pub(crate) fn add_late_interest(
         &mut self,
         gateway: Incarnation,
@@ -54,8 +54,7 @@ impl OwnedSlot<'_> {
         self.presence().sync_all(cx);
     }
 
-    /// Appends loose publications anew. Each keeps its idempotency key, which followers wouldn't know
-    /// otherwise.
+    /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
     pub(super) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
         let data = self.data_mut().filter(|data| data.detached_count() > 0);
         let Some(detached) = data.map(|data| data.take_detached(cx.now)) else { return };
@@ -74,8 +73,8 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// Adds to an audience what a gateway has told in its answer to a claim. Nobody is told that these clients
-/// came, because they were there before.
+/// Adds the interest from a gateway's response to a claim. No joins are broadcast, because these clients were already
+/// present.
 fn add_interest(subscribers: &mut Subscribers, gateway: Incarnation, interest: ChannelInterest) {
     let ChannelInterest { channel, options, present, .. } = interest;
     subscribers.subscribe(gateway, &channel, options.join_leave, None);

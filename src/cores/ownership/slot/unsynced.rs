@@ -1,9 +1,9 @@
-//! Acknowledgements that wait for this node's disk, with `data_sync = "0s"`. Until the disk has a change, the node
-//! doesn't count as one that holds it: as a follower it doesn't tell the owner of the change, and as the owner it
-//! doesn't count itself. Other nodes needn't know of this, so each node may be set as it likes.
+//! Acknowledgements that wait for this node's disk, with `data_sync = "0s"`. Until a change is on the disk, the node
+//! doesn't count as a replica of it: as a follower it doesn't acknowledge the change, and as the owner it doesn't count
+//! itself. Other nodes needn't know this, so the setting may differ between nodes.
 //!
-//! The journal is written in batches. When a batch is taken, this file notes the last change that the batch has of
-//! each slot. When the batch is on the disk, the node tells the owners that it holds the changes up to there.
+//! The journal is written in batches. When a batch is taken, this module records its last change for each slot. When
+//! the batch is synced, the node acknowledges the changes up to there to their owners.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::mutant::{Rule, without};
@@ -13,7 +13,7 @@ use crate::ownership::slot::state::SlotState;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
 
-/// How far a node held the changes of a slot's owner when a batch was taken.
+/// The changes of a slot that this node had applied when a batch was taken.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppliedRange {
     pub(crate) slot: Slot,
@@ -28,28 +28,28 @@ pub(crate) struct AppliedRange {
 pub(crate) struct InFlightBatch {
     number: u64,
     pub(crate) ranges: Vec<AppliedRange>,
-    /// Whole copies, with their owners.
+    /// Snapshots to acknowledge, with their owners.
     pub(crate) snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
 }
 
-/// See the module.
+/// The acknowledgements that wait for a sync, and the state of the disk writes.
 #[derive(Debug, Default)]
 pub(crate) struct UnsyncedAcks {
     enabled: bool,
-    /// Slots of which something must be told once the disk has it.
+    /// Slots with something to acknowledge once it is on the disk.
     slots: BTreeSet<Slot>,
-    /// Whole copies of which their owners must be told.
+    /// Snapshots to acknowledge, with their owners.
     snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
     in_flight: VecDeque<InFlightBatch>,
-    /// Whether the node was asked to write since it last took a batch.
+    /// Whether a write was requested since the last batch was taken.
     flush_requested: bool,
     /// The number of the last batch that was taken.
     last_taken: u64,
-    /// That of the last one on the disk.
+    /// The number of the last batch that was synced.
     last_synced: u64,
-    /// That of the last one that couldn't be written.
+    /// The number of the last batch that couldn't be written.
     last_failed: u64,
-    /// Whether a write hangs.
+    /// Whether a write has stalled.
     is_stalled: bool,
 }
 
@@ -59,15 +59,15 @@ impl UnsyncedAcks {
         self.enabled
     }
 
-    /// Notes that the disk may lack something of a slot.
+    /// Records that a slot may have data that isn't on the disk.
     pub(crate) fn add(&mut self, slot: Slot) {
         if self.enabled {
             self.slots.insert(slot);
         }
     }
 
-    /// Notes that the owned slot got data that isn't in its log. The batches that are being written now may lack this
-    /// data. So when they are on the disk, this node doesn't yet count as a holder of the slot.
+    /// Records that an owned slot got data that isn't in its log. The batches in flight may not include this data. So
+    /// when they are synced, this node doesn't yet count as a replica of the slot.
     pub(crate) fn invalidate_in_flight(&mut self, slot: Slot) {
         self.in_flight
             .iter_mut()
@@ -75,7 +75,7 @@ impl UnsyncedAcks {
         self.add(slot);
     }
 
-    /// Whether an owner will hear of this copy once it is on the disk.
+    /// Whether this snapshot will be acknowledged once it is on the disk.
     pub(crate) fn has_snapshot(&self, snapshot: FollowAck) -> bool {
         let written = self.in_flight.iter().map(|batch| &batch.snapshots);
         let mut all = written.chain([&self.snapshots]);
@@ -89,8 +89,8 @@ impl UnsyncedAcks {
         self.is_stalled || self.last_failed > self.last_synced
     }
 
-    /// Notes what the batch that is taken now covers: all but the slots that have yet to be written `to_rewrite`. `held`: how
-    /// far this node holds the changes of a slot. Returns the number of the batch, and whether something waits for it.
+    /// Records what the batch that is being taken covers: all slots except those in `to_rewrite`. `applied` returns
+    /// which changes of a slot this node has. Returns the batch's number, and whether anything waits for it.
     pub(crate) fn start_batch(
         &mut self,
         to_rewrite: &BTreeSet<Slot>,
@@ -110,18 +110,18 @@ impl UnsyncedAcks {
         (number, has_waiters)
     }
 
-    /// From now on, this node holds only what its disk has.
+    /// Makes this node count as a replica only for what is on its disk.
     pub(crate) fn enable(&mut self) {
         self.enabled = !without(Rule::PersistFirst);
     }
 
-    /// Whether the disk must be written now, because something waits for it. Says so once for each batch.
+    /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
     #[inline]
     pub(crate) fn needs_disk_write(&mut self) -> bool {
         !self.slots.is_empty() && !std::mem::replace(&mut self.flush_requested, true)
     }
 
-    /// Tells an owner which of its whole copies this node has: at once, or when they are on the disk.
+    /// Acknowledges snapshots to their owner: at once, or when they are on the disk.
     pub(crate) fn ack_snapshots(
         &mut self,
         owner: Incarnation,
@@ -137,19 +137,19 @@ impl UnsyncedAcks {
         }
     }
 
-    /// Notes that the disk has the batch of this number and all before it. Returns these.
+    /// Records that the batch with this number and all earlier ones are synced. Returns these batches.
     pub(crate) fn record_synced(&mut self, number: u64) -> Vec<InFlightBatch> {
         (self.last_synced, self.is_stalled) = (self.last_synced.max(number), false);
         let synced = self.in_flight.iter().take_while(|batch| batch.number <= number).count();
         self.in_flight.drain(..synced).collect()
     }
 
-    /// Notes that a write to the disk takes too long. It may still succeed.
+    /// Records that a disk write takes too long. It may still succeed.
     pub(crate) fn record_stall(&mut self) {
         self.is_stalled = self.enabled;
     }
 
-    /// Notes that a batch couldn't be written.
+    /// Records that a batch couldn't be written.
     pub(crate) fn record_write_failure(&mut self, number: u64) {
         if !self.enabled {
             return;
@@ -169,7 +169,7 @@ impl UnsyncedAcks {
 }
 
 impl SlotState {
-    /// How far this node holds the changes of the slot's owner.
+    /// Which changes of the slot's owner this node has applied.
     pub(crate) fn applied_range(&self) -> Option<AppliedRange> {
         let (from, index) = match self.follower() {
             Some(follower) => follower.range(),
@@ -178,7 +178,7 @@ impl SlotState {
         Some(AppliedRange { slot: self.id, epoch: self.promised(), from, index })
     }
 
-    /// Notes that this node's disk has the changes of the slot that it held when a batch was taken.
+    /// Records that the changes that this node had applied when a batch was taken are on its disk.
     pub(crate) fn record_synced(&mut self, applied: AppliedRange, cx: &mut SlotContext<'_>) {
         let AppliedRange { slot, epoch, from, index } = applied;
         if self.promised() != epoch {

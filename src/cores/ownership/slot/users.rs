@@ -1,5 +1,4 @@
-//! The owner's work on users' records: it changes them, reads them, and forgets what was deleted.
-//! `attendance` notes who is connected.
+//! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
 use super::log::ChangeTarget;
 use super::node_state::SlotContext;
 use super::output::Output;
@@ -14,8 +13,8 @@ use crate::protocol::time::Millis;
 use crate::protocol::user::{Stamp, StampedChange, Status, UserChange, UserState};
 
 impl OwnedSlot<'_> {
-    /// Changes a record for an operation, once: `is_retry` says that it was applied before. The user's inbox
-    /// keeps publications for `ttl_ms`. `None`: the sender is told once the change is committed.
+    /// Applies an operation to a record, once. `is_retry`: it was applied before. `ttl_ms` is the history TTL of the
+    /// user's inbox. `None`: the sender gets the result once the change is committed.
     pub(super) fn change_user(
         &mut self,
         (id, is_retry): (OperationId, bool),
@@ -43,8 +42,7 @@ impl OwnedSlot<'_> {
         None
     }
 
-    /// Changes a record without an operation, because the owner itself has noticed something. False if that
-    /// can't be done now.
+    /// Changes a record on the owner's own initiative, without an operation. Returns false if that isn't possible yet.
     pub(super) fn log_user_change(
         &mut self,
         user: &Channel,
@@ -58,7 +56,7 @@ impl OwnedSlot<'_> {
         can_append
     }
 
-    /// Makes and logs a change with a new stamp.
+    /// Applies and logs a change with a new stamp.
     fn apply_user_change(
         &mut self,
         operation: Option<OperationId>,
@@ -87,12 +85,12 @@ impl OwnedSlot<'_> {
         self.log_change(index, change, target, cx);
     }
 
-    /// The outcome of an operation that was applied before. A record keeps no operations, so the changed
-    /// field must tell it. A node that knows the operation's number also has what it did, because copies
-    /// bring records first. So the field is as the operation left it, or a later change has replaced that for
-    /// good. Once enough nodes hold the field as it is now, the operation is committed. If the field's last
-    /// change isn't committed, it waits in the log. This also holds after a change of owner, because the new
-    /// owner logs again everything that it doesn't know to be committed.
+    /// The outcome of an operation that was applied before. A record stores no operations, so the outcome follows from
+    /// the changed field. A node that knows the operation's number also has its effect, because snapshots carry records
+    /// first. So the field is as the operation left it, or a later change has replaced it permanently. Once enough
+    /// nodes store the field's current state, the operation is committed. If the field's last change is uncommitted, it
+    /// is in the log. This is also true after a change of owner, because the new owner logs again everything that it
+    /// doesn't know to be committed.
     fn previous_user_outcome(
         &mut self,
         id: OperationId,
@@ -112,7 +110,7 @@ impl OwnedSlot<'_> {
         if usize::from(replicas) >= cx.node.cluster.required_replicas() {
             return Some(Outcome::Changed { replicas });
         }
-        // The change has lost holders since, so it is logged again.
+        // The change has lost replicas since, so it is logged again.
         let record = self.data().and_then(|data| data.user(user));
         let last = record.and_then(|record| record.last(&field)).cloned();
         if last.is_some_and(|stamped| self.relog_user_change(user, stamped, cx)) {
@@ -122,7 +120,7 @@ impl OwnedSlot<'_> {
         Some(Outcome::NotOwner(None))
     }
 
-    /// Logs a change under the stamp that it has. False if it is waiting to be committed already.
+    /// Logs a change again under its existing stamp. Returns false if it is already in the log and uncommitted.
     pub(super) fn relog_user_change(
         &mut self,
         user: &Channel,
@@ -142,7 +140,8 @@ impl OwnedSlot<'_> {
         true
     }
 
-    /// Notes that a change is committed, and has the gateways that follow the user ask for the new state.
+    /// Marks a change as committed, and notifies the gateways that subscribe to the user, so that they query the new
+    /// state.
     pub(super) fn commit_user_change(
         &mut self,
         user: Channel,
@@ -152,7 +151,7 @@ impl OwnedSlot<'_> {
         let channel = match self.data_mut().map(|it| it.commit_user(&user, stamped)) {
             None | Some(UserNotification::None) => return,
             Some(UserNotification::Connections) => user,
-            // Only the backend is told whether a channel has subscribers.
+            // Only the backend is notified of whether a channel has subscribers.
             Some(UserNotification::Status) if user.inbox_user().is_none() => return,
             Some(UserNotification::Status) => user.to_status_channel(),
         };
@@ -160,8 +159,8 @@ impl OwnedSlot<'_> {
         out.send_all(&gateways, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
     }
 
-    /// The state of a user that subscribers of the user's channel are told. `Err`: another node may have a
-    /// record that isn't known here.
+    /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
+    /// doesn't have.
     pub(super) fn user_state(
         &self,
         channel: &Channel,
@@ -179,7 +178,7 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// The state of a user that subscribers of the user's channel are told, if there is a record.
+/// The user state that subscribers of the user's channel get, if there is a record.
 pub(super) fn known_user_state(
     data: &SlotData,
     channel: &Channel,

@@ -1,5 +1,6 @@
-//! The owner's work on values. It runs each request once, logs the result together with the reply, and answers when
-//! that is committed. A request that changes nothing is logged, too: its reply may rest on changes that aren't committed.
+//! The owner's operations on values. It executes each request once, logs the result together with the reply, and
+//! responds when that is committed. A request that changes nothing is logged, too: its reply may depend on uncommitted
+//! changes.
 mod execution;
 mod inheritance;
 mod reads;
@@ -28,20 +29,20 @@ pub(crate) use reads::{DeferredResponse, UncommittedValues};
 pub(crate) use replicas::{OwnerValueState, ValueSource};
 pub(crate) use workers::IdleWorkers;
 
-/// Most tombstones that one change forgets.
+/// The maximum number of tombstones that one change purges.
 const TOMBSTONES_PER_CHANGE: usize = 256;
 
-/// An operation as its owner has judged its number.
+/// An operation whose sequence number the owner has checked.
 #[derive(Clone, Copy)]
 pub(super) struct SequencedOperation {
     pub(super) id: OperationId,
     /// Its gateway waits for no operation below this number.
     pub(super) lowest: u64,
-    /// Whether this operation or a later one of its gateway was judged before.
+    /// Whether this operation or a later one of its gateway was already decided.
     pub(super) is_retry: bool,
 }
 
-/// An owned slot, as far as values are concerned.
+/// The owner's handle to the values of a slot.
 pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
 
 impl OwnedValues<'_, '_> {
@@ -49,7 +50,7 @@ impl OwnedValues<'_, '_> {
         self.0.data().map_or(ValueTable::EMPTY, |data| &data.values)
     }
 
-    /// Whether a request can be answered now. If not, it waits until the slot has its replicas.
+    /// Whether a request can be served at once. If not, it waits until the slot has its registered replicas.
     fn accepts_requests(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let accepts = self.0.state.may_miss_values(cx.now) || self.0.state.has_replicas(cx.node);
         if !accepts && !cx.node.cluster.has_older_nodes {
@@ -59,7 +60,7 @@ impl OwnedValues<'_, '_> {
         accepts
     }
 
-    /// The same for an operation. The first one of a slot begins the history of its values.
+    /// Whether an operation can be served at once. A slot's first operation starts the history of its values.
     pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
         if !self.0.state.may_miss_values(cx.now) && !cx.node.cluster.has_older_nodes {
             self.take_over(cx);
@@ -67,12 +68,12 @@ impl OwnedValues<'_, '_> {
         self.accepts_requests(cx)
     }
 
-    /// The error for a request while missing nodes may hold later values.
+    /// The error for a request while missing nodes may have later values.
     fn missing_replica_error(node: &NodeState) -> ErrorCode {
         if node.cluster.has_older_nodes { ErrorCode::Internal } else { ErrorCode::NoReplica }
     }
 
-    /// Whether an operation may have run, and it isn't known whether it counts.
+    /// Whether an operation may have been executed, and it is unknown whether it took effect.
     pub(super) fn is_in_doubt(
         &self,
         SequencedOperation { id, is_retry, .. }: SequencedOperation,
@@ -83,7 +84,8 @@ impl OwnedValues<'_, '_> {
             && !without(Rule::RetryGetsFirstReply)
     }
 
-    /// Runs a request, unless it has run before. `None`: the sender is told once the change is committed.
+    /// Executes a request, unless it was executed before. `None`: the sender gets the result once the change is
+    /// committed.
     pub(super) fn apply(
         &mut self,
         SequencedOperation { id, lowest, .. }: SequencedOperation,
@@ -112,7 +114,7 @@ impl OwnedValues<'_, '_> {
         Some(Outcome::Failed(code))
     }
 
-    /// Runs a new request and logs its result, or refuses it.
+    /// Executes a new request and logs its result, or refuses it.
     fn execute(
         &mut self,
         id: OperationId,
@@ -141,7 +143,7 @@ impl OwnedValues<'_, '_> {
         Ok(())
     }
 
-    /// The error with which a new request is refused, if it is.
+    /// Returns the error for a new request that must be refused.
     fn check_request(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
         let state = &self.0.state;
         if state.may_miss_values(cx.now) {
@@ -164,7 +166,7 @@ impl OwnedValues<'_, '_> {
         );
     }
 
-    /// Logs what this owner has taken over from earlier ones, as followers of version 4 need it.
+    /// Logs the values that this owner has inherited from earlier owners. Followers with protocol version 4 need this.
     pub(super) fn log_inherited(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         let trusts_replies = !self.0.state.may_miss_data(cx.now);
@@ -172,7 +174,7 @@ impl OwnedValues<'_, '_> {
         changes.into_iter().for_each(|change| self.log(change, 0, cx));
     }
 
-    /// Forgets tombstones, and tells the followers so.
+    /// Purges tombstones, also on the followers.
     pub(super) fn purge_tombstones(&mut self, idle: &[PurgedKey], cx: &mut SlotContext<'_>) {
         for keys in idle.chunks(TOMBSTONES_PER_CHANGE) {
             if self.0.state.can_append(cx.node) {

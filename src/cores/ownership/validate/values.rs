@@ -1,4 +1,4 @@
-//! Checks the parts of frames that are about values.
+//! Validates the parts of frames that carry values.
 use super::{
     COUNTER_MAX, InvalidFrame, NODES_MAX, check_slot_ranges, check_stamp, ensure, is_valid_epoch,
 };

@@ -1,5 +1,4 @@
-//! Commands: the requests of clients, borrowed from the frame that brought them. They are the same in all
-//! formats.
+//! Commands: the requests of clients. They borrow from the frame that contained them, and are the same in all formats.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -11,10 +10,10 @@ use crate::protocol::payload::Payload;
 use super::fields::{optional, payload, publication_payload};
 use super::filter::FilterNode;
 
-/// Flag of a subscribe request: the SDK understands numeric channel ids. JavaScript SDKs that send it also
-/// take the epoch of a position from publications, except 5.5.2 and 5.5.3. Earlier ones do neither.
+/// Flag of a subscribe request: the SDK understands numeric channel ids. JavaScript SDKs that send it also read the
+/// epoch of a position from publications, except 5.5.2 and 5.5.3. Earlier ones do neither.
 pub const FLAG_CHANNEL_COMPACTION: u32 = 1;
-/// Flag of a subscribe request: answer error 112 if the position can't be recovered.
+/// Flag of a subscribe request: reply with error 112 if the position can't be recovered.
 pub const FLAG_REJECT_UNRECOVERED: u32 = 2;
 
 /// One command. Unknown fields are skipped.
@@ -24,7 +23,7 @@ pub struct Command<'a> {
     /// Chosen by the client; 0 for `send` and pong.
     #[serde(deserialize_with = "optional")]
     pub id: u32,
-    /// Version 1 of the protocol has all its requests here, so only its clients send this field.
+    /// Version 1 of the protocol puts all requests in this field, so only its clients send it.
     pub params: Option<serde::de::IgnoredAny>,
     #[serde(borrow)]
     pub(super) connect: Option<ConnectRequest<'a>>,
@@ -54,11 +53,11 @@ pub struct Command<'a> {
 /// The request of a command.
 #[derive(Debug)]
 pub enum Method<'a> {
-    /// Authenticate and learn the server-side subscriptions.
+    /// Authenticate and receive the server-side subscriptions.
     Connect(ConnectRequest<'a>),
-    /// Begin to deliver a channel.
+    /// Subscribe to a channel.
     Subscribe(SubscribeRequest<'a>),
-    /// Stop delivering it.
+    /// Unsubscribe from a channel.
     Unsubscribe(ChannelRequest<'a>),
     /// Publish to a channel.
     Publish(PublishRequest<'a>),
@@ -68,7 +67,7 @@ pub enum Method<'a> {
     PresenceStats(ChannelRequest<'a>),
     /// Read a stream.
     History(HistoryRequest<'a>),
-    /// Ask whether the server is there.
+    /// Check that the server is alive.
     Ping,
     /// A message without a reply.
     Send(SendRequest<'a>),
@@ -78,12 +77,12 @@ pub enum Method<'a> {
     Refresh(RefreshRequest<'a>),
     /// A new subscription token.
     SubRefresh(SubRefreshRequest<'a>),
-    /// No known request. With id 0 it is the answer to a ping.
+    /// No known request. With id 0 it is a pong.
     Empty,
 }
 
 impl<'a> Command<'a> {
-    /// The request. A command has one.
+    /// The request. A command contains only one.
     pub fn method(self) -> Method<'a> {
         None.or(self.publish.map(Method::Publish))
             .or(self.subscribe.map(Method::Subscribe))
@@ -101,7 +100,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// An object whose fields don't matter.
+/// An object whose fields are ignored.
 #[derive(Debug, Default, Deserialize)]
 pub struct EmptyObject {}
 
@@ -112,10 +111,10 @@ pub struct ConnectRequest<'a> {
     /// JWT; empty = none.
     #[serde(borrow, deserialize_with = "optional")]
     pub token: Cow<'a, str>,
-    /// Data of the application.
+    /// Application data.
     #[serde(borrow, deserialize_with = "payload")]
     pub data: Option<&'a RawValue>,
-    /// Positions of former server-side subscriptions, and the channels that a client wants which only receives.
+    /// Positions of previous server-side subscriptions, and the channels that a unidirectional client subscribes to.
     #[serde(borrow, deserialize_with = "optional")]
     pub subs: BTreeMap<String, SubscribeRequest<'a>>,
     /// The SDK's name, unless the application set another.
@@ -133,31 +132,31 @@ pub struct SubscribeRequest<'a> {
     /// The channel; absent inside a connect request.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// A token for this channel alone; not served.
+    /// A token for this channel alone; not supported.
     #[serde(borrow, deserialize_with = "optional")]
     pub token: Cow<'a, str>,
-    /// Whether to continue from `epoch` and `offset`.
+    /// Whether to recover from `epoch` and `offset`.
     #[serde(deserialize_with = "optional")]
     pub recover: bool,
-    /// The epoch in which `offset` was given.
+    /// The epoch in which `offset` was assigned.
     #[serde(borrow, deserialize_with = "optional")]
     pub epoch: Cow<'a, str>,
     /// The offset of the last publication that the client has seen.
     #[serde(deserialize_with = "optional")]
     pub offset: u64,
-    /// Whether a new listener without an SDK wants the last publication.
+    /// Whether a new subscriber without an SDK wants the last publication.
     #[serde(deserialize_with = "optional")]
     pub last: bool,
     /// The delta format that the SDK offers. Only "fossil" exists, and the server may ignore any offer.
     #[serde(borrow, deserialize_with = "optional")]
     pub delta: Cow<'a, str>,
-    /// Bits of what the SDK understands and wants.
+    /// Bit flags for the SDK's capabilities and options.
     #[serde(deserialize_with = "optional")]
     pub flag: u32,
-    /// The kind of subscription; 0 = to a channel's publications. Others aren't served.
+    /// The kind of subscription; 0 = to a channel's publications. Others aren't supported.
     #[serde(rename = "type", deserialize_with = "optional")]
     pub kind: u32,
-    /// The client wants only publications with certain tags.
+    /// The tag filter: the client wants only publications with matching tags.
     #[serde(deserialize_with = "optional")]
     pub tf: Option<FilterNode>,
 }
@@ -181,7 +180,7 @@ pub struct PublishRequest<'a> {
     /// The payload.
     #[serde(borrow, deserialize_with = "publication_payload")]
     pub data: Option<Payload<'a>>,
-    /// The entry of a map that the publication would set; not served.
+    /// The entry of a map that the publication would set; not supported.
     #[serde(borrow, deserialize_with = "optional")]
     pub key: Cow<'a, str>,
 }
@@ -193,7 +192,7 @@ pub struct HistoryRequest<'a> {
     /// The channel.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// Most publications wanted; 0 = only the position, negative = as many as allowed.
+    /// Maximum number of publications; 0 = only the position, negative = as many as allowed.
     #[serde(deserialize_with = "optional")]
     pub limit: Limit,
     /// The position at which to start.
@@ -204,7 +203,7 @@ pub struct HistoryRequest<'a> {
     pub reverse: bool,
 }
 
-/// How many publications are wanted.
+/// The requested number of publications.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Limit(pub i64);
 
@@ -212,10 +211,10 @@ pub struct Limit(pub i64);
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Since<'a> {
-    /// The offset of the publication behind which to start.
+    /// The offset of the publication after which to start.
     #[serde(deserialize_with = "optional")]
     pub offset: u64,
-    /// The epoch in which the offset was given; empty = the present one.
+    /// The epoch in which the offset was assigned; empty = the current one.
     #[serde(borrow, deserialize_with = "optional")]
     pub epoch: Cow<'a, str>,
 }
@@ -236,7 +235,7 @@ pub struct RpcRequest<'a> {
     /// The name of the method.
     #[serde(borrow, deserialize_with = "optional")]
     pub method: Cow<'a, str>,
-    /// Its arguments.
+    /// The method's arguments.
     #[serde(borrow, deserialize_with = "payload")]
     pub data: Option<&'a RawValue>,
 }

@@ -1,20 +1,20 @@
-//! Decimal numbers of any length, in the forms in which programming languages write them: `10.50`, `1.9e-05`, `1E+21`.
-//! Filters compare them. As floats, ids of 19 digits would lose their last ones.
+//! Arbitrary-precision decimal numbers, in the notations of programming languages: `10.50`, `1.9e-05`, `1E+21`. Filters
+//! compare them. As floats, 19-digit ids would lose their last digits.
 use std::cmp::Ordering;
 
-/// A number that was read.
+/// A parsed number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Decimal<'a> {
-    /// How it lies to zero.
+    /// How the number compares with zero.
     sign: Ordering,
-    /// The place of its first digit that isn't zero: 1 = just before the point, 0 = just behind it.
+    /// The position of the first significant digit: 1 = just before the decimal point, 0 = just after it.
     magnitude: i64,
-    /// Its digits from that one to the last one that isn't zero: those before the point as written, and those behind.
+    /// The significant digits: those written before the decimal point, and those after it.
     digits: (&'a str, &'a str),
 }
 
 impl<'a> Decimal<'a> {
-    /// Reads a number; `None` if the text isn't one.
+    /// Parses a number; `None` if the string isn't one.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
         let (number, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
@@ -45,7 +45,7 @@ impl<'a> Decimal<'a> {
         Some(Self { sign, magnitude: magnitude + i64::from(exponent), digits: (integer, fraction) })
     }
 
-    /// How it lies to another number.
+    /// Compares this number with another one.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         let by_absolute_value =
             self.magnitude.cmp(&other.magnitude).then_with(|| self.digits().cmp(other.digits()));

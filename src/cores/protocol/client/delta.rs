@@ -1,21 +1,21 @@
-//! Deltas: the difference of two payloads, in the format of the Fossil version control system. SDKs that ask
-//! for it keep the payload before, and need only the changes to know the next one.
+//! Delta compression of payloads, in the format of the Fossil version control system. SDKs that request it keep the
+//! previous payload, and reconstruct the next one from a delta.
 //!
-//! A delta is the new length, then parts, then a checksum of the new payload: `N@O,` copies N bytes from
-//! offset O of the old payload, and `N:` adds the N bytes behind it. Numbers have 64 as their base.
+//! A delta consists of the new length, a list of instructions, and a checksum of the new payload. `N@O,` copies N bytes
+//! from offset O of the old payload, and `N:` inserts the N bytes that follow it. Numbers are in base 64.
 use std::collections::HashMap;
 
 use crate::protocol::payload::BINARY_MARKER;
 
-/// Bytes that must be equal for a copy. Shorter copies save little beside their own length.
+/// The minimum length of a match. Shorter matches save little more than their instruction costs.
 const BLOCK: usize = 16;
-/// Places in the old payload that are kept for blocks of equal bytes. Without a limit, a payload of equal bytes
-/// would take a time that grows with the square of its length.
+/// Maximum number of offsets in the old payload that are indexed for identical blocks. Without a limit, a payload of
+/// identical bytes would take quadratic time.
 const OFFSETS_MAX: usize = 8;
 const DIGITS: &[u8; 64] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz~";
 
-/// The delta that makes one payload of another. `None` if it would be no shorter, or if either isn't JSON:
-/// clients of the two formats then have different bytes.
+/// The delta from one payload to another. `None` if it isn't shorter than the new payload, or if either payload isn't
+/// JSON, because JSON and Protobuf clients then have different bytes.
 pub fn compute_delta(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     if old.starts_with(BINARY_MARKER) || new.starts_with(BINARY_MARKER) {
         return None;
@@ -23,7 +23,7 @@ pub fn compute_delta(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     Some(encode_delta(old, new)).filter(|delta| delta.len() < new.len())
 }
 
-/// Both payloads are UTF-8, and so is the delta, because it travels as a text.
+/// Both payloads are UTF-8. So is the delta, because it is sent as a string.
 fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut delta = Vec::with_capacity(64);
     write_number(&mut delta, new.len() as u32);
@@ -50,7 +50,7 @@ fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
     delta
 }
 
-/// Equal bytes in both payloads.
+/// A range of bytes that is identical in both payloads.
 #[derive(Clone, Copy)]
 struct Match {
     from: usize,
@@ -58,8 +58,8 @@ struct Match {
     len: usize,
 }
 
-/// The places of each block of the old payload. Blocks don't overlap, so an equal part of twice their length
-/// always has a whole one.
+/// Indexes the offsets of each block of the old payload. Blocks don't overlap, so a match of twice the block length
+/// always contains a complete block.
 fn index_blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
     let mut blocks: HashMap<&[u8], Vec<usize>> = HashMap::with_capacity(old.len() / BLOCK);
     for (number, block) in old.chunks_exact(BLOCK).enumerate() {
@@ -71,7 +71,7 @@ fn index_blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
     blocks
 }
 
-/// The longest copy around the block at `at`, which mustn't reach back beyond `written`.
+/// The longest match around the block at `index`. It doesn't extend back beyond `written`.
 fn longest_match(
     old: &[u8],
     new: &[u8],
@@ -98,7 +98,7 @@ fn common_prefix_len<'a>(
     one.into_iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
-/// Leaves out the parts of letters at both ends of a copy, so that what stands between copies is whole.
+/// Trims a match to UTF-8 character boundaries, so that the inserted bytes between matches are valid UTF-8.
 fn trim_to_char_boundaries(new: &[u8], matched: Match) -> Match {
     let is_continuation_byte =
         |offset: &usize| new.get(*offset).is_some_and(|byte| byte & 0xc0 == 0x80);
@@ -121,7 +121,7 @@ fn write_number(delta: &mut Vec<u8>, number: u32) {
     delta.extend((0..digits).rev().map(|digit| DIGITS[(number >> (6 * digit)) as usize & 63]));
 }
 
-/// The sum of all words of four bytes; zeros fill up the last one.
+/// The sum of all 32-bit words. The last one is padded with zeros.
 fn checksum(bytes: &[u8]) -> u32 {
     let (words, rest) = bytes.as_chunks::<4>();
     let mut last = [0; 4];
@@ -142,11 +142,11 @@ mod tests {
         })
     }
 
-    /// Makes the new payload as an SDK does.
+    /// Reconstructs the new payload as an SDK does.
     fn apply(old: &[u8], delta: &[u8]) -> Vec<u8> {
         let next_delimiter = |from: usize| {
             let end = delta[from..].iter().position(|byte| b"\n@,:;".contains(byte));
-            from + end.expect("a sign behind each number")
+            from + end.expect("a delimiter after each number")
         };
         let mut index = next_delimiter(0);
         let len = parse_number(&delta[..index]);

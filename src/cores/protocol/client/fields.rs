@@ -1,5 +1,5 @@
-//! Reads the fields of commands. An optional field that is empty counts as absent, whatever its type: PHP
-//! writes an empty object as `[]`, and other languages send `from_null`, `""` or `false` for "not given".
+//! Deserializes the fields of commands. An empty optional field counts as absent, whatever its type: PHP writes an
+//! empty object as `[]`, and other languages send `from_null`, `""` or `false` for "not given".
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,10 +14,10 @@ use crate::protocol::payload::Payload;
 use super::command::{Limit, Since, SubscribeRequest};
 use super::filter::FilterNode;
 
-/// A type that an optional field can have. It overrides the functions for the kinds of JSON that it accepts
-/// beside an empty value.
+/// The type of an optional field. An implementation overrides the functions for the JSON types that it accepts in
+/// addition to an empty value.
 pub(super) trait FieldType<'de>: Default {
-    /// The type, as an error names it.
+    /// The description of the type in error messages.
     const EXPECTED: &'static str;
 
     fn from_null() -> Option<Self> {
@@ -45,7 +45,7 @@ pub(super) trait FieldType<'de>: Default {
 }
 
 impl<'de> FieldType<'de> for Cow<'de, str> {
-    const EXPECTED: &'static str = "a text";
+    const EXPECTED: &'static str = "a string";
 
     fn from_string(text: Cow<'de, str>) -> Option<Self> {
         Some(text)
@@ -61,7 +61,7 @@ impl FieldType<'_> for bool {
 }
 
 impl FieldType<'_> for u32 {
-    const EXPECTED: &'static str = "a whole number of at most 32 bits";
+    const EXPECTED: &'static str = "an unsigned 32-bit integer";
 
     fn from_integer(number: i128) -> Option<Self> {
         number.try_into().ok()
@@ -69,7 +69,7 @@ impl FieldType<'_> for u32 {
 }
 
 impl FieldType<'_> for u64 {
-    const EXPECTED: &'static str = "a whole number of at most 64 bits";
+    const EXPECTED: &'static str = "an unsigned 64-bit integer";
 
     fn from_integer(number: i128) -> Option<Self> {
         number.try_into().ok()
@@ -78,7 +78,7 @@ impl FieldType<'_> for u64 {
 
 /// `from_null` is refused: JavaScript writes `Infinity` as `from_null`, so it could mean all or none.
 impl FieldType<'_> for Limit {
-    const EXPECTED: &'static str = "a whole number (-1 for as many as allowed)";
+    const EXPECTED: &'static str = "an integer (-1 for as many as allowed)";
 
     fn from_null() -> Option<Self> {
         None
@@ -98,7 +98,7 @@ impl<'de> FieldType<'de> for Option<Since<'de>> {
 }
 
 impl<'de> FieldType<'de> for Option<FilterNode> {
-    const EXPECTED: &'static str = "an object with a filter by tags";
+    const EXPECTED: &'static str = "an object with a tag filter";
 
     fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
         let node = FilterNode::deserialize(MapAccessDeserializer::new(object))?;
@@ -114,21 +114,21 @@ impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
     }
 }
 
-/// Reads an optional field.
+/// Deserializes an optional field.
 pub(super) fn optional<'de, T: FieldType<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     deserializer.deserialize_any(OptionalVisitor(PhantomData))
 }
 
-/// Reads a payload; `from_null` is one.
+/// Deserializes a payload. `from_null` is a valid payload.
 pub fn payload<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// Reads the payload of a publication.
+/// Deserializes the payload of a publication.
 pub(super) fn publication_payload<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Payload<'de>>, D::Error> {
@@ -136,7 +136,7 @@ pub(super) fn publication_payload<'de, D: Deserializer<'de>>(
 }
 
 fn type_error<'de, T: FieldType<'de>, E: Error>(found: impl fmt::Display) -> E {
-    E::custom(format_args!("{found} where {} belongs", T::EXPECTED))
+    E::custom(format_args!("expected {}, found {found}", T::EXPECTED))
 }
 
 struct OptionalVisitor<T>(PhantomData<T>);
@@ -163,11 +163,11 @@ impl<'de, T: FieldType<'de>> Visitor<'de> for OptionalVisitor<T> {
         if text.is_empty() {
             return Ok(T::default());
         }
-        T::from_string(Cow::Borrowed(text)).ok_or_else(|| type_error::<T, _>("a text"))
+        T::from_string(Cow::Borrowed(text)).ok_or_else(|| type_error::<T, _>("a string"))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        T::from_string(Cow::Owned(text.to_owned())).ok_or_else(|| type_error::<T, _>("a text"))
+        T::from_string(Cow::Owned(text.to_owned())).ok_or_else(|| type_error::<T, _>("a string"))
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
@@ -184,7 +184,7 @@ impl<'de, T: FieldType<'de>> Visitor<'de> for OptionalVisitor<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<T, A::Error> {
         match list.next_element::<&RawValue>()? {
-            Some(_) => Err(type_error::<T, _>("a list")),
+            Some(_) => Err(type_error::<T, _>("an array")),
             None => Ok(T::default()),
         }
     }

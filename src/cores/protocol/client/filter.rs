@@ -1,5 +1,5 @@
-//! Filters by tags: a subscriber gets only the publications whose tags match. A filter is a tree that SDKs
-//! build; it is checked once, when the client subscribes.
+//! Tag filters: a subscriber gets only the publications whose tags match. A filter is a tree that the SDK builds. It is
+//! validated once, when the client subscribes.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use thiserror::Error;
 
 use super::decimal::Decimal;
 
-/// Most conditions in one filter. Each publication of the channel may have to be compared with all of them.
+/// Maximum number of conditions in one filter. Each publication of the channel may be evaluated against all of them.
 const CONDITIONS_MAX: usize = 64;
-/// Most memory for the names and values of one filter. The node keeps them for each subscriber.
+/// Maximum memory for the names and values of one filter, in bytes. The node stores them for each subscriber.
 const BYTES_MAX: usize = 16 * 1024;
 
 /// A filter as clients write it.
@@ -21,45 +21,45 @@ pub struct FilterNode {
     pub op: String,
     /// The name of the tag.
     pub key: String,
-    /// How its value is compared.
+    /// The comparison operator.
     pub cmp: String,
-    /// The value to compare it with.
+    /// The operand.
     pub val: String,
-    /// The same for `in` and `nin`.
+    /// The operands for `in` and `nin`.
     pub vals: Vec<String>,
     /// The nodes that `op` combines.
     pub nodes: Vec<FilterNode>,
 }
 
-/// Why a filter can't be used.
+/// Why a filter is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FilterError {
-    /// It has a word that isn't known.
-    #[error("tf.{field}: {operator:?} isn't known")]
+    /// An operator is unknown.
+    #[error("tf.{field}: {operator:?} is not a known operator")]
     Unknown {
-        /// The field with the word.
+        /// The field that contains the operator.
         field: &'static str,
-        /// The word.
+        /// The operator.
         operator: String,
     },
-    /// A condition names no tag.
+    /// A condition has no tag name.
     #[error("tf: a condition has no key")]
     Key,
-    /// A node has too few or too many below it.
-    #[error("tf: {0:?} combines {1} nodes")]
+    /// A node has too few or too many children.
+    #[error("tf: {0:?} can't combine {1} nodes")]
     Nodes(String, usize),
     /// A number is expected.
-    #[error("tf.val: {0:?} is no number, which {1} needs")]
+    #[error("tf.val: {0:?} is not a number, which {1} requires")]
     Number(String, String),
-    /// It is too long.
+    /// The filter has too many conditions.
     #[error("tf: more than {CONDITIONS_MAX} conditions")]
     Conditions,
-    /// Its names and values are too long, or too many.
-    #[error("tf: its names and values take more than {BYTES_MAX} bytes of memory")]
+    /// The filter's names and values use too much memory.
+    #[error("tf: the names and values use more than {BYTES_MAX} bytes of memory")]
     Bytes,
 }
 
-/// A filter that was checked.
+/// A validated filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Filter {
     /// All of these match.
@@ -68,26 +68,26 @@ pub enum Filter {
     Any(Vec<Filter>),
     /// This one doesn't match.
     Not(Box<Filter>),
-    /// A tag passes a test.
+    /// A tag satisfies a predicate.
     Tag(String, TagPredicate),
 }
 
-/// A test of one tag.
+/// A predicate on one tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TagPredicate {
-    /// It is there, or it isn't.
+    /// The tag exists (`true`) or doesn't (`false`).
     Exists(bool),
-    /// It has this value, or (`false`) it has another one or isn't there.
+    /// The tag has this value (`true`), or has another one or is absent (`false`).
     Equals(String, bool),
-    /// It has one of these values, or none of them. A tag that isn't there counts as empty.
+    /// The tag has one of these values (`true`) or none of them (`false`). An absent tag counts as empty.
     OneOf(Vec<String>, bool),
-    /// It begins with this.
+    /// The value starts with this string.
     StartsWith(String),
-    /// It ends with this.
+    /// The value ends with this string.
     EndsWith(String),
-    /// It contains this.
+    /// The value contains this string.
     Contains(String),
-    /// It is a number that lies to this one as one of these says.
+    /// The value is a number, and comparing it with this one gives one of these orderings.
     Number(String, &'static [Ordering]),
 }
 
@@ -99,7 +99,7 @@ impl TryFrom<FilterNode> for Filter {
     }
 }
 
-/// The room that is left for the rest of a filter.
+/// The remaining budget for the rest of a filter.
 struct Budget {
     conditions: usize,
     bytes: usize,
@@ -132,7 +132,7 @@ fn validate(node: FilterNode, budget: &mut Budget) -> Result<Filter, FilterError
 fn parse_condition(node: FilterNode) -> Result<Filter, FilterError> {
     use Ordering::{Equal, Greater, Less};
     let FilterNode { key, cmp, val, mut vals, .. } = node;
-    // The node keeps them for long, and reading them left up to as much room again.
+    // The node stores the values for a long time, and parsing may have left up to twice the needed capacity.
     vals.shrink_to_fit();
     if key.is_empty() {
         return Err(FilterError::Key);
@@ -164,7 +164,7 @@ fn parse_condition(node: FilterNode) -> Result<Filter, FilterError> {
 }
 
 impl Filter {
-    /// Bytes of memory that it takes.
+    /// The filter's memory use in bytes.
     pub fn size_bytes(&self) -> usize {
         let children_bytes = match self {
             Self::All(filters) | Self::Any(filters) => filters.iter().map(Self::size_bytes).sum(),
@@ -174,7 +174,7 @@ impl Filter {
         size_of::<Self>() + children_bytes
     }
 
-    /// Whether a publication with these tags passes.
+    /// Whether a publication with these tags matches.
     pub fn matches(&self, tags: &BTreeMap<String, String>) -> bool {
         match self {
             Self::All(filters) => filters.iter().all(|filter| filter.matches(tags)),
@@ -185,7 +185,7 @@ impl Filter {
     }
 }
 
-/// Bytes that a text takes beside itself: the least that an allocator gives, or its bytes and a header.
+/// The heap memory of a string: its bytes plus an allocator header, but at least the allocator's minimum.
 fn string_heap_bytes(text: &str) -> usize {
     if text.is_empty() { 0 } else { (text.len() + 8).max(32) }
 }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     fn filter(json: &str) -> Result<Filter, FilterError> {
-        serde_json::from_str::<FilterNode>(json).expect("the form of a filter").try_into()
+        serde_json::from_str::<FilterNode>(json).expect("a well-formed filter").try_into()
     }
 
     #[test]
@@ -286,9 +286,9 @@ mod tests {
         for (json, reason) in [
             (r#"{"cmp":"ex"}"#.to_owned(), "no key"),
             (r#"{"key":"a","cmp":"like"}"#.to_owned(), "tf.cmp: \"like\""),
-            (r#"{"key":"a","cmp":"gt","val":"x"}"#.to_owned(), "no number"),
+            (r#"{"key":"a","cmp":"gt","val":"x"}"#.to_owned(), "not a number"),
             (r#"{"op":"xor","nodes":[{"key":"a","cmp":"ex"}]}"#.to_owned(), "tf.op: \"xor\""),
-            (r#"{"op":"and"}"#.to_owned(), "combines 0"),
+            (r#"{"op":"and"}"#.to_owned(), "can't combine 0"),
             (format!(r#"{{"op":"or","nodes":[{many}]}}"#), "more than 64"),
             (format!(r#"{{"key":"a","cmp":"in","vals":[{}""]}}"#, "\"\",".repeat(700)), "16384"),
         ] {

@@ -1,5 +1,5 @@
-//! Reads the commands of a frame one by one. A command that can't be read doesn't stop the others: the caller
-//! learns its id and what is wrong with it.
+//! Parses the commands of a frame one by one. A malformed command doesn't affect the others: the caller gets its id and
+//! the reason.
 use serde_json::StreamDeserializer;
 use serde_json::de::StrRead;
 use serde_json::error::Category;
@@ -8,21 +8,21 @@ use super::command::Command;
 use super::protobuf::ProtobufCommands;
 use crate::protocol::payload::end_of_string;
 
-/// Letters of a client's text that an error quotes.
+/// Maximum number of characters of client input that an error quotes.
 const QUOTED_CHARS_MAX: usize = 20;
-/// Letters of an explanation.
+/// Maximum number of characters of an error's reason.
 const REASON_CHARS_MAX: usize = 140;
 
-/// A command that can't be read.
+/// A malformed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedCommand {
-    /// Its id; 0 = none could be found.
+    /// The command's id; 0 = none could be found.
     pub id: u32,
     /// Which field is wrong, and how.
     pub reason: String,
 }
 
-/// The commands of one frame.
+/// An iterator over the commands of one frame.
 pub struct Commands<'a>(CommandSource<'a>);
 
 enum CommandSource<'a> {
@@ -30,7 +30,7 @@ enum CommandSource<'a> {
     Protobuf(ProtobufCommands<'a>),
 }
 
-/// The commands of a JSON frame: objects joined by line feeds, other white space, or nothing.
+/// Parses a JSON frame: objects separated by line feeds, other whitespace, or nothing.
 pub fn json_commands(frame: &str) -> Commands<'_> {
     Commands(CommandSource::Json(JsonCommands {
         frame,
@@ -40,13 +40,13 @@ pub fn json_commands(frame: &str) -> Commands<'_> {
     }))
 }
 
-/// The commands of a Protobuf frame, each behind its length.
+/// Parses a Protobuf frame of length-prefixed commands.
 pub fn protobuf_commands(frame: &[u8]) -> Commands<'_> {
     Commands(CommandSource::Protobuf(ProtobufCommands::new(frame)))
 }
 
 impl Commands<'_> {
-    /// How far the frame has been read.
+    /// The number of bytes of the frame that have been consumed.
     pub fn byte_offset(&self) -> usize {
         match &self.0 {
             CommandSource::Json(json) => json.byte_offset(),
@@ -68,11 +68,11 @@ impl<'a> Iterator for Commands<'a> {
 
 struct JsonCommands<'a> {
     frame: &'a str,
-    /// The start of the part that `read` reads.
+    /// The offset of the part that `deserializer` reads.
     start: usize,
     deserializer: StreamDeserializer<'a, StrRead<'a>, Command<'a>>,
-    /// Whether each line is a part of its own, because brackets or quotes don't match. SDKs write a command
-    /// on one line.
+    /// Whether each line is parsed separately, because brackets or quotes don't match. SDKs write a command on one
+    /// line.
     by_line: bool,
 }
 
@@ -102,13 +102,13 @@ impl JsonCommands<'_> {
         self.start + self.deserializer.byte_offset()
     }
 
-    /// Says what is wrong with a command, and goes on behind it.
+    /// Skips a malformed command, and returns its error.
     fn skip(&mut self, error: &serde_json::Error) -> MalformedCommand {
         let part = &self.frame[self.start..];
         let command_start = self.deserializer.byte_offset();
         let offset = error_offset(part, error).saturating_sub(command_start);
         let text = &part[command_start..];
-        // Otherwise, each line that can't be read would cost a look at all lines behind it.
+        // Without this limit, each malformed line would cost a scan of all later lines.
         let text = if self.by_line { first_line(text) } else { text };
         let mut scan = scan_command(text, offset);
         if scan.len.is_none() {
@@ -132,7 +132,7 @@ impl JsonCommands<'_> {
     }
 }
 
-/// Says what is wrong in a JSON text, and in which field.
+/// Describes a JSON error, including the field in which it occurred.
 pub fn describe_json_error(text: &str, error: &serde_json::Error) -> String {
     let offset = error_offset(text, error);
     truncated_reason(text, &scan_command(text, offset).path, offset, error)
@@ -143,19 +143,19 @@ fn first_line(text: &str) -> &str {
     text.split('\n').next().unwrap_or(text)
 }
 
-/// The byte at which an error was found.
+/// The byte offset at which an error was found.
 fn error_offset(text: &str, error: &serde_json::Error) -> usize {
     let before = text.split_inclusive('\n').take(error.line().saturating_sub(1));
     (before.map(str::len).sum::<usize>() + error.column()).saturating_sub(1)
 }
 
-/// The parts of a command that can be read though the rest can't.
+/// What a lenient scan can extract from a malformed command.
 #[derive(Debug, Default)]
 struct ScanResult {
-    /// Its bytes, if its brackets match.
+    /// The command's length in bytes, if its brackets match.
     len: Option<usize>,
     id: u32,
-    /// The names of the fields around the wanted place, the inner one last.
+    /// The names of the fields that enclose the error, innermost last.
     path: [Option<String>; 2],
 }
 
@@ -199,14 +199,14 @@ fn scan_command(text: &str, offset: usize) -> ScanResult {
     scan
 }
 
-/// The number behind a colon; 0 if it can't be an id.
+/// Parses the number after a colon; 0 if it isn't a valid id.
 fn parse_id(text: &str) -> u32 {
     let value = text.trim_start().strip_prefix(':').unwrap_or_default().trim_start();
     let end = value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len());
     value[..end].parse().unwrap_or(0)
 }
 
-/// Shortens the explanation, because it may quote the client.
+/// Truncates the reason, because it may quote client input.
 fn truncated_reason(
     text: &str,
     path: &[Option<String>],
@@ -235,21 +235,21 @@ fn full_reason(
     let message = message.split(" at line ").next().unwrap_or_default();
     match error.classify() {
         _ if message.contains("hex escape") => {
-            format!("{field}half of an emoji (a lone surrogate) at the end of a text that was cut")
+            format!("{field}half of an emoji (a lone surrogate) at the end of a truncated string")
         }
         Category::Syntax if quoted.contains("NaN") || quoted.contains("Infinity") => {
             format!("{field}{quoted} isn't JSON")
         }
         Category::Syntax => format!("{field}{message} at {quoted:?}"),
-        Category::Eof => format!("{field}the command ends too early"),
+        Category::Eof => format!("{field}the command is truncated"),
         Category::Data if message.contains("expected struct") => {
-            format!("{field}an object with the command's fields belongs here")
+            format!("{field}expected an object with the command's fields")
         }
         Category::Data | Category::Io => format!("{field}{message}"),
     }
 }
 
-/// The letters around a byte, up to the next punctuation of JSON.
+/// The token around a byte offset, up to the nearest JSON punctuation.
 fn token_at(text: &str, offset: usize) -> String {
     let is_token_char = |c: &char| c.is_alphanumeric() || matches!(c, '-' | '+' | '.' | '_');
     let offset = (0..=offset.min(text.len())).rev().find(|&index| text.is_char_boundary(index));

@@ -1,7 +1,7 @@
-//! Golden messages: what each one looks like in both formats. A test on the side of the SDKs compares the file
-//! with the protocol's own definition.
+//! Golden messages: the encoding of each message in both formats. An SDK test compares the file with the protocol's
+//! official definition.
 //!
-//! A new kind of message or a new field adds lines. The test that fails prints them.
+//! A new kind of message or a new field adds lines. The failing test prints them.
 use std::fmt::Write as _;
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// A message behind its length.
+/// A length-prefixed message.
 fn frame(message: &[u8]) -> Vec<u8> {
     assert!(message.len() < 0x80, "its length takes more than one byte");
     [&[message.len() as u8], message].concat()
@@ -40,7 +40,7 @@ fn frame(message: &[u8]) -> Vec<u8> {
 fn describe(command: Command<'_>) -> String {
     let id = command.id;
     match command.method() {
-        // Their payloads are of different kinds until they are carried.
+        // The payloads are different variants until they are converted to the internal form.
         Method::Publish(PublishRequest { channel, data, key }) => {
             format!("{id} {channel} {key} {:?}", data.map(|data| data.to_internal()))
         }
@@ -61,7 +61,7 @@ fn commands_mean_the_same_in_both_formats() {
         ));
         assert_eq!(describe(binary), describe(text), "{json}");
     }
-    assert_eq!(kinds.len(), 13, "every kind of command, and none");
+    assert_eq!(kinds.len(), 13, "every kind of command, and the empty one");
 }
 
 fn info() -> ClientInfo {
@@ -171,7 +171,7 @@ fn messages_to_clients_are_written_as_in_the_golden_file() {
         let digits: String = binary[length..].iter().map(|byte| format!("{byte:02x}")).collect();
         let line = format!("Reply {digits} {text}");
         if !LINES.lines().any(|known| known == line) {
-            writeln!(missing, "{line}").expect("a String takes it");
+            writeln!(missing, "{line}").expect("writing to a String can't fail");
         }
     }
     assert!(missing.is_empty(), "missing in tests/golden/client-messages.txt:\n{missing}");

@@ -1,10 +1,10 @@
-//! Writes JSON field by field. Payloads go out as they came in, so nothing is parsed again.
+//! Writes JSON field by field. Payloads are copied verbatim, so nothing is parsed again.
 use std::fmt::Display;
 use std::io::Write as _;
 
 use super::writer::{Field, Writer};
 
-/// Appends a message to the others of a frame.
+/// Appends a message to a frame.
 pub(super) fn append(frame: &mut Vec<u8>, write: impl FnOnce(&mut Object<'_>)) {
     if !frame.is_empty() {
         frame.push(b'\n');
@@ -26,19 +26,19 @@ pub(super) struct Object<'a> {
 }
 
 impl<'a> Object<'a> {
-    /// Begins an object that the caller ends.
+    /// Opens an object that the caller closes.
     pub(super) fn open(out: &'a mut Vec<u8>) -> Self {
         out.push(b'{');
         Self { out, empty: true }
     }
 
-    /// Goes on with an object that has fields already.
+    /// Continues an object that already has fields.
     pub(super) fn resume(out: &'a mut Vec<u8>) -> Self {
         Self { out, empty: false }
     }
 
     /// Starts a field whose value the caller writes.
-    // With the name known, this is a copy of some bytes; each publication has ten fields.
+    // Inlined with a constant name, this only copies a few bytes; each publication has ten fields.
     #[inline(always)]
     pub(super) fn field(&mut self, name: &str) -> &mut Vec<u8> {
         self.write_separator();
@@ -48,7 +48,7 @@ impl<'a> Object<'a> {
         self.out
     }
 
-    /// Starts a field whose name comes from outside and may need escapes.
+    /// Starts a field whose name is untrusted and may need escaping.
     fn escaped_field(&mut self, name: &str) -> &mut Vec<u8> {
         self.write_separator();
         write_string(self.out, name);
@@ -64,7 +64,7 @@ impl<'a> Object<'a> {
         self.empty = false;
     }
 
-    /// Writes a list of objects, even an empty one.
+    /// Writes an array of objects, even an empty one.
     pub(super) fn list<T>(&mut self, name: &str, items: &[T], write: impl Fn(&mut Self, &T)) {
         self.field(name).push(b'[');
         for (n, item) in items.iter().enumerate() {
@@ -76,7 +76,7 @@ impl<'a> Object<'a> {
         self.out.push(b']');
     }
 
-    /// Writes an object where the value of a field belongs.
+    /// Writes an object as the value of a field.
     pub(super) fn nest(&mut self, write: impl FnOnce(&mut Self)) {
         self.out.push(b'{');
         self.empty = true;
@@ -96,7 +96,7 @@ impl Writer for Object<'_> {
     fn display(&mut self, (name, _): Field, value: impl Display) {
         // Writing to a Vec can't fail.
         let written = write!(self.field(name), "\"{value}\"");
-        debug_assert!(written.is_ok(), "a Vec refused bytes");
+        debug_assert!(written.is_ok(), "writing to a Vec failed");
     }
 
     fn number(&mut self, field: Field, value: u64) {
@@ -108,7 +108,7 @@ impl Writer for Object<'_> {
     fn required_number(&mut self, (name, _): Field, value: u64) {
         // Half the work of `write!`, and each publication has two numbers.
         let written = serde_json::to_writer(self.field(name), &value);
-        debug_assert!(written.is_ok(), "a Vec refused bytes");
+        debug_assert!(written.is_ok(), "writing to a Vec failed");
     }
 
     fn flag(&mut self, (name, _): Field, value: bool) {
@@ -173,11 +173,11 @@ impl Writer for Object<'_> {
 
 fn write_string(out: &mut Vec<u8>, value: &str) {
     let written = serde_json::to_writer(out, value);
-    debug_assert!(written.is_ok(), "a Vec refused bytes");
+    debug_assert!(written.is_ok(), "writing to a Vec failed");
 }
 
-/// Writes JSON on one line, because line feeds separate the messages of a frame. In JSON, they stand only
-/// where a space can.
+/// Writes JSON on one line, because line feeds separate the messages of a frame. In JSON, a line feed can always be
+/// replaced by a space.
 fn write_on_one_line(out: &mut Vec<u8>, value: &[u8]) {
     let start = out.len();
     out.extend_from_slice(value);

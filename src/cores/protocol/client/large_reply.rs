@@ -1,5 +1,5 @@
-//! Long answers, encoded in two parts. The beginning names the request of one client. The end is the same for
-//! all clients that ask the same, so it is encoded once and shared.
+//! Large replies, encoded in two parts. The prefix contains the request id of one client. The suffix is the same for
+//! all clients with the same request, so it is encoded once and shared.
 use crate::protocol::ids::Position;
 use crate::protocol::message::{ClientInfo, Publication};
 
@@ -9,12 +9,12 @@ use super::protobuf::{self, Encoder};
 use super::reply::{PublicationFields, write_publications};
 use super::writer::{Writer, client_info};
 
-/// The numbers of the results in a Protobuf reply.
+/// The field numbers of the results in a Protobuf reply.
 const PRESENCE: u32 = 9;
 const HISTORY: u32 = 11;
 
 impl Format {
-    /// Appends the beginning of a presence reply to the messages of a frame. `end` is the length of the rest.
+    /// Appends the prefix of a presence reply to a frame. `suffix_len` is the length of the suffix.
     pub fn write_presence_prefix(self, frame: &mut Vec<u8>, id: u32, suffix_len: usize) {
         match self {
             Self::Json => drop(begin_json_reply(frame, id)),
@@ -22,7 +22,7 @@ impl Format {
         }
     }
 
-    /// The rest behind [`Self::write_presence_prefix`]: the clients that are subscribed.
+    /// Encodes the suffix for [`Self::write_presence_prefix`]: the subscribed clients.
     pub fn presence_suffix(self, clients: &[ClientInfo]) -> Vec<u8> {
         let mut suffix = Vec::with_capacity(ClientInfo::reply_capacity(clients));
         match self {
@@ -48,8 +48,8 @@ impl Format {
         suffix
     }
 
-    /// Appends the beginning of a history reply to the messages of a frame. `position` is the stream's top, and
-    /// `end` is the length of the rest.
+    /// Appends the prefix of a history reply to a frame. `position` is the stream's last position, and `suffix_len` is
+    /// the length of the suffix.
     pub fn write_history_prefix(
         self,
         frame: &mut Vec<u8>,
@@ -70,7 +70,7 @@ impl Format {
         }
     }
 
-    /// The rest behind [`Self::write_history_prefix`]: the publications, in the order asked for.
+    /// Encodes the suffix for [`Self::write_history_prefix`]: the publications, in the requested order.
     pub fn history_suffix(self, publications: &[Publication]) -> Vec<u8> {
         let mut suffix = Vec::with_capacity(Publication::reply_capacity(publications));
         match self {

@@ -1,5 +1,5 @@
-//! Frames of the Centrifuge client protocol v2: commands of clients, and replies and pushes to them. The
-//! gateway reads and writes them. The code here knows no connections and no rules.
+//! Frames of the Centrifuge client protocol v2: client commands, and the server's replies and pushes. The gateway
+//! decodes and encodes them. The code here has no connection state and no session logic.
 pub mod command;
 mod decimal;
 mod delta;

@@ -1,5 +1,5 @@
-//! Writes Protobuf field by field, by hand, because the protocol needs only two of its kinds of values:
-//! numbers and bytes behind their length. Texts, payloads and messages are bytes.
+//! A hand-written Protobuf encoder. The protocol needs only two wire types: varints and length-delimited bytes.
+//! Strings, payloads and messages are length-delimited.
 use std::fmt::Display;
 use std::io::Write as _;
 
@@ -14,13 +14,13 @@ pub(super) use commands::ProtobufCommands;
 pub use commands::{EmulationRequest, byte_fields, first_message, message_len};
 use wire::{LENGTH_DELIMITED, VARINT};
 
-/// Appends a message to the others of a frame, behind its length.
+/// Appends a length-prefixed message to a frame.
 pub(super) fn append(frame: &mut Vec<u8>, write: impl FnOnce(&mut Encoder<'_>)) {
     length_prefixed(frame, |frame| write(&mut Encoder(frame)));
 }
 
-/// Appends the beginning of a reply. `result` is the number of its result, `first_fields` are the first fields of
-/// that, and `rest` is the length of the others, which the caller appends.
+/// Appends the prefix of a reply. `result` is the field number of its result, and `first_fields` are the first fields
+/// of that result. `suffix_len` is the length of the remaining fields, which the caller appends.
 pub(super) fn write_reply_prefix(
     frame: &mut Vec<u8>,
     id: u32,
@@ -58,7 +58,7 @@ impl Writer for Encoder<'_> {
         self.length_delimited(field, |out| {
             // Writing to a Vec can't fail.
             let written = write!(out, "{value}");
-            debug_assert!(written.is_ok(), "a Vec refused bytes");
+            debug_assert!(written.is_ok(), "writing to a Vec failed");
         });
     }
 
@@ -132,7 +132,7 @@ fn write_tag(out: &mut Vec<u8>, field: u32, wire_type: u8) {
     write_varint(out, u64::from(field) << 3 | u64::from(wire_type));
 }
 
-/// Writes a number in groups of seven bits, the lowest first. All groups but the last have the highest bit set.
+/// Writes a varint: groups of seven bits, the lowest first. All groups but the last have the highest bit set.
 fn write_varint(out: &mut Vec<u8>, mut value: u64) {
     while value > 0x7f {
         out.push(value as u8 | 0x80);
@@ -147,8 +147,7 @@ fn length_prefixed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     insert_length(out, start);
 }
 
-/// Puts the length of everything behind `start` in front of it. The length takes more bytes the larger it is,
-/// so no room can be left for it beforehand.
+/// Inserts a length prefix for everything after `start`. The prefix is a varint, so its size isn't known beforehand.
 fn insert_length(out: &mut Vec<u8>, start: usize) {
     let end = out.len();
     write_varint(out, (end - start) as u64);

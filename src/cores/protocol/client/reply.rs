@@ -15,7 +15,7 @@ pub enum Format {
     /// JSON objects joined by line feeds.
     #[default]
     Json,
-    /// Protobuf messages, each behind its length.
+    /// Length-prefixed Protobuf messages.
     Protobuf,
 }
 
@@ -48,7 +48,7 @@ impl Format {
     }
 }
 
-/// The answer to a command. Presence and history have functions of their own: [`Format::write_presence_prefix`],
+/// The reply to a command. Presence and history replies have their own functions: [`Format::write_presence_prefix`] and
 /// [`Format::write_history_prefix`].
 #[derive(Debug)]
 pub enum ClientReply<'a> {
@@ -58,16 +58,16 @@ pub enum ClientReply<'a> {
     Refused {
         /// The kind of error.
         code: ErrorCode,
-        /// The explanation; empty if the code is enough.
+        /// The explanation; empty if the code is sufficient.
         reason: &'a str,
     },
-    /// The command failed with an error that a backend has chosen.
+    /// The command failed with a custom error from a backend.
     BackendError {
-        /// Its number.
+        /// The error code.
         code: u32,
-        /// Its text.
+        /// The error message.
         message: &'a str,
-        /// Whether SDKs try again by themselves.
+        /// Whether SDKs retry automatically.
         temporary: bool,
     },
     /// Connected.
@@ -80,12 +80,12 @@ pub enum ClientReply<'a> {
     Publish,
     /// How many clients are present.
     PresenceStats {
-        /// Connections.
+        /// The number of connections.
         clients: u64,
-        /// Different users.
+        /// The number of distinct users.
         users: u64,
     },
-    /// The server is there.
+    /// The reply to a ping.
     Ping,
     /// The result of the method, as JSON.
     Rpc(&'a [u8]),
@@ -95,12 +95,12 @@ pub enum ClientReply<'a> {
         client: ClientId,
         /// The server's version.
         version: &'a str,
-        /// Seconds until the next one is due; `None` = never.
+        /// Seconds until the token must be refreshed; `None` = never.
         ttl: Option<u64>,
     },
     /// The new subscription token is accepted.
     SubRefresh {
-        /// Seconds until the next one is due; `None` = never.
+        /// Seconds until the token must be refreshed; `None` = never.
         ttl: Option<u64>,
     },
 }
@@ -114,15 +114,15 @@ pub struct ConnectResult<'a> {
     pub version: &'a str,
     /// Seconds until the token must be refreshed; `None` = never.
     pub ttl: Option<u64>,
-    /// A payload by which a backend answered; empty = none.
+    /// A payload from the backend's response; empty = none.
     pub data: &'a [u8],
     /// Server-side subscriptions.
     pub subs: Vec<(&'a str, SubscribeResult<'a>)>,
     /// Seconds between pings.
     pub ping: u64,
-    /// Whether the client must answer pings.
+    /// Whether the client must respond to pings.
     pub pong: bool,
-    /// The name of the connection for emulated transports.
+    /// The session id, which identifies the connection in emulated transports.
     pub session: ClientId,
     /// The node's name.
     pub node: &'a str,
@@ -133,15 +133,15 @@ pub struct ConnectResult<'a> {
 /// Fields of a subscribe reply, and of each subscription in a connect reply.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SubscribeResult<'a> {
-    /// The client's position before `publications`, if it can continue from there later.
+    /// The client's position before `publications`, if it can recover from there later.
     pub position: Option<Position>,
-    /// Whether the client named a position.
+    /// Whether the client sent a position to recover from.
     pub was_recovering: bool,
     /// Whether `publications` is everything that it missed.
     pub recovered: bool,
     /// The publications that it missed, oldest first.
     pub publications: &'a [Publication],
-    /// Whether the client keeps the last payload, and gets what changed.
+    /// Whether delta compression is on: the client keeps the last payload, and receives deltas.
     pub delta: bool,
     /// JSON about the channel; empty = none.
     pub data: &'a [u8],
@@ -173,31 +173,31 @@ pub enum Push<'a> {
         /// The client.
         info: &'a ClientInfo,
     },
-    /// A subscription ended.
+    /// The client was unsubscribed.
     Unsubscribe {
         /// The channel.
         channel: &'a str,
-        /// The reason, which tells the SDK whether to subscribe again.
+        /// The reason, from which the SDK decides whether to resubscribe.
         reason: UnsubscribeCode,
     },
-    /// A client that gets no replies may not subscribe to a channel that it has named. It reads this as the end
-    /// of the subscription.
+    /// A unidirectional client, which gets no replies, may not subscribe to a channel that it requested. The client
+    /// receives this as an unsubscribe push.
     Refused {
         /// The channel.
         channel: &'a str,
-        /// The error that others would get.
+        /// The error that a bidirectional client would get.
         code: ErrorCode,
-        /// The details; empty if the code is enough.
+        /// The explanation; empty if the code is sufficient.
         reason: &'a str,
     },
     /// A server-side subscription, or its new position.
     Subscribe {
         /// The channel.
         channel: &'a str,
-        /// Its position and data. Publications follow in pushes of their own.
+        /// The position and data of the subscription. Publications follow in separate pushes.
         result: SubscribeResult<'a>,
     },
-    /// The connection ends.
+    /// The server closes the connection.
     Disconnect {
         /// The close code.
         code: u16,
@@ -211,23 +211,23 @@ pub enum Push<'a> {
 pub struct PublicationFields<'a> {
     /// The message.
     pub message: &'a Message,
-    /// Its offset; 0 = the channel has no stream.
+    /// The offset; 0 = the channel has no stream.
     pub offset: u64,
-    /// The epoch, if the client must learn a new one.
+    /// The epoch, if it is new to the client.
     pub epoch: Option<StreamEpoch>,
-    /// The part of the payload that the client gets.
+    /// The form in which the client receives the payload.
     pub content: Content<'a>,
 }
 
-/// The part of a payload that a client gets.
+/// The form in which a client receives a payload.
 #[derive(Debug, Clone, Copy, Default)]
 pub enum Content<'a> {
-    /// The payload.
+    /// The full payload.
     #[default]
     Full,
-    /// The payload, which the client keeps until the next one comes.
+    /// The full payload, which the client keeps as the base for the next delta.
     DeltaBase,
-    /// The changes to the payload that the client has kept.
+    /// A delta against the client's previous payload.
     Delta(&'a [u8]),
 }
 
@@ -279,7 +279,7 @@ impl ClientReply<'_> {
     }
 }
 
-/// The message of an error, with `why` unless that is empty.
+/// The message of an error code, followed by `reason` unless that is empty.
 fn error_message(code: ErrorCode, reason: &str) -> Cow<'static, str> {
     match reason {
         "" => code.message().into(),
@@ -294,7 +294,7 @@ fn write_error<W: Writer>(writer: &mut W, code: ErrorCode, reason: &str) {
 fn write_error_fields<W: Writer>(writer: &mut W, code: u32, message: &str, temporary: bool) {
     writer.message(("error", 2), |writer| {
         writer.number(("code", 1), u64::from(code));
-        // Applications read it, so JSON has it even if a backend gave none.
+        // Applications read this field, so JSON includes it even if the backend sent none.
         match message {
             "" => writer.display(("message", 2), ""),
             message => writer.string(("message", 2), message),
@@ -334,8 +334,7 @@ impl SubscribeResult<'_> {
     }
 }
 
-/// Writes a position that the client can continue from. Its fields have other numbers in a push than in a
-/// reply.
+/// Writes a position that the client can recover from. Its field numbers differ between a push and a reply.
 fn write_position<W: Writer>(writer: &mut W, position: Option<Position>, numbers: [u32; 4]) {
     let Some(position) = position else { return };
     let [recoverable, positioned, epoch, offset] = numbers;
@@ -423,7 +422,7 @@ pub(super) fn write_publications<W: Writer>(
     });
 }
 
-/// Writes the first publication whole, and of each other one what changed.
+/// Writes the first publication in full, and each later one as a delta.
 fn write_deltas<W: Writer>(writer: &mut W, number: u32, publications: &[Publication]) {
     let deltas = publications.windows(2).map(|pair| {
         let [old, new] = [&pair[0], &pair[1]].map(|publication| &publication.message.data);
@@ -436,7 +435,7 @@ fn write_deltas<W: Writer>(writer: &mut W, number: u32, publications: &[Publicat
     });
 }
 
-/// `numbers` are those of both fields, which differ between messages.
+/// `numbers` are the field numbers of `expires` and `ttl`, which differ between messages.
 fn write_ttl<W: Writer>(writer: &mut W, ttl: Option<u64>, numbers: [u32; 2]) {
     writer.flag(("expires", numbers[0]), ttl.is_some());
     writer.number(("ttl", numbers[1]), ttl.unwrap_or(0));

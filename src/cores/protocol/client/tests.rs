@@ -1,4 +1,4 @@
-//! The codec of client frames against texts written by hand.
+//! Tests of the client codec against hand-written JSON.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -83,7 +83,7 @@ proptest::proptest! {
         let mut last = 0;
         while let Some(command) = commands.next() {
             let index = commands.byte_offset();
-            proptest::prop_assert!(index > last, "{command:?} took nothing of {frame:?}");
+            proptest::prop_assert!(index > last, "{command:?} consumed nothing of {frame:?}");
             last = index;
         }
         proptest::prop_assert!(frame[commands.byte_offset()..].trim().is_empty());

@@ -1,5 +1,5 @@
-//! The fields of messages to clients, for all formats. Each field has its JSON name and its Protobuf
-//! number side by side. As the protocol does, formats leave out values that are empty or zero.
+//! A format-independent writer for messages to clients. Each field has both its JSON name and its Protobuf number. As
+//! the protocol specifies, empty and zero values are omitted.
 use std::fmt::Display;
 
 use crate::protocol::message::ClientInfo;
@@ -11,28 +11,28 @@ pub(super) type Field = (&'static str, u32);
 pub(super) trait Writer {
     fn string(&mut self, field: Field, value: &str);
 
-    /// A text without characters that need escapes, such as an id. It is written even if it is empty.
+    /// Writes a string that needs no escaping, such as an id. It is written even if it is empty.
     fn display(&mut self, field: Field, value: impl Display);
 
     fn number(&mut self, field: Field, value: u64);
 
-    /// A number that JavaScript applications read as it comes, so that it is written even if it is 0.
+    /// Writes a number even if it is 0, because JavaScript applications read it directly.
     fn required_number(&mut self, field: Field, value: u64);
 
     fn flag(&mut self, field: Field, value: bool);
 
-    /// A payload, as [`crate::protocol::payload`] describes it.
+    /// Writes a payload, as [`crate::protocol::payload`] describes it.
     fn payload(&mut self, field: Field, value: &[u8]);
 
-    /// A payload, or what changed in it, for clients that keep it: as a text, where payloads aren't bytes.
+    /// Writes a delta or its base payload: as a string in JSON, and as bytes in Protobuf.
     fn delta_payload(&mut self, field: Field, value: &[u8]);
 
-    /// A message inside this one. It is written even if it has no fields.
+    /// Writes a nested message, even if it has no fields.
     fn message(&mut self, field: Field, write: impl FnOnce(&mut Self));
 
     fn messages<T>(&mut self, field: Field, items: &[T], write: impl Fn(&mut Self, &T));
 
-    /// Messages by names that come from outside.
+    /// Writes a map from untrusted keys to messages.
     fn message_map<'n, T>(
         &mut self,
         field: Field,
@@ -40,7 +40,7 @@ pub(super) trait Writer {
         write: impl Fn(&mut Self, T),
     );
 
-    /// Texts by names that come from outside.
+    /// Writes a map from untrusted keys to strings.
     fn string_map<'n>(
         &mut self,
         field: Field,
@@ -48,7 +48,7 @@ pub(super) trait Writer {
     );
 }
 
-/// The fields of a client in presence, join, leave and publications.
+/// Writes the fields of a client in presence, join, leave and publications.
 pub(super) fn client_info(writer: &mut impl Writer, info: &ClientInfo) {
     writer.string(("user", 1), &info.user);
     writer.display(("client", 2), info.client);

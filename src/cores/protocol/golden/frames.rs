@@ -75,7 +75,7 @@ pub(super) fn requests() -> Vec<PeerFrame> {
     frames
 }
 
-/// Orders of the server API, and their answers.
+/// Control commands of the server API, and their results.
 pub(super) fn control_commands() -> Vec<PeerFrame> {
     let selector =
         ConnectionSelector { client: Some(CLIENT), session: Some(CLIENT), except: vec![CLIENT] };

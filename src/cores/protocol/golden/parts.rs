@@ -1,4 +1,4 @@
-//! Samples of what frames carry.
+//! Samples of the types inside frames.
 use super::*;
 
 pub(super) const NODE: Incarnation = Incarnation(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
@@ -218,14 +218,14 @@ pub(super) fn removal() -> Removal {
     Removal { last_positions: vec![POSITION], ttl_ms: 300_000 }
 }
 
-/// A copy of a slot from a node that speaks version 2.
+/// A slot snapshot from a node of protocol version 2.
 pub(super) fn slot_snapshot_v2() -> SlotSnapshot {
     let mut snapshot = slot_snapshot();
     snapshot.keys.iter_mut().for_each(|key| key.position = Some(POSITION));
     snapshot
 }
 
-/// A copy of a slot with what few slots have.
+/// A slot snapshot with extras.
 pub(super) fn snapshot_with_extras() -> SlotSnapshot {
     let mut snapshot = slot_snapshot_v2();
     snapshot.extras_mut().removed =
@@ -237,7 +237,7 @@ pub(super) fn watermark() -> EventWatermark {
     EventWatermark { epoch: EPOCH, up_to: 8, dropped: 3, reported: 2 }
 }
 
-/// A copy of a slot with events for the operator's backend.
+/// A slot snapshot with webhook events.
 pub(super) fn snapshot_with_events() -> SlotSnapshot {
     let event =
         PendingEvent { stamp: STAMP, subject: inbox(), is_present: true, ago_ms: 40, detail: None };
@@ -248,7 +248,7 @@ pub(super) fn snapshot_with_events() -> SlotSnapshot {
     snapshot
 }
 
-/// The same with events about a connection and a publication.
+/// A slot snapshot with webhook events about a connection and a publication.
 pub(super) fn snapshot_with_details() -> SlotSnapshot {
     let event = |subject, detail| {
         let detail = Some(Box::new(detail));
@@ -262,7 +262,7 @@ pub(super) fn snapshot_with_details() -> SlotSnapshot {
     snapshot
 }
 
-/// Changes that make events about connections and publications.
+/// Changes that trigger webhook events about connections and publications.
 pub(super) fn changes_with_events() -> Vec<Arc<Change>> {
     let user = |change| {
         let (user, ttl_ms, stamped) = (inbox(), 120_000, stamped(change));

@@ -1,4 +1,4 @@
-//! Samples of all that version 4 says about values and queues.
+//! Samples of all types for values and queues in version 4.
 use smallvec::smallvec;
 
 use super::*;
@@ -100,7 +100,7 @@ pub(super) fn snapshot() -> SlotSnapshot {
     snapshot
 }
 
-/// Checks that the frames show every variant of the enums for values.
+/// Checks that the frames contain every variant of the enums for values.
 pub(super) fn assert_covered(encoded: &[Vec<u8>]) {
     assert_all_covered::<ValueRequest>(encoded);
     assert_all_covered::<ValueReply>(encoded);

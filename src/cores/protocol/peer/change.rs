@@ -1,4 +1,4 @@
-//! Changes of a slot's data, and how far followers hold them. Only the slot's owner makes changes.
+//! The change log of a slot, and the followers' replication progress. Only the slot's owner makes changes.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -11,14 +11,14 @@ use crate::protocol::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::protocol::message::OperationId;
 use crate::protocol::user::{Stamp, StampedChange};
 
-/// Changes of one slot, in order.
+/// The tail of one slot's change log, in order.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotTail {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
-    /// The receiver gets the changes behind this index in tails, and all earlier ones in a whole copy.
+    /// The receiver gets the changes after this index in tails, and all earlier ones in a full snapshot.
     pub from: u64,
     /// The index of the change before the first of these.
     pub after: u64,
@@ -26,103 +26,104 @@ pub struct SlotTail {
     pub changes: Vec<Arc<Change>>,
     /// Changes up to this index are committed.
     pub committed: u64,
-    /// Whether the changes are committed as soon as the receiver holds them, too. It can then show them to
-    /// its clients at once.
+    /// Whether the changes are committed as soon as the receiver has stored them, too. It can then deliver them to its
+    /// clients immediately.
     pub commit_on_receipt: bool,
 }
 
-/// How far a node holds the changes of a slot.
+/// Acknowledges the changes of a slot that a node has stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TailAck {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
-    /// `from` of the tail that this answers.
+    /// The `from` of the acknowledged tail.
     pub from: u64,
-    /// The node holds all changes from there to this index.
+    /// The node has all changes after `from`, up to this index.
     pub index: u64,
     /// Whether changes are missing before those of the tail.
     pub has_gap: bool,
-    /// The node has shown the publications behind this index to its clients, and has told their senders.
+    /// The node has delivered the publications after this index to its clients, and has acknowledged them to their
+    /// senders.
     pub delivered_after: u64,
 }
 
-/// A slot of which a node must hold a whole copy.
+/// Asks a node to keep a full replica of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowRequest {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
-    /// The owner's number for the copy; a later one replaces it.
+    /// The owner's number for this request; a later request replaces it.
     pub number: u64,
-    /// The fingerprint of what the owner holds.
+    /// The fingerprint of the owner's slot data.
     pub digest: u64,
-    /// Whether all of it is committed.
+    /// Whether all of that data is committed.
     pub committed: bool,
-    /// Whether requests wait for the copy, so that it goes before others (version 5).
+    /// Whether requests are waiting for this replica, so that its transfer has priority (version 5).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub urgent: bool,
 }
 
-/// One change of a slot's data. The owner gives each an index.
+/// One change of a slot's data. The owner assigns an index to each.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Change {
     /// A publication is appended to a stream.
     Publish {
         /// The channel.
         channel: Channel,
-        /// Its configuration.
+        /// The channel's configuration.
         options: ChannelOptions,
-        /// The position before it; `None` if that is the previous offset of the same epoch.
+        /// The preceding position; `None` if that is the previous offset of the same epoch.
         follows: Option<Position>,
-        /// The publication, with the operation that made it.
+        /// The publication, with the operation that created it.
         entry: EntrySnapshot,
-        /// The idempotency key that it used.
+        /// The publication's idempotency key.
         key: Option<Arc<str>>,
-        /// The stamp of the event that it makes for the operator's backend.
+        /// The stamp of the webhook event that the publication triggers.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         event: Option<Box<Stamp>>,
     },
-    /// A new, empty stream begins.
+    /// A new, empty stream is created.
     #[serde(rename = "Begin")]
     CreateStream {
         /// The channel.
         channel: Channel,
-        /// Its configuration.
+        /// The channel's configuration.
         options: ChannelOptions,
-        /// Its first epoch.
+        /// The stream's first epoch.
         epoch: StreamEpoch,
     },
-    /// A stream is forgotten, because it was empty for a long time.
+    /// A stream is deleted, because it was empty for a long time.
     #[serde(rename = "Forget")]
     DeleteStream {
         /// The channel.
         channel: Channel,
-        /// Its last position.
+        /// The stream's last position.
         position: Position,
     },
     /// A user's record is changed.
     User {
         /// The user's inbox.
         user: Channel,
-        /// How long the user's record is kept, in milliseconds.
+        /// The TTL of the user's record, in milliseconds.
         ttl_ms: u64,
-        /// The gateway's operation that asked for it; `None` if there is none, or if it was noted before.
+        /// The gateway's operation that requested the change; `None` if there is none, or if it is recorded already.
         operation: Option<OperationId>,
         /// The change.
         stamped: StampedChange,
-        /// From the owner's last tracked change up to this one, if this one is tracked and new (version 5).
+        /// The range from the owner's last tracked change to this one, if this one is tracked and new (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },
-    /// The owner forgets what was deleted of a user's record, up to a stamp.
+    /// The owner purges the tombstones of a user's record, up to a stamp.
     #[serde(rename = "ForgetUser")]
     PurgeUserTombstones {
         /// The user's inbox.
         user: Channel,
-        /// The stamp of the last deletion that is forgotten.
+        /// The stamp of the last purged tombstone.
         up_to: Stamp,
     },
 
@@ -133,20 +134,20 @@ pub enum Change {
         channel: Channel,
         /// The publications.
         removal: Removal,
-        /// The operation that asked for it.
+        /// The operation that requested the removal.
         operation: OperationId,
     },
-    /// The operator's backend was told events.
+    /// Webhook events were delivered to the backend.
     #[serde(rename = "Told")]
     EventsDelivered {
-        /// The inbox or channel of the last of them.
+        /// The inbox or channel of the last delivered event.
         subject: Channel,
-        /// How far events needn't be told any more.
+        /// For each epoch, the index up to which no event needs to be sent any more.
         watermarks: Vec<EventWatermark>,
     },
 
     // Version 3.
-    /// A publication was shown and isn't kept. Its idempotency key is.
+    /// A publication was delivered but isn't stored. Only its idempotency key is stored.
     #[serde(rename = "Key")]
     IdempotencyKey {
         /// The channel.
@@ -155,7 +156,8 @@ pub enum Change {
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
-        /// From the owner's last tracked change up to this one, if no node of version 4 is there (version 5).
+        /// The range from the owner's last tracked change to this one, if the cluster has no node of version 4 (version
+        /// 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },
@@ -165,13 +167,13 @@ pub enum Change {
     Values {
         /// The values and the replies.
         change: Arc<ValuesSnapshot>,
-        /// The gateways of these operations wait for none below this number.
+        /// The gateways of these operations have no pending operation below this number.
         lowest_pending: u64,
-        /// Its place in the history of the values (version 5).
+        /// The position of the change in the history of the values (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         link: Option<ChangeLink>,
     },
-    /// The owner forgets tombstones of values that have no history.
+    /// The owner purges tombstones of values that have no history.
     #[serde(rename = "ForgetValues")]
     PurgeValueTombstones {
         /// The keys.
@@ -179,14 +181,14 @@ pub enum Change {
     },
 
     // Version 5.
-    /// The owner goes on from the values that it has. Uncommitted changes that it lacks no longer count.
+    /// The owner continues from the values that it has. Uncommitted changes that it doesn't have are discarded.
     TakeOverValues {
         /// The owner's epoch.
         epoch: Epoch,
-        /// The fingerprint of its values; 0 if it has none.
+        /// The fingerprint of the owner's values; 0 if it has none.
         base: u64,
     },
-    /// The owner forgets which operations of these gateways were applied, because they are gone.
+    /// These gateways are gone, so the owner discards its record of their applied operations.
     ForgetGateways {
         /// The gateways.
         gateways: Vec<Incarnation>,

@@ -1,5 +1,5 @@
-//! Orders of the server API for connections, and questions about them. The node that was called sends them to the
-//! nodes that hold the connections.
+//! Control commands of the server API, which act on connections or query them. The node that received the API call
+//! sends them to the nodes that have the connections.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,42 +9,42 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::Recover;
 
-/// An order for a node.
+/// A control command for a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ControlCommand {
-    /// Do something at the connections of a user.
+    /// Apply an action to the connections of a user.
     Connections {
         /// The user's inbox, or [`Channel::anonymous`].
         user: Channel,
-        /// Which of them.
+        /// Selects the connections.
         #[serde(rename = "of")]
         selector: ConnectionSelector,
-        /// The act to carry out.
+        /// The action to apply.
         #[serde(rename = "act")]
         action: ConnectionAction,
     },
-    /// Name the channels with subscribers at the node.
+    /// List the channels that have subscribers at the node.
     Channels {
-        /// The pattern as callers write it; empty = all.
+        /// The pattern as the caller wrote it; empty = all channels.
         pattern: Arc<str>,
     },
     /// Count the users and the subscriptions of the node.
     Count,
 }
 
-/// Some of a user's connections.
+/// Selects some of a user's connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ConnectionSelector {
-    /// Only this one.
+    /// Only this connection.
     pub client: Option<ClientId>,
-    /// Only the one whose connect reply named this session.
+    /// Only the connection whose connect reply contained this session.
     pub session: Option<ClientId>,
-    /// All but these.
+    /// Excludes these connections.
     pub except: Vec<ClientId>,
 }
 
 impl ConnectionSelector {
-    /// Whether a connection is one of them.
+    /// Whether a connection is selected.
     pub fn matches(&self, client: ClientId, session: ClientId) -> bool {
         self.client.is_none_or(|only| only == client)
             && self.session.is_none_or(|only| only == session)
@@ -52,33 +52,33 @@ impl ConnectionSelector {
     }
 }
 
-/// An act at a connection.
+/// An action on a connection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConnectionAction {
-    /// Only count it.
+    /// Only count the connection.
     Count,
-    /// Describe it.
+    /// Describe the connection.
     Describe,
-    /// Close it.
+    /// Close the connection.
     Close {
         /// The close code.
         code: u16,
         /// The close reason.
         reason: Arc<str>,
     },
-    /// End its subscription to a channel, whoever began it.
+    /// Unsubscribe the connection from a channel, whether the client or the server subscribed it.
     Unsubscribe(Channel),
-    /// Subscribe it to a channel.
+    /// Subscribe the connection to a channel.
     Subscribe(Box<Subscription>),
-    /// Let its credentials end at this second of the Unix epoch; `None` = never.
+    /// Set the expiry of the connection's credentials, in Unix seconds; `None` = never.
     Refresh(Option<u64>),
 
     // Version 3.
-    /// The same, and show others this of it.
+    /// Like `Refresh`, but also replace the connection info that other clients see.
     Renew {
-        /// When its credentials end.
+        /// When the credentials expire, in Unix seconds.
         expires: Option<u64>,
-        /// JSON for those who see the client.
+        /// The connection info, as JSON.
         info: Bytes,
     },
 }
@@ -88,22 +88,22 @@ pub enum ConnectionAction {
 pub struct Subscription {
     /// The channel.
     pub channel: Channel,
-    /// From where to recover.
+    /// The point from which to recover missed publications.
     pub recover: Recover,
     /// JSON that presence shows for the channel; empty = none.
     pub info: Bytes,
     /// JSON for the client about the subscription; empty = none.
     pub data: Bytes,
-    /// The second of the Unix epoch at which it ends; `None` = never.
+    /// When the subscription expires, in Unix seconds; `None` = never.
     pub expires: Option<u64>,
-    /// Whether others don't see the client in the channel.
+    /// Whether the client is hidden from the channel's presence.
     pub hidden: bool,
-    /// Whether the client can continue from a position; `None` = as the channel's options say.
+    /// Whether the client can recover from a position; `None` = use the channel's options.
     pub recovery: Option<bool>,
 }
 
 impl Subscription {
-    /// A subscription with the options of its channel.
+    /// A subscription without overrides of its channel's options.
     pub fn new(channel: Channel) -> Self {
         Self {
             channel,
@@ -117,18 +117,18 @@ impl Subscription {
     }
 }
 
-/// The connections or channels that an order concerned.
+/// The result of a control command: the matching connections or channels.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ControlResult {
-    /// For each connection its description in JSON; empty if the order didn't ask for it.
+    /// A JSON description of each connection; each is empty if the command didn't request it.
     Connections(Vec<Bytes>),
-    /// The channels; `None` if they are too many for an answer.
+    /// The channels; `None` if there are too many for one response.
     Channels(Option<Vec<ChannelSummary>>),
-    /// The sizes of the node.
+    /// The totals of the node.
     Count {
-        /// Different users with connections.
+        /// The number of distinct users with connections.
         users: u64,
-        /// Subscriptions of all connections.
+        /// The number of subscriptions of all connections.
         subscriptions: u64,
     },
 }
@@ -136,7 +136,7 @@ pub enum ControlResult {
 /// A channel with subscribers at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChannelSummary {
-    /// Its name.
+    /// The channel.
     pub channel: Channel,
     /// How many connections of the node are subscribed.
     pub clients: u32,

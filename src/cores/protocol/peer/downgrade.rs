@@ -1,10 +1,10 @@
-//! Frames for a cluster that has nodes of version 4. These close the link if they read a field that they don't know.
+//! Downgrades frames for a cluster with nodes of version 4, which close the link if they read an unknown field.
 use std::sync::Arc;
 
 use super::{Change, PeerFrame, ValuesSnapshot};
 
 impl PeerFrame {
-    /// Leaves out what version 5 has added to the frames of earlier versions.
+    /// Removes the fields that version 5 added to the frames of earlier versions.
     pub fn downgrade(&mut self) {
         match self {
             Self::Replicate { tails } => {
@@ -41,7 +41,7 @@ fn downgrade_change(logged: &mut Arc<Change>) {
                 *range = None;
             }
         }
-        // The change keeps its index, and does nothing.
+        // Replace the change with a no-op, so that it keeps its index.
         Change::TakeOverValues { .. } | Change::ForgetGateways { .. } => {
             *logged = Arc::new(Change::PurgeValueTombstones { keys: vec![] });
         }

@@ -1,5 +1,5 @@
-//! A gateway's interest: the channels of a slot that it wants from the owner, with the clients present in
-//! them. Gateways send it whole or by spans.
+//! A gateway's interest: the channels of a slot that it subscribes to at the owner, with the clients present in them.
+//! Gateways send it complete or in spans.
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::channel::{Channel, ChannelOptions};
@@ -11,12 +11,12 @@ use crate::protocol::message::ClientInfo;
 pub struct SlotInterest {
     /// The slot.
     pub slot: Slot,
-    /// Its channels that have subscribers at the gateway.
+    /// The slot's channels that have subscribers at the gateway.
     pub channels: Vec<ChannelInterest>,
 }
 
 impl SlotInterest {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let present =
             |c: &ChannelInterest| c.present.iter().map(ClientInfo::size_bytes).sum::<usize>();
@@ -24,8 +24,8 @@ impl SlotInterest {
     }
 }
 
-/// A place in a gateway's sorted interest in a slot. Behind each channel come the clients that are present in
-/// it.
+/// A bound of a span in a gateway's sorted interest in a slot. Each channel sorts directly before the clients that are
+/// present in it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InterestBound {
     /// The channel.
@@ -34,17 +34,17 @@ pub struct InterestBound {
     pub client: Option<ClientId>,
 }
 
-/// A part of a gateway's interest in a slot.
+/// A contiguous range of a gateway's interest in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct InterestSpan {
-    /// It begins behind this mark; `None` = with the first.
+    /// The exclusive lower bound; `None` = unbounded.
     pub after: Option<InterestBound>,
-    /// It ends with this mark; `None` = with the last.
+    /// The inclusive upper bound; `None` = unbounded.
     pub up_to: Option<InterestBound>,
 }
 
 impl InterestSpan {
-    /// Whether a channel (`None`) or a client in it lies in the span.
+    /// Whether the span contains a channel (`client` is `None`) or a client in that channel.
     pub fn contains(&self, channel: &Channel, client: Option<ClientId>) -> bool {
         let key = (channel, client);
         let is_after_start =
@@ -59,9 +59,9 @@ impl InterestSpan {
 pub struct ChannelInterest {
     /// The channel.
     pub channel: Channel,
-    /// Its configuration at the gateway.
+    /// The gateway's configuration of the channel.
     pub options: ChannelOptions,
-    /// How far the gateway has delivered; `None` for ephemeral channels.
+    /// The position up to which the gateway has delivered; `None` for ephemeral channels.
     pub position: Option<Position>,
     /// The clients that are present.
     pub present: Vec<ClientInfo>,

@@ -18,29 +18,29 @@ pub struct Operation {
     pub slot: Slot,
     /// The highest epoch of the slot that the sender promised.
     pub epoch: Epoch,
-    /// The lowest number that the sender still wants applied.
+    /// The number of the sender's oldest pending operation.
     pub lowest_pending: u64,
     /// This operation's number.
     pub number: u64,
-    /// The channel; for a change of a user's record, the user's inbox; for values, any.
+    /// The channel. For a change of a user's record, it is the user's inbox. For values, it is ignored.
     pub channel: Channel,
-    /// The channel's configuration at the sender.
+    /// The sender's configuration of the channel.
     pub options: ChannelOptions,
     /// The change.
     pub body: OperationBody,
 }
 
-/// The change that an operation asks for.
+/// The change that an operation requests.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum OperationBody {
     /// Publish to the channel.
     Publish {
         /// The message.
         message: Arc<Message>,
-        /// The idempotency key. Publications of a channel with the same key count as one.
+        /// The idempotency key. Publications to a channel with the same key are deduplicated.
         key: Option<Arc<str>>,
     },
-    /// Change the record of the user whose inbox the channel is.
+    /// Change a user's record. The operation's channel is the user's inbox.
     User(UserChange),
 
     // Version 2.
@@ -48,7 +48,7 @@ pub enum OperationBody {
     RemoveHistory,
 
     // Version 3.
-    /// Show a publication to the subscribers of a channel with history, which keeps only the key.
+    /// Deliver a publication to the subscribers of a channel with history, but store only its idempotency key.
     #[serde(rename = "Show")]
     PublishTransient {
         /// The message.
@@ -58,12 +58,12 @@ pub enum OperationBody {
     },
 
     // Version 4.
-    /// Change values. Their keys give the slot; the operation's channel doesn't matter.
+    /// Change values. Their keys determine the slot; the operation's channel is ignored.
     Values(ValueOperation),
 }
 
 impl OperationBody {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Publish { message, .. } | Self::PublishTransient { message, .. } => {
@@ -75,7 +75,7 @@ impl OperationBody {
         }
     }
 
-    /// Whether it carries nothing.
+    /// Whether the size is zero.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -84,28 +84,28 @@ impl OperationBody {
 /// The outcome of an operation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The publication was applied, now or before, and `copies` nodes hold it. The position is unknown if the
-    /// stream has dropped the publication since.
+    /// The publication was applied, by this attempt or an earlier one, and is replicated. The position is unknown if
+    /// the stream has evicted the publication since.
     Published {
-        /// Its place.
+        /// The publication's position.
         position: Option<Position>,
-        /// Nodes that are known to hold it, the owner included.
+        /// The number of nodes that are known to have stored it, including the owner.
         replicas: u8,
     },
-    /// The user's record was changed or the history was removed, now or before, and `copies` nodes hold the
-    /// change.
+    /// The user's record was changed or the history was removed, by this attempt or an earlier one, and the change is
+    /// replicated.
     Changed {
-        /// Nodes that are known to hold it, the owner included.
+        /// The number of nodes that are known to have stored it, including the owner.
         replicas: u8,
     },
-    /// Earlier numbers are missing: the gateway must send again from this one.
+    /// Earlier operations are missing: the gateway must resend from this number.
     Expected(u64),
-    /// The receiver doesn't own the slot. It names the owner, if it knows one.
+    /// The receiver doesn't own the slot. It returns the owner, if it knows one.
     NotOwner(Option<Incarnation>),
     /// The operation wasn't applied.
     Failed(ErrorCode),
 
     // Version 4.
-    /// The request about values has run, now or before, and as many nodes hold its result as must.
+    /// The request on values has run, in this attempt or an earlier one, and all required replicas have its result.
     Values(ValueReply),
 }

@@ -1,6 +1,6 @@
-//! Questions to the owner of a channel, and their answers. Clients and the server API ask some of them; the
-//! gateway passes these on, and the answers back. A gateway may repeat a question, also to another
-//! owner, unless [`Query::is_at_most_once`] says that it mustn't.
+//! Queries to the owner of a channel, and their responses. Some come from clients or the server API: the gateway
+//! forwards these, and returns the responses. A gateway may retry a query, also at another owner, unless
+//! [`Query::is_at_most_once`] forbids it.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,17 +12,17 @@ use crate::protocol::message::{ClientInfo, HistoryQuery, Message, Publication, R
 use crate::protocol::user::UserState;
 use crate::protocol::value::{ValueQuery, ValueResponse};
 
-/// A question to the owner of a channel.
+/// A query to the owner of a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// Deliver to the asking gateway from now on. The client of `info` becomes present.
+    /// Start delivering to the requesting gateway, and add the client in `info` to the presence.
     Subscribe {
         /// The client, if the channel has presence or announces who joins and leaves.
         info: Option<ClientInfo>,
-        /// How much the client has seen.
+        /// The point from which the client recovers.
         recover: Recover,
     },
-    /// The gateway itself lacks publications behind this position.
+    /// The gateway itself is missing the publications after this position.
     Resume(Position),
     /// Read a stream.
     History(HistoryQuery),
@@ -36,23 +36,23 @@ pub enum Query {
     Attributes(Option<Arc<str>>),
 
     // Version 2.
-    /// Publish to a channel without history, and confirm it. A gateway sends this to one owner only.
+    /// Publish to a channel without history, and acknowledge it. A gateway sends this to one owner only.
     Fanout(Arc<Message>),
     /// The nodes that have subscribers of the channel.
     Gateways,
 
     // Version 4.
-    /// About values. Their keys give the slot; the channel doesn't matter.
+    /// A query on values. Their keys determine the slot; the channel is ignored.
     Values(ValueQuery),
 }
 
 impl Query {
-    /// Whether the gateway must not send it again, because the owner may have acted on it.
+    /// Whether the gateway must not retry the query, because the owner may have acted on it.
     pub fn is_at_most_once(&self) -> bool {
         matches!(self, Self::Fanout(_))
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Subscribe { info, .. } => info.as_ref().map_or(0, ClientInfo::size_bytes),
@@ -69,47 +69,47 @@ impl Query {
     }
 }
 
-/// The answer to a question.
+/// The response to a [`Query`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// To `Subscribe` and `Resume`.
+    /// The response to `Subscribe` and `Resume`.
     Subscribed(Subscribed),
-    /// To `History`.
+    /// The response to `Query::History`.
     History {
-        /// In the order asked for.
+        /// The publications, in the requested order.
         publications: Vec<Publication>,
         /// The stream's last committed position.
         position: Position,
     },
-    /// To `Presence`.
+    /// The response to `Presence`.
     Presence(Vec<ClientInfo>),
-    /// To `PresenceStats`.
+    /// The response to `PresenceStats`.
     PresenceStats {
-        /// Connections.
+        /// The number of connections.
         clients: u64,
-        /// Different users.
+        /// The number of distinct users.
         users: u64,
     },
-    /// To `User`.
+    /// The response to `User`.
     User(UserState),
-    /// To `Attributes`.
+    /// The response to `Attributes`.
     Attributes(Vec<Attribute>),
-    /// The question wasn't answered, or nothing was done.
+    /// The query failed and had no effect.
     Failed(ErrorCode),
 
     // Version 2.
-    /// To `Fanout`: the publication is on its way to all subscribers.
+    /// The response to `Fanout`: the publication is being sent to all subscribers.
     #[serde(rename = "Taken")]
     Accepted,
-    /// To `Gateways`.
+    /// The response to `Gateways`.
     Gateways(Vec<Incarnation>),
 
     // Version 4.
-    /// To `Values`.
+    /// The response to `Values`.
     Value(ValueResponse),
 }
 
-/// The beginning of a subscription. The deliveries behind it continue from `position`.
+/// The start of a subscription. Later deliveries continue from `position`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Subscribed {
     /// The stream's last committed position; `None` for ephemeral channels.
@@ -125,14 +125,14 @@ pub struct Subscribed {
 /// An attribute of a user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attribute {
-    /// Its key.
+    /// The attribute's key.
     pub key: Arc<str>,
-    /// Its value in JSON.
+    /// The attribute's value in JSON.
     pub value: Bytes,
 }
 
 impl Response {
-    /// Roughly the bytes of a channel's content that it carries.
+    /// The approximate size in bytes of the channel content in the response.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Subscribed(Subscribed { publications, .. })

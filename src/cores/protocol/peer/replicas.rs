@@ -1,5 +1,5 @@
 //! Replica sets: the nodes on which an owner commits the values of a slot. The owner registers the set with a majority
-//! before it counts on it. So the next owner, which hears from a majority, knows where the latest values are.
+//! before it relies on it. So the next owner, which gets responses from a majority, knows where the latest values are.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{RangeTerm, SlotRange};
 use crate::protocol::ids::{Epoch, NodeId};
 
-/// The nodes that hold every change of a slot's values that is committed while this set is the latest.
+/// The nodes that store every change of a slot's values that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaSet {
     /// The epoch of the owner that chose it.
@@ -16,12 +16,12 @@ pub struct ReplicaSet {
     pub number: u64,
     /// The owner and its followers; none if the cluster has never had values.
     pub replicas: Vec<NodeId>,
-    /// Earlier replicas without whose values the slot has gone on.
+    /// Former replicas whose values the slot has had to continue without.
     pub missing: Vec<NodeId>,
 }
 
 impl ReplicaSet {
-    /// Whether it replaces another set.
+    /// Whether this set replaces another one.
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.epoch, self.number) > (other.epoch, other.number)
     }
@@ -30,7 +30,7 @@ impl ReplicaSet {
 /// Slots that the sender owns, and their replica set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Registration {
-    /// The set. It is that of an earlier owner while the sender waits for the values.
+    /// The set. While the sender is waiting for the values, it is the set of an earlier owner.
     pub set: Arc<ReplicaSet>,
     /// The slots, with the terms of the sender's epochs.
     pub slots: Vec<RangeTerm>,
@@ -43,9 +43,9 @@ pub struct KnownReplicaSet {
     pub set: Arc<ReplicaSet>,
     /// The slots.
     pub slots: Vec<SlotRange>,
-    /// Whether the node has this set or an earlier one from the owner that chose it. If not, it may have forgotten a
-    /// later one.
+    /// Whether the node received this set, or an earlier one, directly from the owner that chose it. If not, the node
+    /// may have lost a later one.
     pub is_from_owner: bool,
-    /// Milliseconds until the last lease ends that the node gave that owner.
+    /// Milliseconds until the last lease that the node granted to that owner expires.
     pub lease_remaining_ms: u32,
 }

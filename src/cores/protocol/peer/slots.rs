@@ -1,16 +1,15 @@
-//! Parts of frames that describe slots. Each is written as an array of its fields, in the order in which they
-//! stand here.
+//! Parts of frames that describe slots. Each is encoded as an array of its fields, in declaration order.
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Epoch, Position, Slot};
 
-/// Neighbouring slots, both ends included.
+/// An inclusive range of slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SlotRange {
-    /// The lowest.
+    /// The lowest slot.
     pub first: Slot,
-    /// The highest.
+    /// The highest slot.
     pub last: Slot,
 }
 
@@ -20,7 +19,7 @@ impl SlotRange {
         (self.first.0..=self.last.0).map(Slot)
     }
 
-    /// Whether a slot is one of them.
+    /// Whether the range contains a slot.
     pub fn contains(self, slot: Slot) -> bool {
         (self.first..=self.last).contains(&slot)
     }
@@ -53,7 +52,7 @@ pub struct SlotEpoch {
     pub epoch: Epoch,
 }
 
-/// A fingerprint of what a node holds or wants of a slot.
+/// A fingerprint of a node's data or interest for a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct SlotDigest {
     /// The slot.
@@ -62,54 +61,54 @@ pub struct SlotDigest {
     pub digest: u64,
 }
 
-/// An owner's comparison of a gateway's interest in a slot with what it has noted of it.
+/// The result of an owner comparing a gateway's interest in a slot with its own record of that interest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotComparison {
     /// The slot.
     pub slot: Slot,
     /// Whether the interest is equal.
     pub equal: bool,
-    /// A fingerprint of the ends of the slot's streams and of the state of its users, or
+    /// A fingerprint of the last positions of the slot's streams and of the state of its users, or
     /// [`UNSOLICITED`](super::UNSOLICITED).
     pub tops: u64,
 }
 
-/// An owner's answer to a node that reported its copy of a slot.
+/// An owner's response to a node that reported its replica of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AckedOrphan {
     /// The slot.
     pub slot: Slot,
-    /// The fingerprint of the copy, as its holder sent it.
+    /// The fingerprint of the replica, as the node reported it.
     pub digest: u64,
-    /// Whether the holder has a whole copy of the slot. It may lack the latest changes.
+    /// Whether the node has a full replica of the slot. It may be missing the latest changes.
     pub is_complete: bool,
 }
 
-/// A whole copy that a follower now holds, as the slot's owner asked.
+/// Acknowledges that a follower has the full replica that the slot's owner requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowAck {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
-    /// The owner's number for the copy.
+    /// The owner's number for the request.
     pub number: u64,
 }
 
-/// How far a node has the streams of a slot.
+/// The last positions of the streams that a node has in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotTops {
     /// The slot.
     pub slot: Slot,
-    /// Its streams.
+    /// The slot's streams.
     pub streams: Vec<StreamTop>,
 }
 
-/// How far a node has a stream.
+/// The last position that a node has of a stream.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StreamTop {
     /// The channel.
     pub channel: Channel,
-    /// The position of its last publication.
+    /// The position of the last publication.
     pub position: Position,
 }

@@ -1,5 +1,5 @@
-//! Copies of what a node holds of a slot, for a node that lacks it. They state times as milliseconds left or
-//! passed, because the clocks of two nodes aren't compared.
+//! Snapshots of slot data, for a node that is missing it. Times are remaining or elapsed milliseconds, because the
+//! clocks of two nodes are never compared.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
@@ -11,18 +11,18 @@ use crate::protocol::ids::{Epoch, Position, Slot, StreamEpoch};
 use crate::protocol::message::{OperationId, Publication};
 use crate::protocol::user::{Stamp, StampedChange};
 
-/// A copy of what a node holds of a slot, or of a part of that.
+/// A snapshot of a node's data for one slot, or one part of such a snapshot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotSnapshot {
     /// The slot.
     pub slot: Slot,
-    /// For each gateway, the first and the last of each row of operations that were applied. Released nodes tell and use
-    /// only the last one.
+    /// For each gateway, the first and the last id of each contiguous range of applied operations. Released versions
+    /// send and use only the last one.
     pub applied: Vec<OperationId>,
-    /// Its streams.
+    /// The slot's streams.
     pub streams: Vec<StreamSnapshot>,
-    /// Publications without a place on their channel's line: what they follow is missing, or their line has
-    /// parted from it.
+    /// Detached publications, which aren't on their channel's branch: their predecessor is missing, or their branch has
+    /// diverged.
     pub detached: Vec<DetachedSnapshot>,
     /// The idempotency keys that were used.
     pub keys: Vec<KeySnapshot>,
@@ -34,32 +34,33 @@ pub struct SlotSnapshot {
 }
 
 impl SlotSnapshot {
-    /// The same, to add to it.
+    /// The extras, created if there are none yet.
     pub fn extras_mut(&mut self) -> &mut SnapshotExtras {
         self.extras.get_or_insert_default()
     }
 }
 
-/// The part of a copy that few slots have.
+/// The optional part of a snapshot, with data that few slots have.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 pub struct SnapshotExtras {
     /// The publications that were removed from histories.
     pub removed: Vec<RemovalSnapshot>,
-    /// Events for the operator's backend.
+    /// Webhook events.
     #[serde(default)]
     pub events: Option<EventsSnapshot>,
     /// Values and jobs (version 4).
     #[serde(default)]
     pub values: Option<ValuesSnapshot>,
-    /// Only beside `values`, if these have a history (version 5).
+    /// Only sent together with `values`, if these have a history (version 5).
     #[serde(default)]
     pub table_part: Option<TablePart>,
-    /// Only in the parts with records and idempotency keys, if the holding has ranges (version 5).
+    /// Only sent in the parts with records and idempotency keys, if the slot data has change ranges (version 5).
     #[serde(default)]
     pub records_part: Option<RecordsPart>,
 }
 
-/// Fields have no names on the wire, and earlier versions read fewer. So only empty fields at the end are left out.
+/// Fields are positional on the wire, and earlier versions read fewer of them. So only trailing empty fields are
+/// omitted.
 impl Serialize for SnapshotExtras {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { removed, events, values, table_part, records_part } = self;
@@ -73,12 +74,12 @@ impl Serialize for SnapshotExtras {
     }
 }
 
-/// Marks the records in a copy as a part of all that their holder has. These are merged as a whole.
+/// Marks the records in a snapshot as one part of all records of a replica. All parts are merged together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RecordsPart {
     /// More parts follow.
     More,
-    /// This is the last part. The holder has had these changes.
+    /// This is the last part. The replica has applied these changes.
     Last(Vec<ChangeRange>),
 }
 
@@ -89,28 +90,28 @@ pub struct ChangeRange {
     pub term: u64,
     /// A hash of the owner.
     pub owner: u64,
-    /// The range begins behind this index.
+    /// The range starts after this index.
     pub after: u64,
-    /// Its last index.
+    /// The last index of the range.
     pub last: u64,
 }
 
 impl ChangeRange {
-    /// Whether the change with this stamp is in it.
+    /// Whether the range contains the change with this stamp.
     pub fn contains(&self, Stamp { epoch, index }: Stamp) -> bool {
         epoch.compact() == (self.term, self.owner) && self.after < index && index <= self.last
     }
 }
 
 impl SnapshotExtras {
-    /// The values, to add to them.
+    /// The values, created if there are none yet.
     pub fn values_mut(&mut self, epoch: Epoch) -> &mut ValuesSnapshot {
-        // Version 4 writes it so.
+        // Version 4 always encodes the events when there are values.
         self.events.get_or_insert_default();
         self.values.get_or_insert_with(|| ValuesSnapshot::new(epoch))
     }
 
-    /// Adds events to those that it has.
+    /// Appends webhook events.
     pub fn add_events(&mut self, other: EventsSnapshot) {
         let events = self.events.get_or_insert_default();
         events.pending.extend(other.pending);
@@ -130,20 +131,20 @@ pub struct RemovalSnapshot {
 /// Publications that are removed from a history.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Removal {
-    /// For each epoch, the position of the last of them.
+    /// For each epoch, the position of the last removed publication.
     pub last_positions: Vec<Position>,
-    /// Milliseconds until no node can hold them any more.
+    /// Milliseconds until the publications have expired on all nodes.
     pub ttl_ms: u64,
 }
 
-/// A copy of a user's record, or of a part of it.
+/// A snapshot of a user's record, or of a part of it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct UserSnapshot {
     /// The user's inbox.
     pub user: Channel,
-    /// How long the record is kept, in milliseconds.
+    /// The TTL of the record, in milliseconds.
     pub ttl_ms: u64,
-    /// Its fields.
+    /// The record's fields.
     pub fields: Vec<FieldSnapshot>,
 }
 
@@ -158,7 +159,7 @@ pub struct FieldSnapshot {
     pub age_ms: u64,
 }
 
-/// A publication without a place on its channel's line.
+/// A detached publication with its channel.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct DetachedSnapshot {
     /// The channel.
@@ -167,12 +168,12 @@ pub struct DetachedSnapshot {
     pub publication: DetachedPublication,
 }
 
-/// A publication without a place on its channel's line, as its own line has it.
+/// A publication that isn't on its channel's branch, with its position on its own branch.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct DetachedPublication {
     /// The channel's configuration when it was published.
     pub options: ChannelOptions,
-    /// The position that it follows on its own line.
+    /// The preceding position on its own branch.
     pub follows: Position,
     /// The publication.
     pub entry: EntrySnapshot,
@@ -187,86 +188,85 @@ pub struct KeySnapshot {
     pub key: Arc<str>,
     /// An operation that used it. A key with several operations is sent once for each.
     pub operation: OperationId,
-    /// Milliseconds until it is forgotten.
+    /// Milliseconds until the key expires.
     pub ttl_ms: u64,
-    /// The position of the publication, even if the stream has dropped it since; offset 0 if it was never kept.
+    /// The position of the publication, even if the stream has evicted it since; offset 0 if it was never stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
 }
 
-/// A copy of a stream, or of its end.
+/// A snapshot of a stream, or of its tail.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StreamSnapshot {
     /// The channel.
     pub channel: Channel,
-    /// Its configuration as of the last publication.
+    /// The channel's configuration as of the last publication.
     pub options: ChannelOptions,
-    /// Its epochs, oldest first.
+    /// The stream's epochs, oldest first.
     pub lineage: Vec<EpochStart>,
-    /// The offset of its last publication.
+    /// The offset of the last publication.
     pub top: u64,
-    /// Publications up to here are gone.
+    /// The low watermark: publications up to this offset are evicted.
     pub low: u64,
-    /// Publications up to here are committed.
+    /// Publications up to this offset are committed.
     pub committed: u64,
-    /// Milliseconds since something was published or the stream was followed.
+    /// Milliseconds since the stream last had a publication or a subscriber.
     pub idle_ms: u64,
-    /// `entries` starts behind this offset.
+    /// `entries` starts after this offset.
     pub after: u64,
-    /// The publications behind `after`, in order.
+    /// The publications with offsets greater than `after`, in order.
     pub entries: Vec<EntrySnapshot>,
-    /// Whether the next part begins with more of them: a stream may be longer than a part.
+    /// Whether the next part starts with more entries of this stream, which may be longer than one part.
     pub has_more: bool,
-    /// Lines that parted from this one.
+    /// Branches that diverged from this one.
     pub forks: ForksSnapshot,
-    /// No client can resume from a position before this offset. Other lines had dropped publications there,
-    /// and which lines they were is forgotten.
+    /// No client can resume from a position before this offset. Other branches had evicted publications there, and the
+    /// stream no longer knows which branches.
     pub gap: u64,
 }
 
-/// The sides of a stream: lines that parted from its own, as far as they are known.
+/// The known forks of a stream: branches that diverged from its own.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct ForksSnapshot {
-    /// Their epochs, and where each begins.
+    /// The epochs of the forks, and where each starts.
     pub epochs: Vec<ForkEpoch>,
-    /// The positions of their publications.
+    /// The positions that publications had on the forks.
     pub aliases: Vec<ForkAlias>,
-    /// The sides that had dropped publications before these were known here.
+    /// The forks that had evicted publications before this node received them.
     pub truncated: Vec<TruncatedFork>,
-    /// The epochs of which publications were taken in.
+    /// The epochs whose publications were merged.
     pub merged: Vec<MergedEpoch>,
 }
 
-/// An epoch of a side.
+/// An epoch of a fork.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForkEpoch {
     /// The epoch.
     pub epoch: StreamEpoch,
-    /// Where it begins.
+    /// Where the epoch starts.
     pub start: ForkStart,
 }
 
-/// A position on a side.
+/// The position that a publication had on a fork.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForkAlias {
     /// The position.
     pub position: Position,
-    /// The operation that made the publication.
+    /// The operation that created the publication.
     pub operation: OperationId,
 }
 
-/// A side that had dropped publications. A client whose offset is lower than `gap_offset` can resume only if it
-/// has already passed the dropped publications.
+/// A fork that had evicted publications. A client whose offset is lower than `gap_offset` can resume only if it has
+/// already passed the evicted publications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TruncatedFork {
-    /// The position of the last dropped publication.
+    /// The position of the last evicted publication.
     pub last: Position,
-    /// The offset that the stream was to give next when it learned of them; 0 = clients needn't be told.
+    /// The stream's next offset at the time when it learned of the eviction; 0 = clients needn't be notified.
     pub gap_offset: u64,
 }
 
-/// An epoch whose publications were taken in up to an offset: they are on the stream, or were announced as
-/// gone.
+/// An epoch whose publications were merged up to an offset: they are in the stream, or were reported as lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MergedEpoch {
     /// The epoch.
@@ -275,30 +275,30 @@ pub struct MergedEpoch {
     pub up_to: u64,
 }
 
-/// The beginning of an epoch on a side.
+/// The start of an epoch on a fork.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForkStart {
-    /// Its first offset.
+    /// The epoch's first offset.
     pub first: u64,
-    /// The position before its first publication; `None` if the channel began with it.
+    /// The position before the epoch's first publication; `None` if the channel started with this epoch.
     pub follows: Option<Position>,
 }
 
-/// An epoch of a stream and the first offset that it names.
+/// An epoch of a stream and its first offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochStart {
     /// The epoch.
     pub epoch: StreamEpoch,
-    /// Its first offset.
+    /// The epoch's first offset.
     pub first: u64,
 }
 
-/// A publication with its operation and the time that it has left.
+/// A publication with its operation and its remaining TTL.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct EntrySnapshot {
     /// The publication.
     pub publication: Publication,
-    /// The operation that made it.
+    /// The operation that created the publication.
     pub operation: OperationId,
     /// Milliseconds until it expires.
     pub ttl_ms: u64,

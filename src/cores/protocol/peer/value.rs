@@ -1,5 +1,5 @@
-//! Values as they travel between the nodes that hold them: in an owner's changes, and in copies. The owner logs the result
-//! of a request, not the request, so no other node decides anything.
+//! Values as replicas exchange them, in an owner's changes and in snapshots. The owner logs the result of a request,
+//! not the request, so no other node decides anything.
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
@@ -13,11 +13,11 @@ use crate::protocol::value::{STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueRe
 pub struct ValueSnapshot {
     /// The key.
     pub key: ValueKey,
-    /// When it was made. Of two changes of a key, the later one stands.
+    /// The stamp of the change. Of two changes of a key, the later one wins.
     pub stamp: Stamp,
-    /// The value; `None` if it was deleted or has ended. For a job, `ttl_ms` is the time for which it is still lent.
+    /// The value; `None` if it was deleted or has expired. For a job, `ttl_ms` is the remaining time of its lease.
     pub value: Option<StoredValue>,
-    /// Milliseconds since the value is gone.
+    /// Milliseconds since the value was deleted or expired.
     pub deleted_ago_ms: u64,
     /// Whether the change is known to be committed.
     pub committed: bool,
@@ -27,7 +27,7 @@ pub struct ValueSnapshot {
 }
 
 impl ValueSnapshot {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.key.name().len()
             + self.value.as_ref().map_or(0, |it| it.bytes.len())
@@ -40,65 +40,65 @@ impl ValueSnapshot {
 pub struct ReplySnapshot {
     /// The operation.
     pub operation: OperationId,
-    /// Its reply; `None` if it isn't sure that the operation counts.
+    /// The reply; `None` if it is uncertain whether the operation took effect.
     pub reply: Option<ValueReply>,
-    /// Milliseconds until it is forgotten.
+    /// Milliseconds until the reply expires.
     pub ttl_ms: u64,
 }
 
 impl ReplySnapshot {
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.reply.as_ref().map_or(STEP_OVERHEAD_BYTES, ValueReply::size_bytes)
     }
 }
 
-/// A change of values, or a part of a copy of them.
+/// A change of values, or one part of a snapshot of them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ValuesSnapshot {
-    /// The epoch of the last owner that has worked on these values.
+    /// The epoch of the last owner that operated on these values.
     pub epoch: Epoch,
-    /// Keys.
+    /// The last change of each key.
     pub values: SmallVec<[ValueSnapshot; 1]>,
-    /// Operations.
+    /// The applied operations with their replies.
     pub replies: SmallVec<[ReplySnapshot; 1]>,
 }
 
 impl ValuesSnapshot {
-    /// One that has nothing yet.
+    /// Creates an empty snapshot.
     pub fn new(epoch: Epoch) -> Self {
         Self { epoch, values: SmallVec::new(), replies: SmallVec::new() }
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let replies = self.replies.iter().map(ReplySnapshot::size_bytes);
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).sum()
     }
 }
 
-/// An old tombstone in a table without a history.
+/// An old tombstone to purge from a table without a history.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PurgedKey {
     /// The key.
     pub key: ValueKey,
-    /// Its last change.
+    /// The stamp of the key's last change.
     pub stamp: Stamp,
 }
 
-/// Says which changes a table of values has.
+/// Describes which changes a value table includes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ValueHistory {
-    /// Where the table began, in the order of the ids. It has several origins after it was merged with another one.
+    /// The origins of the table, sorted by id. A table has several after it was merged with another one.
     pub origins: Vec<HistoryOrigin>,
-    /// The latest epochs in which it was changed, in order.
+    /// The latest epochs in which the table was changed, in order.
     pub epochs: Vec<EpochChanges>,
 }
 
-/// The beginning of a table of values.
+/// The origin of a value table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryOrigin {
-    /// Tables that began together have the same.
+    /// Tables with a common origin have the same id.
     pub id: u64,
     /// The table has all changes that tables of this origin got before this term.
     pub horizon: u64,
@@ -109,31 +109,31 @@ pub struct HistoryOrigin {
 pub struct EpochChanges {
     /// The term of the epoch.
     pub term: u64,
-    /// A hash of its owner.
+    /// A hash of the epoch's owner.
     pub owner: u64,
     /// The table has all changes up to this index.
     pub last: u64,
 }
 
-/// The place of a change among the changes of values in its epoch.
+/// Links a change of values to the previous one in its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeLink {
-    /// The index of the one before; 0 = none.
+    /// The index of the previous change; 0 = none.
     pub follows: u64,
-    /// Its own index.
+    /// The index of this change.
     pub index: u64,
 }
 
-/// The version of a table of values.
+/// The version of a value table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableVersion {
-    /// The changes that it has.
+    /// The changes that the table includes.
     pub history: ValueHistory,
-    /// Those up to this stamp are known to be committed.
+    /// Changes up to this stamp are known to be committed.
     pub committed: Stamp,
 }
 
-/// Marks the values in a copy as a part of a table with a history. Such a table is merged as a whole.
+/// Marks the values in a snapshot as one part of a table with a history. All parts are merged together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TablePart {
     /// More parts follow.

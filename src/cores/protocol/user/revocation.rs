@@ -1,5 +1,5 @@
-//! Tokens that count no longer. A user's record keeps each revocation as an attribute whose key nobody else can
-//! use. Gateways refuse the tokens.
+//! Token revocations. A user's record stores each revocation as an attribute with a reserved key. Gateways refuse the
+//! revoked tokens.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -7,26 +7,27 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::UserChange;
 
-/// Revocations of a user. Above it, the caller revokes all tokens of the user, which takes one.
+/// Maximum number of revocations of a user. Beyond it, the caller must revoke all of the user's tokens, which needs
+/// only one.
 pub const REVOCATIONS_MAX: usize = 64;
-/// Bytes of a token's id: as many as a gateway accepts.
+/// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
-/// Keys of revocations begin with this character.
+/// Keys of revocations start with this character.
 const RESERVED: char = '\0';
 const ISSUED_BEFORE_KEY: &str = "\0made before";
 
-/// The tokens of a user that a revocation concerns.
+/// The tokens of a user that a revocation applies to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TokenRevocation {
     /// The token with this `jti`.
     Token(Arc<str>),
-    /// All tokens made before this second of the Unix epoch, and all that don't say when they were made.
+    /// All tokens issued before this time, in Unix seconds, and all tokens without a time of issue.
     #[serde(rename = "MadeBefore")]
     IssuedBefore(u64),
 }
 
-/// The value of the attribute.
+/// The value of the attribute that stores a revocation.
 #[derive(Serialize, Deserialize)]
 struct RevocationAttribute {
     ttl_ms: u64,
@@ -34,7 +35,7 @@ struct RevocationAttribute {
 }
 
 impl TokenRevocation {
-    /// Whether it concerns the token with this id and this time of issue.
+    /// Whether the revocation applies to the token with this id and this time of issue.
     pub fn matches(&self, id: Option<&str>, issued_at: Option<u64>) -> bool {
         match self {
             Self::Token(revoked) => id == Some(&**revoked),
@@ -65,7 +66,7 @@ impl TokenRevocation {
     }
 }
 
-/// Whether a key is none of the attributes that clients and callers see.
+/// Whether a key is reserved. Clients and API callers don't see attributes with such keys.
 pub fn is_reserved(key: &str) -> bool {
     key.starts_with(RESERVED)
 }
@@ -94,6 +95,6 @@ mod tests {
         assert!(by_id.matches(Some("a"), Some(500)) && !by_id.matches(Some("b"), Some(5)));
         assert!(!by_id.matches(None, None));
         assert!(by_time.matches(Some("b"), Some(99)) && !by_time.matches(Some("b"), Some(100)));
-        assert!(by_time.matches(None, None), "nothing shows that it is newer");
+        assert!(by_time.matches(None, None), "a token without a time of issue is revoked");
     }
 }

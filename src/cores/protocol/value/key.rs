@@ -1,4 +1,4 @@
-//! The keys of values, and the slots in which they lie.
+//! The keys of values, and how they map to slots.
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,31 +10,31 @@ use super::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::ids::Slot;
 use crate::protocol::user::Stamp;
 
-/// Bytes of a key, and of the name of a queue. Caches use whole URLs and queries as keys.
+/// Maximum size of a key or a queue name in bytes. Caches use entire URLs and queries as keys.
 pub const VALUE_KEY_BYTES_MAX: usize = 16 << 10;
-/// The key of a job ends with the stamp of the change that added it, in so many bytes.
+/// The size of a job key's suffix: the stamp of the change that enqueued the job.
 const STAMP_BYTES: usize = 32;
-/// The key of a job begins with the length of its queue's name, in so many bytes.
+/// The size of a job key's prefix: the length of the queue name.
 const LENGTH_BYTES: usize = 2;
 
-/// Something about values is over its limit. Nothing was changed.
+/// A request on values exceeds a limit. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ValueLimitError {
-    /// The length of a key.
+    /// A key is too long.
     #[error("the key has {0} bytes; at most {VALUE_KEY_BYTES_MAX} are allowed")]
     Key(usize),
-    /// The length of a value.
+    /// A value is too large.
     #[error("the value has {0} bytes; at most {VALUE_BYTES_MAX} are allowed")]
     Value(usize),
-    /// The bytes of a transaction.
+    /// A transaction is too large.
     #[error("the transaction has {0} bytes; at most {TRANSACTION_BYTES_MAX} are allowed")]
     Transaction(usize),
-    /// The keys of a transaction.
-    #[error("the keys lie in several slots; give them the same {{tag}}")]
+    /// The keys of a transaction hash to different slots.
+    #[error("the keys hash to different slots; give them the same {{tag}}")]
     CrossSlot,
 }
 
-/// Keys of different spaces have nothing to do with each other.
+/// A namespace for keys. Keys in different key spaces are independent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum KeySpace {
     /// A numbered database. The server API uses number 0.
@@ -45,8 +45,8 @@ pub enum KeySpace {
     Jobs,
 }
 
-/// The key of a value: any bytes. If they contain `{tag}`, only the tag gives the slot, so keys with the same tag can be
-/// changed together.
+/// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
+/// with the same tag can be changed in one transaction.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "(KeySpace, Bytes)", into = "(KeySpace, Bytes)")]
 pub struct ValueKey {
@@ -56,27 +56,27 @@ pub struct ValueKey {
 }
 
 impl ValueKey {
-    /// Checks a name from outside, and copies it.
+    /// Validates an untrusted name, and copies it.
     pub fn new(space: KeySpace, name: &[u8]) -> Result<Self, ValueLimitError> {
         Self::try_from((space, Bytes::copy_from_slice(name)))
     }
 
-    /// The least key that could stand at a place.
+    /// The smallest possible key at a cursor.
     pub fn first_at_cursor(space: KeySpace, cursor: u32) -> Self {
         Self { space, cursor, name: Bytes::new() }
     }
 
-    /// Its space.
+    /// The key space.
     pub fn space(&self) -> KeySpace {
         self.space
     }
 
-    /// Its bytes.
+    /// The bytes of the key.
     pub fn name(&self) -> &Bytes {
         &self.name
     }
 
-    /// A hash that orders the keys of a slot. So a number is enough to say where a listing goes on.
+    /// A hash that orders the keys of a slot. So one number is enough as the cursor of a listing.
     pub fn cursor(&self) -> u32 {
         self.cursor
     }
@@ -86,7 +86,7 @@ impl ValueKey {
         Slot::for_bytes(self.queue_name().unwrap_or_else(|| hash_tag(&self.name)), slots)
     }
 
-    /// The part of its name that gives its slot, unless it is the key of a job.
+    /// The part of the name that determines the slot, unless this is the key of a job.
     pub fn tag(&self) -> &[u8] {
         hash_tag(&self.name)
     }
@@ -103,7 +103,7 @@ impl ValueKey {
 
     fn unchecked(space: KeySpace, name: Bytes) -> Self {
         let mut key = Self { space, cursor: 0, name };
-        // The low bits of the hash give the slot, so they are the same for many keys of one slot.
+        // The low bits of the hash determine the slot, so many keys of one slot share them.
         key.cursor = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
         key
     }
@@ -133,7 +133,7 @@ impl fmt::Debug for ValueKey {
     }
 }
 
-/// The bytes between the first `{` and the next `}`, if there are any. Otherwise all of the name.
+/// The bytes between the first `{` and the next `}`, if there are any. Otherwise the whole name.
 fn hash_tag(name: &[u8]) -> &[u8] {
     let after_brace = name.iter().position(|byte| *byte == b'{').map(|index| &name[index + 1..]);
     let tag =
@@ -141,18 +141,18 @@ fn hash_tag(name: &[u8]) -> &[u8] {
     tag.filter(|tag| !tag.is_empty()).unwrap_or(name)
 }
 
-/// The name of a queue: any bytes.
+/// The name of a queue: arbitrary bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
 pub struct QueueName(Bytes);
 
 impl QueueName {
-    /// Checks a name from outside, and copies it.
+    /// Validates an untrusted name, and copies it.
     pub fn new(name: &[u8]) -> Result<Self, ValueLimitError> {
         Self::try_from(Bytes::copy_from_slice(name))
     }
 
-    /// Its bytes.
+    /// The bytes of the name.
     pub fn name(&self) -> &Bytes {
         &self.0
     }
@@ -162,7 +162,8 @@ impl QueueName {
         Slot::for_bytes(&self.0, slots)
     }
 
-    /// The key of the job that a change adds. The keys of one queue stand together, in the order of their stamps.
+    /// The key of the job that the change with this stamp enqueues. The keys of one queue sort together, in stamp
+    /// order.
     pub fn job_key(&self, Stamp { epoch, index }: Stamp) -> ValueKey {
         let length = (self.0.len() as u16).to_be_bytes();
         let (term, owner) = (epoch.term.to_be_bytes(), { epoch.owner.0 }.to_be_bytes());
@@ -170,7 +171,7 @@ impl QueueName {
         ValueKey::unchecked(KeySpace::Jobs, name.into())
     }
 
-    /// Whether a key is that of one of its jobs.
+    /// Whether a key belongs to a job of this queue.
     pub fn contains(&self, key: &ValueKey) -> bool {
         key.queue_name() == Some(&self.0)
     }

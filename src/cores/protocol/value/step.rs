@@ -1,36 +1,36 @@
-//! One step on one value. [`ValueStep::run`] is all that a step means: owners call it, and so can anybody who tries
-//! steps on values that were read.
+//! One step of a transaction, on one value. [`ValueStep::run`] defines its semantics. Owners call it, and so can any
+//! code that evaluates steps on values that it has read.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::key::ValueKey;
 use super::{STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
 
-/// A value.
+/// A value with its TTL.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StoredValue {
-    /// Its content.
+    /// The content.
     pub bytes: Bytes,
-    /// Milliseconds until its end; `None` = it has none.
+    /// Milliseconds until the value expires; `None` = never.
     pub ttl_ms: Option<u64>,
 }
 
-/// When a value ends.
+/// The TTL that a step sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ttl {
-    /// Never.
+    /// The value never expires.
     #[serde(rename = "Endless")]
     Infinite,
-    /// When the value before it would have ended.
+    /// The value keeps the TTL of the previous value.
     Unchanged,
-    /// In so many milliseconds; 0 = at once.
+    /// The value expires after this many milliseconds; 0 = immediately.
     Ms(u64),
 }
 
-/// What must hold of a value for a step to change it.
+/// The precondition of a step.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Condition {
-    /// Nothing.
+    /// The step is unconditional.
     #[default]
     Always,
     /// There is no value.
@@ -39,12 +39,12 @@ pub enum Condition {
     Present,
     /// The value has these bytes.
     Equals(Bytes),
-    /// The milliseconds until the value's end are within these bounds. A value without an end has `u64::MAX`.
+    /// The remaining TTL is within these inclusive bounds. A value without a TTL counts as `u64::MAX`.
     #[serde(rename = "EndsWithin")]
     TtlWithin {
-        /// The least.
+        /// The minimum, in milliseconds.
         min_ms: u64,
-        /// The most.
+        /// The maximum, in milliseconds.
         max_ms: u64,
     },
 }
@@ -52,55 +52,55 @@ pub enum Condition {
 /// The change that a step makes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueEdit {
-    /// None: the step only reads.
+    /// No change: the step only reads.
     #[serde(rename = "Nothing")]
     ReadOnly,
     /// Replace the value.
     Set(Bytes, Ttl),
     /// Remove the value.
     Delete,
-    /// Give the value another end, if there is a value.
+    /// Set the TTL, if the value exists.
     #[serde(rename = "End")]
     SetTtl(Ttl),
-    /// Add to a decimal number of 64 bits. No value counts as 0. The end stays.
+    /// Add to a 64-bit decimal integer. A missing value counts as 0. The TTL is unchanged.
     Add(i64),
-    /// Add bytes behind the value. No value counts as an empty one. The end stays.
+    /// Append bytes to the value. A missing value counts as empty. The TTL is unchanged.
     Append(Bytes),
 }
 
 impl ValueEdit {
-    /// The bytes that it brings.
+    /// The size of the edit's payload in bytes.
     pub fn size_bytes(&self) -> usize {
         if let Self::Set(bytes, _) | Self::Append(bytes) = self { bytes.len() } else { 0 }
     }
 
-    /// Whether it may make a value, or a longer one.
+    /// Whether the edit may create a value or make one larger.
     pub fn may_grow(&self) -> bool {
         matches!(self, Self::Set(..) | Self::Add(_) | Self::Append(_))
     }
 }
 
-/// See the module.
+/// A conditional change of one value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueStep {
     /// The key.
     pub key: ValueKey,
-    /// The change is made only if this holds.
+    /// The change is made only if this condition is met.
     pub condition: Condition,
     /// The change.
     pub edit: ValueEdit,
-    /// Whether the outcome has the bytes of the value before the step.
+    /// Whether the outcome includes the bytes of the previous value.
     pub return_previous: bool,
 }
 
-/// How a step has ended.
+/// The status of a finished step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StepStatus {
-    /// The change was made. The number is the sum after `Add`, the length after `Append`, and else 0.
+    /// The change was made. The number is the sum after `Add`, the length after `Append`, and otherwise 0.
     Done(i64),
-    /// The condition didn't hold, or there was no value to delete or to give an end.
+    /// The condition wasn't met, or there was no value to delete or to set a TTL on.
     Skipped,
-    /// `Add` met a value that isn't a number.
+    /// `Add` found a value that isn't an integer.
     NotANumber,
     /// The sum doesn't fit into 64 bits.
     Overflow,
@@ -111,9 +111,9 @@ pub enum StepStatus {
 /// The outcome of a step.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StepOutcome {
-    /// How it has ended.
+    /// The status.
     pub status: StepStatus,
-    /// The value before the step. Its bytes are left out unless the step [`return_previous`](ValueStep::return_previous) them.
+    /// The value before the step. Its bytes are omitted unless [`ValueStep::return_previous`] is set.
     pub previous: Option<StoredValue>,
 }
 
@@ -125,35 +125,36 @@ impl StepOutcome {
 }
 
 impl ValueStep {
-    /// A step without a condition.
+    /// Creates an unconditional step.
     pub fn new(key: ValueKey, edit: ValueEdit) -> Self {
         Self { key, condition: Condition::Always, edit, return_previous: false }
     }
 
-    /// The same with a condition.
+    /// Sets the condition.
     #[must_use]
     pub fn only_if(self, condition: Condition) -> Self {
         Self { condition, ..self }
     }
 
-    /// The same, and its outcome has the bytes of the value before it.
+    /// Makes the outcome include the bytes of the previous value.
     #[must_use]
     pub fn returning_previous(self) -> Self {
         Self { return_previous: true, ..self }
     }
 
-    /// Roughly its bytes.
+    /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let compared = if let Condition::Equals(bytes) = &self.condition { bytes.len() } else { 0 };
         self.key.name().len() + compared + self.edit.size_bytes() + STEP_OVERHEAD_BYTES
     }
 
-    /// Whether it is meant to change its value.
+    /// Whether the step is a write.
     pub fn writes(&self) -> bool {
         self.edit != ValueEdit::ReadOnly
     }
 
-    /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and is done.
+    /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and its outcome [is
+    /// done](StepOutcome::is_done).
     pub fn run(&self, value: &mut Option<StoredValue>) -> StepOutcome {
         let previous = value.as_ref().map(|it| StoredValue {
             bytes: if self.return_previous { it.bytes.clone() } else { Bytes::new() },
@@ -224,7 +225,7 @@ impl ValueEdit {
     }
 }
 
-/// Reads a number that is written in the shortest way: without a plus sign, spaces or leading zeros.
+/// Parses an integer in canonical form: without a plus sign, spaces or leading zeros.
 fn parse_integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = bytes == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));

@@ -1,4 +1,4 @@
-//! What steps do to values, and where keys lie.
+//! Tests of steps on values, and of how keys map to slots.
 use super::*;
 use crate::protocol::ids::{Epoch, Incarnation};
 
@@ -14,7 +14,7 @@ fn value(bytes: &'static str, ttl_ms: Option<u64>) -> Option<StoredValue> {
 fn keys_with_one_tag_share_a_slot() {
     let slot = |name| key(name).slot(16_384);
     assert_eq!([slot("{7}:name"), slot("cart:{7}{8}")], [slot("7"); 2]);
-    assert_ne!(slot("{}7"), slot("{}8"), "an empty tag is none");
+    assert_ne!(slot("{}7"), slot("{}8"), "an empty tag is ignored");
     let both = |one, other| {
         let steps = [one, other].map(|name| ValueStep::new(key(name), ValueEdit::Delete));
         ValueRequest::Run(Transaction { guards: vec![], steps: steps.into_iter().collect() })

@@ -7,33 +7,33 @@ use crate::protocol::ids::ClientId;
 use crate::protocol::message::ClientInfo;
 use crate::small_map::SmallMap;
 
-/// Changes that may come before an answer of the owner. With more, the shard asks again.
+/// Maximum number of changes to buffer while a query is pending. Beyond that, the shard queries again.
 const CHANGES_MAX: usize = 2 * PRESENCE_CLIENTS_MAX;
-/// Bytes that a user or a change takes, beside what its client tells of itself. Trees and vectors are at least half full.
+/// The memory of a user or a change, without the client's info. Trees and vectors are at least half full.
 const USER_BYTES: usize = 2 * size_of::<(Arc<str>, PresentUser)>();
-/// Bytes that each client of a user takes.
+/// The memory of each client of a user.
 const CLIENT_BYTES: usize = 2 * size_of::<ClientId>();
 
-/// A client or a user that came or has left.
+/// A join or a leave of a client or a user.
 #[derive(Debug, Clone)]
 pub(in crate::gateway::shard) struct MemberChange {
     pub(in crate::gateway::shard) info: ClientInfo,
     pub(in crate::gateway::shard) is_join: bool,
 }
 
-/// See the module.
+/// The members of one channel.
 #[derive(Debug, Default)]
 pub(super) struct MemberList {
     users: BTreeMap<Arc<str>, PresentUser>,
-    /// The clients of all users.
+    /// The total number of clients.
     pub(super) clients: usize,
-    /// The bytes that users, clients and `changes` take.
+    /// The memory of the users, clients and `changes`, in bytes.
     pub(super) bytes: usize,
-    /// Whether the first answer of the owner is there.
+    /// Whether the owner's first response has arrived.
     pub(super) is_loaded: bool,
-    /// The number of the question for the whole list, while it waits for its answer.
+    /// The request number of the pending query for the full list.
     pub(super) pending_query: Option<u64>,
-    /// The clients that came or left since that question.
+    /// The joins and leaves since that query was sent.
     changes: Vec<MemberChange>,
 }
 
@@ -50,8 +50,8 @@ impl MemberList {
         self.users.values().map(|user| &user.info)
     }
 
-    /// Notes that a client came or left. Returns whether subscribers are to be told: a user came with this client, or has
-    /// left with it.
+    /// Records that a client joined or left. Returns whether subscribers must be notified, which is the case for a
+    /// user's first join and last leave.
     pub(super) fn record_change(&mut self, info: &ClientInfo, is_join: bool) -> bool {
         if self.pending_query.is_some() {
             self.bytes += entry_bytes(info);
@@ -63,7 +63,7 @@ impl MemberList {
         self.is_loaded && self.apply(info, is_join)
     }
 
-    /// Waits for no answer any more. Returns the changes since the question.
+    /// Stops waiting for the response. Returns the changes since the query was sent.
     pub(super) fn finish_query(&mut self) -> Vec<MemberChange> {
         let changes = std::mem::take(&mut self.changes);
         self.bytes -= changes.iter().map(|change| entry_bytes(&change.info)).sum::<usize>();
@@ -71,7 +71,7 @@ impl MemberList {
         changes
     }
 
-    /// Takes the owner's answer. Returns the users who came or left without a word, as far as subscribers don't know it.
+    /// Replaces the list with the owner's response. Returns the joins and leaves that subscribers have missed.
     pub(super) fn sync(&mut self, present: &[ClientInfo]) -> Vec<MemberChange> {
         let (before, changes) = (std::mem::take(&mut self.users), self.finish_query());
         (self.clients, self.bytes) = (0, 0);

@@ -1,5 +1,5 @@
-//! The certificate that clients see. It can be exchanged while the node runs: connections that stand notice
-//! nothing.
+//! The certificate that is presented to clients. It can be replaced at runtime without affecting established
+//! connections.
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,25 +17,25 @@ use crate::peers::identity::{
 };
 use crate::protocol::time::WallClock;
 
-/// The protocol that follows the handshake: WebSocket begins as HTTP/1.1.
+/// The application protocol after the handshake: WebSocket starts as HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
 
-/// The contents of an operator's files.
+/// The contents of the certificate and key files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pem {
-    /// This node's certificate, with those behind it that vouch for it.
+    /// This node's certificate, followed by its intermediate certificates.
     pub cert: Vec<u8>,
-    /// The key of the first of them.
+    /// The private key of the first certificate.
     pub key: Vec<u8>,
 }
 
-/// A fault of the files.
+/// A problem with the certificate or key file.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CertificateError {
-    /// In the file with certificates.
+    /// A problem with the certificate file.
     #[error("{0}")]
     Cert(String),
-    /// In the file with the key.
+    /// A problem with the key file.
     #[error("{0}")]
     Key(String),
     /// Clients would refuse the certificate.
@@ -43,7 +43,7 @@ pub enum CertificateError {
     Invalid(CertError),
 }
 
-/// See the module.
+/// The reloadable server certificate for client connections.
 pub struct Certificate {
     current: ArcSwap<LoadedCertificate>,
     clock: WallClock,
@@ -56,13 +56,13 @@ struct LoadedCertificate {
 }
 
 impl Certificate {
-    /// Reads the certificate. One that has ended is taken, too: it may be renewed soon.
+    /// Loads the certificate. An expired one is accepted, because it may be renewed soon.
     pub fn new(pem: Pem, clock: WallClock) -> Result<Self, CertificateError> {
         Ok(Self { current: ArcSwap::from_pointee(LoadedCertificate::load(pem)?), clock })
     }
 
-    /// Shows the certificate in these files to new clients from now on, and returns its last moment; `None` if it
-    /// is the present one. After an error, the present one stays in use.
+    /// Presents the certificate in these files to new clients, and returns its expiry; `None` if the files are
+    /// unchanged. After an error, the current certificate stays in use.
     pub fn renew(&self, pem: Pem) -> Result<Option<Date>, CertificateError> {
         let (before, now) = (self.current.load(), (self.clock)());
         if before.pem == pem {
@@ -77,14 +77,14 @@ impl Certificate {
         Ok(Some(until))
     }
 
-    /// The certificates that clients get, each with the seconds until its end. They are negative after it.
+    /// The certificates in the chain, each with the seconds until it expires. The number is negative after expiry.
     pub fn seconds_left(&self) -> Vec<(&'static str, i64)> {
         let (current, now) = (self.current.load(), (self.clock)());
         let seconds_left = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
         current.validity.iter().map(seconds_left).collect()
     }
 
-    /// Warns in the log, once a day, if clients refuse the certificate or if it ends soon.
+    /// Logs a warning once a day if clients would refuse the certificate, or if it expires soon.
     pub fn warn_about_expiry(&self, reminder: &mut WarningThrottle) {
         let (current, now) = (self.current.load(), (self.clock)());
         let (invalid, ending) = (current.check(now).err(), expiring_soon(&current.validity, now));
@@ -102,7 +102,7 @@ impl Certificate {
         }
     }
 
-    /// How the next connection is to speak TLS.
+    /// The TLS configuration for the next connection.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.current.load().config.clone()
     }
@@ -114,7 +114,7 @@ impl LoadedCertificate {
         let chain = CertificateDer::pem_slice_iter(&pem.cert).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| cert(&error))?;
         if chain.is_empty() {
-            return Err(cert(&"no certificate is in the file"));
+            return Err(cert(&"the file contains no certificate"));
         }
         let validity = Validity::from_chain(&chain);
         let config = config(chain, read_key(&pem.key)?).map_err(|error| match error {
@@ -127,7 +127,7 @@ impl LoadedCertificate {
         Ok(Self { config: Arc::new(config), pem, validity })
     }
 
-    /// Checks the dates as a client would. The authorities that clients trust aren't known here.
+    /// Checks the validity period as a client would. The CAs that clients trust aren't known here.
     fn check(&self, now: Duration) -> Result<(), CertError> {
         let now = Date(now.as_secs());
         for Validity { not_before: from, not_after: until, .. } in &self.validity {
@@ -146,9 +146,9 @@ fn read_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, CertificateError> {
     match PrivateKeyDer::from_pem_slice(pem) {
         Ok(key) => Ok(key),
         Err(_) if pem.windows(9).any(|window| window == b"ENCRYPTED") => key_error(
-            "the key has a password: write one without it, by `openssl pkey -in OLD -out NEW`",
+            "the key is encrypted: remove its password with `openssl pkey -in OLD -out NEW`",
         ),
-        Err(rustls::pki_types::pem::Error::NoItemsFound) => key_error("no key is in the file"),
+        Err(rustls::pki_types::pem::Error::NoItemsFound) => key_error("the file contains no key"),
         Err(error) => key_error(&error.to_string()),
     }
 }
@@ -162,8 +162,8 @@ fn config(
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // Clients that come back keep their session themselves, and save both sides a signature. A new certificate
-    // comes with new ticket keys, so clients see it at once.
+    // Stateless session resumption: clients store a ticket, which saves both sides a signature. A new certificate comes
+    // with new ticket keys, so clients see it immediately.
     config.ticketer = ring::Ticketer::new()?;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 1;

@@ -1,12 +1,12 @@
-//! Why a client and this node don't come to speak TLS, or HTTP without it.
+//! Errors in establishing a client connection: a failed TLS handshake, or a mismatch between TLS and plaintext.
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use rustls::AlertDescription;
 use thiserror::Error;
 
-/// The alerts by which clients refuse a certificate. The last one tells of a bad signature, which comes of two
-/// authorities with one name.
+/// The alerts with which clients reject a certificate. The last one reports a bad signature, which happens when two CAs
+/// have the same name.
 const CERTIFICATE_ALERTS: [AlertDescription; 7] = [
     AlertDescription::BadCertificate,
     AlertDescription::UnsupportedCertificate,
@@ -17,43 +17,43 @@ const CERTIFICATE_ALERTS: [AlertDescription; 7] = [
     AlertDescription::DecryptError,
 ];
 
-/// See the module. Each text says what is wrong and what would be right.
+/// A client's TLS error. Each message says what is wrong and how to fix it.
 #[derive(Clone, PartialEq, Debug, Error)]
 pub enum TlsError {
-    /// A request came without TLS.
-    #[error("a request without TLS came to a port that speaks only TLS: use https:// or wss://")]
+    /// A plaintext request arrived on a TLS port.
+    #[error("a plaintext request arrived on a TLS port: use https:// or wss://")]
     PlaintextOnTlsPort,
-    /// TLS came to a port that speaks none.
+    /// A TLS handshake arrived on a plaintext port.
     #[error(
-        "a client tried TLS on a port that speaks none: use http:// or ws://, or set `client.tls.cert` and `client.tls.key`"
+        "a client tried TLS on a plaintext port: use http:// or ws://, or set `client.tls.cert` and `client.tls.key`"
     )]
     TlsOnPlaintextPort,
     /// The client doesn't accept this node's certificate.
     #[error(
-        "a client refuses the certificate in `client.tls.cert` ({0:?}): it must be for the host that clients connect to, come from an authority that they trust, and have its intermediate certificates behind it"
+        "a client refuses the certificate in `client.tls.cert` ({0:?}): it must be for the host that clients connect to, be issued by a CA that they trust, and be followed by its intermediate certificates"
     )]
     CertificateRejected(AlertDescription),
-    /// Anything else in the handshake.
+    /// Any other handshake failure.
     #[error("a TLS handshake failed: {0}")]
     Handshake(rustls::Error),
 }
 
-/// The place where a stream notes the mistake of its client. Errors don't tell of it: an HTTP library takes one that
-/// comes before a request for the end of the stream.
+/// A cell in which a stream records its client's TLS error. Returning the error isn't enough: hyper treats an error
+/// before the first request as EOF.
 #[derive(Clone, Default, Debug)]
 pub struct TlsErrorCell(Arc<OnceLock<TlsError>>);
 
 impl TlsErrorCell {
-    /// The mistake, if the client made one.
+    /// The recorded error, if any.
     pub fn get(&self) -> Option<&TlsError> {
         self.0.get()
     }
 
-    /// Looks whether an error tells of a mistake.
+    /// Records an I/O error if it wraps a [`TlsError`].
     pub(in super::super) fn record(&self, error: &io::Error) {
         if let Some(tls_error) = error.get_ref().and_then(|error| error.downcast_ref::<TlsError>())
         {
-            // The first one counts.
+            // Only the first error is kept.
             let _first = self.0.set(tls_error.clone());
         }
     }

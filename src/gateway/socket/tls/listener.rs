@@ -1,5 +1,5 @@
-//! The listener of nodes that speak TLS with clients. It is a type of its own, so that connections over plain TCP
-//! have no branch for TLS.
+//! The listener of nodes that serve clients over TLS. It is a separate type, so that plain TCP connections don't branch
+//! on TLS.
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -14,21 +14,21 @@ use tokio_util::sync::PollSemaphore;
 use super::{Certificate, TlsErrorCell, TlsSocket, TlsTransport};
 use crate::gateway::socket::{Listener, PlainStream, Socket};
 
-/// Clients for which the node signs at the same time. A signature may take a millisecond. If thousands come at once,
-/// the tasks that keep the node in its cluster must have their turns in between.
+/// Maximum handshakes that compute a signature concurrently. A signature may take a millisecond. If thousands of
+/// clients connect at once, the tasks that keep the node in its cluster must still be scheduled in between.
 const CONCURRENT_SIGNATURES_MAX: usize = 4;
 
-/// Accepts clients over TCP, and speaks TLS with them.
+/// Accepts TLS clients over TCP.
 #[derive(Debug)]
 pub struct TlsListener {
     tcp: TcpListener,
-    /// `None` on the listener for operators, which speaks HTTP without TLS.
+    /// `None` on the admin listener, which serves plaintext HTTP.
     certificate: Option<Arc<Certificate>>,
     signing_permits: Arc<Semaphore>,
 }
 
 impl TlsListener {
-    /// Speaks TLS if there is a certificate.
+    /// Creates a listener that uses TLS if there is a certificate.
     pub fn new(tcp: TcpListener, certificate: Option<Arc<Certificate>>) -> Self {
         Self {
             tcp,
@@ -38,25 +38,26 @@ impl TlsListener {
     }
 }
 
-/// A stream while HTTP is spoken.
+/// A stream during the HTTP phase.
 #[derive(Debug)]
 pub enum TlsStream {
-    /// On the listener for operators.
+    /// On the admin listener.
     Plain(PlainStream),
-    /// On the one for clients.
+    /// On the client listener.
     Tls(TlsSocket<TcpStream>, HandshakeGate),
 }
 
-/// The beginning of a TLS stream.
+/// Throttles the handshake of a TLS stream, and records its error.
 #[derive(Debug)]
 pub struct HandshakeGate {
-    /// Lets the client wait for its turn before the node signs for it.
+    /// The handshake needs one of these permits before the node signs.
     signing_permits: Option<PollSemaphore>,
     tls_error: TlsErrorCell,
 }
 
 impl HandshakeGate {
-    /// Waits until the client has begun its handshake and has its turn, which lasts until the result is dropped.
+    /// Waits until the client has started its handshake and a permit is available. Dropping the result releases the
+    /// permit.
     fn poll_permit<S: Socket>(
         &mut self,
         io: &TlsSocket<S>,
@@ -90,7 +91,7 @@ impl Listener for TlsListener {
     fn detach(io: TlsStream) -> io::Result<Self::Transport> {
         match io {
             TlsStream::Tls(io, _) => io.detach(TcpStream::into_std),
-            // No client connects there.
+            // Clients don't connect to the admin listener.
             TlsStream::Plain(_) => Err(ErrorKind::Unsupported.into()),
         }
     }
@@ -107,7 +108,7 @@ impl Listener for TlsListener {
     }
 }
 
-/// Calls a method of the stream that it is.
+/// Delegates a call to the inner stream of either variant.
 macro_rules! either {
     ($self:ident, $io:ident => $call:expr) => {
         match $self.get_mut() {

@@ -1,5 +1,5 @@
-//! The TLS state of one connection, without a socket: bytes go in, and bytes come out. Between two messages it
-//! holds no buffer, because a node has many connections that are idle.
+//! The sans-I/O TLS state of one connection. It keeps no buffers between messages, because a node has many idle
+//! connections.
 use std::fmt;
 use std::sync::Arc;
 
@@ -10,26 +10,26 @@ use rustls::unbuffered::{
     UnbufferedStatus,
 };
 
-/// Bytes that a record has beside its payload; more are asked for if needed.
+/// The expected overhead of a record. The buffer grows if rustls needs more.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// See the module.
+/// An unbuffered rustls server connection, with any input that is left over.
 pub(super) struct TlsSession {
     tls: UnbufferedServerConnection,
-    /// The beginning of what the client sent, if the rest is still to come.
+    /// Received bytes of an incomplete record or handshake message.
     pub(super) partial: Vec<u8>,
-    /// Payload that the last reader had no room for.
+    /// Decrypted bytes that didn't fit into the reader's buffer.
     plaintext: Vec<u8>,
-    /// Whether the client sends nothing more.
+    /// Whether the client has closed its write half.
     pub(super) peer_closed: bool,
 }
 
-/// Content that the node has to send as soon as it may.
+/// What to send as soon as the connection allows it.
 #[derive(Clone, Copy)]
 pub(super) enum Output<'a> {
     Nothing,
     Data(&'a [u8]),
-    /// That nothing more comes.
+    /// The `close_notify` alert.
     CloseNotify,
 }
 
@@ -43,18 +43,18 @@ impl TlsSession {
         self.tls.is_handshaking()
     }
 
-    /// Whether payload waits for a reader.
+    /// Whether decrypted bytes are waiting to be read.
     pub(super) fn has_plaintext(&self) -> bool {
         !self.plaintext.is_empty()
     }
 
-    /// Bytes of memory beside the keys.
+    /// The memory used by buffers, in bytes.
     #[cfg(test)]
     pub(super) fn buffered_bytes(&self) -> usize {
         self.partial.capacity() + self.plaintext.capacity()
     }
 
-    /// Hands over payload that waits.
+    /// Moves buffered plaintext into the reader's buffer.
     pub(super) fn take_plaintext(&mut self, buf: &mut [u8]) -> usize {
         let taken = self.plaintext.len().min(buf.len());
         buf[..taken].copy_from_slice(&self.plaintext[..taken]);
@@ -65,8 +65,9 @@ impl TlsSession {
         taken
     }
 
-    /// Opens what arrived, of which the first bytes are `partial`, and returns how much payload is in `buf`.
-    /// Answers of the handshake go behind `outgoing`, and after an error, the alert that tells the client.
+    /// Decrypts the incoming bytes, which must start with `partial`, and returns the number of plaintext bytes written
+    /// to the buffer. Handshake responses are appended to the outgoing bytes, as is the alert for the client after an
+    /// error.
     pub(super) fn decrypt(
         &mut self,
         incoming: &mut [u8],
@@ -78,13 +79,13 @@ impl TlsSession {
         Ok(decrypted)
     }
 
-    /// Seals what the node says, behind `outgoing`.
+    /// Encrypts the output, and appends it to the outgoing bytes.
     pub(super) fn encrypt(
         &mut self,
         output: Output<'_>,
         outgoing: &mut Vec<u8>,
     ) -> Result<(), rustls::Error> {
-        // The state refers to these bytes, so it must see them each time.
+        // The rustls state refers to these bytes, so they must be passed on every call.
         let mut partial = std::mem::take(&mut self.partial);
         let (used, _) = self.process(&mut partial, &mut [], output, outgoing)?;
         partial.drain(..used);
@@ -92,7 +93,7 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Returns how many bytes of `incoming` it used, and how many of `buf` it filled.
+    /// Returns the number of incoming bytes consumed, and the number of plaintext bytes produced.
     fn process(
         &mut self,
         incoming: &mut [u8],
@@ -121,7 +122,7 @@ impl TlsSession {
                         data.encode(space).map_err(WriteError::from_encode)
                     })?;
                 }
-                // The caller sends what is sealed, in this order.
+                // The caller sends the outgoing bytes in order.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
@@ -161,15 +162,15 @@ impl TlsSession {
 
 impl fmt::Debug for TlsSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsSession").field("ended", &self.peer_closed).finish_non_exhaustive()
+        f.debug_struct("TlsSession").field("peer_closed", &self.peer_closed).finish_non_exhaustive()
     }
 }
 
-/// Why nothing was written behind the sealed records.
+/// Why a record couldn't be appended.
 enum WriteError {
-    /// So much room is needed.
+    /// The buffer must have this size.
     BufferTooSmall(usize),
-    /// The keys are used up.
+    /// The traffic keys have reached their usage limit.
     KeysExhausted,
 }
 
@@ -193,7 +194,7 @@ impl WriteError {
     }
 }
 
-/// Lets `write` put bytes behind those that are there, and gives it as much room as it asks for.
+/// Calls `write` to append bytes, and retries with a larger buffer if it needs one.
 fn append(
     outgoing: &mut Vec<u8>,
     mut capacity: usize,

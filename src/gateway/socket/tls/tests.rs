@@ -1,4 +1,4 @@
-//! TLS over pairs in memory, with a client of the library's.
+//! Tests of TLS over in-memory socket pairs, with a rustls client.
 use std::io::{Read, Write};
 use std::task::Waker;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use super::*;
 use crate::gateway::backlog::Backlog;
 
 const HOST: &str = "n1.example.org";
-/// As much as a kernel's socket buffer holds.
+/// The size of a typical kernel socket buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The files of a node, whose certificate vouches for itself and is valid through these years.
+/// A self-signed certificate that is valid through these years, and its key.
 fn pem((from, until): (i32, i32)) -> Pem {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = CertificateParams::new(vec![HOST.to_owned()]).expect("a host name");
@@ -53,10 +53,10 @@ impl Client {
     fn new(io: MemorySocket, trusted: &Pem) -> Self {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_slice(&trusted.cert).expect("a certificate");
-        roots.add(ca).expect("an authority");
+        roots.add(ca).expect("a CA");
         let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
-            .expect("versions that are there")
+            .expect("supported versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -64,7 +64,7 @@ impl Client {
         Self { tls: ClientConnection::new(Arc::new(config), name).expect("a client"), io }
     }
 
-    /// Sends what there is to send, and reads what there is to read.
+    /// Sends all pending output, and returns the plaintext that is available.
     fn exchange(&mut self) -> Vec<u8> {
         let mut io = StdIo(&self.io);
         let mut received = Vec::new();
@@ -99,11 +99,11 @@ impl Write for StdIo<'_> {
     }
 }
 
-/// A node's end and a client, connected by so much room, before their handshake.
+/// A server socket and a client with buffers of this size, before their handshake.
 fn before_handshake(buffer_bytes: usize) -> (TlsSocket<MemorySocket>, Client) {
     let pem = pem((2020, 2100));
     let (ours, theirs) = MemorySocket::pair(buffer_bytes);
-    let certificate = Certificate::new(pem.clone(), now).expect("sound files");
+    let certificate = Certificate::new(pem.clone(), now).expect("valid files");
     let socket = TlsSocket::new(ours, certificate.config()).expect("a socket");
     (socket, Client::new(theirs, &pem))
 }
@@ -120,7 +120,7 @@ fn connected(buffer_bytes: usize) -> (TlsSocket<MemorySocket>, Client) {
             return (socket, client);
         }
     }
-    panic!("the handshake goes on for ever");
+    panic!("the handshake never completes");
 }
 
 fn as_tls_error(error: &io::Error) -> Option<TlsError> {
@@ -133,7 +133,7 @@ fn is_readable(socket: &TlsSocket<MemorySocket>) -> bool {
     socket.poll_readable(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
-/// Bytes that a connection holds beside the state of its session.
+/// The memory of a connection's buffers, in bytes.
 fn buffered_bytes(socket: &TlsSocket<MemorySocket>) -> usize {
     let state = socket.state.borrow();
     state.unsent.capacity() + state.session.buffered_bytes()
@@ -149,7 +149,7 @@ fn data_flows_both_ways_and_no_buffers_remain() {
     assert!(is_readable(&socket));
     let mut buf = [0; 4];
     assert_eq!((socket.try_read(&mut buf).ok(), &buf), (Some(4), b"a co"));
-    assert!(is_readable(&socket), "the rest is opened already, and the socket beneath is silent");
+    assert!(is_readable(&socket), "the rest is decrypted, though the inner socket is empty");
     assert_eq!((socket.try_read(&mut buf).ok(), &buf), (Some(4), b"mman"));
     assert_eq!((socket.try_read(&mut buf).ok(), buf[0]), (Some(1), b'd'));
     let error = socket.try_read(&mut buf).expect_err("nothing more");
@@ -165,7 +165,7 @@ fn both_sides_see_a_clean_shutdown() {
     let (socket, mut client) = connected(BUFFER_BYTES);
     socket.shutdown_write();
     client.exchange();
-    assert_eq!(client.tls.reader().read(&mut [0; 4]).expect("an orderly end"), 0);
+    assert_eq!(client.tls.reader().read(&mut [0; 4]).expect("a clean EOF"), 0);
     client.tls.writer().write_all(b"last").expect("a buffer");
     client.tls.send_close_notify();
     client.exchange();
@@ -178,11 +178,11 @@ fn both_sides_see_a_clean_shutdown() {
 fn a_plaintext_request_gets_a_response() {
     let (socket, client) = before_handshake(BUFFER_BYTES);
     let request = b"GET /readyz HTTP/1.1\r\nhost: n1\r\n\r\n";
-    StdIo(&client.io).write_all(request).expect("room");
+    StdIo(&client.io).write_all(request).expect("buffer space");
     let error = socket.try_read(&mut [0; 64]).expect_err("no TLS");
     assert_eq!(as_tls_error(&error), Some(TlsError::PlaintextOnTlsPort));
     let mut response = String::new();
-    StdIo(&client.io).read_to_string(&mut response).expect("an answer and its end");
+    StdIo(&client.io).read_to_string(&mut response).expect("a response and EOF");
     let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 400 ") && body.contains("https://"), "{response}");
     assert!(head.contains(&format!("content-length: {}", body.len())), "{response}");
@@ -196,29 +196,29 @@ fn a_rejected_certificate_is_reported() {
         client.exchange();
         as_tls_error(&socket.try_handshake().err()?)
     });
-    let found = found.expect("an error of the handshake");
+    let found = found.expect("a handshake error");
     assert!(matches!(found, TlsError::CertificateRejected(_)), "{found}");
 }
 
 #[test]
 fn garbage_and_endless_handshakes_close_the_connection() {
     let (socket, client) = before_handshake(BUFFER_BYTES);
-    StdIo(&client.io).write_all(&[0x16, 3, 1, 0x3f, 0xff]).expect("room");
+    StdIo(&client.io).write_all(&[0x16, 3, 1, 0x3f, 0xff]).expect("buffer space");
     let mut sent = 0;
     let result = loop {
         match socket.try_read(&mut [0; 64]) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                StdIo(&client.io).write_all(&[1; 1000]).expect("room");
+                StdIo(&client.io).write_all(&[1; 1000]).expect("buffer space");
                 sent += 1000;
             }
             result => break result,
         }
     };
     assert!(result.is_err() || matches!(result, Ok(0)), "{result:?}");
-    assert!(sent <= 2 * READ_BYTES_MAX, "{sent} bytes were taken");
+    assert!(sent <= 2 * READ_BYTES_MAX, "{sent} bytes were accepted");
 }
 
-/// A caller that may replace frames of which nothing is written, as a backlog does for slow clients.
+/// Writes frames, and replaces those of which nothing is written yet, as a backlog does for slow consumers.
 fn write_all(frames: &[Vec<u8>], buffer_bytes: usize) -> (Vec<u8>, Vec<u8>) {
     let (socket, mut client) = connected(buffer_bytes);
     let (mut expected, mut received) = (Vec::new(), Vec::new());
@@ -242,14 +242,14 @@ fn write_all(frames: &[Vec<u8>], buffer_bytes: usize) -> (Vec<u8>, Vec<u8>) {
             }
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::WouldBlock);
-                // The frames that wait are replaced.
+                // Replace the queued frames.
                 let from = usize::from(partially_written);
                 remaining.iter_mut().skip(from).for_each(|frame| frame.fill(b'n'));
                 received.extend(client.exchange());
             }
         }
     }
-    assert_eq!(buffered_bytes(&socket), 0, "what is called written is with the socket beneath");
+    assert_eq!(buffered_bytes(&socket), 0, "bytes reported as written are in the inner socket");
     received.extend(client.exchange());
     (expected, received)
 }
@@ -266,12 +266,12 @@ fn write(backlog: &mut Backlog, socket: &TlsSocket<MemorySocket>) {
 
 #[test]
 fn the_final_frame_for_a_slow_consumer_is_intact() {
-    // The first frame takes 602 bytes, and the second, a ping of Protobuf, takes 23.
+    // Encrypted, the first frame takes 602 bytes, and the second, a Protobuf ping, takes 23.
     for buffer_bytes in [601, 602, 610, 624, 625] {
         let (socket, mut client) = connected(buffer_bytes);
         let mut backlog = Backlog::default();
         for frame in [&[b'a'; 580][..], b"\0"] {
-            backlog.try_push_reply(Bytes::copy_from_slice(frame)).expect("room");
+            backlog.try_push_reply(Bytes::copy_from_slice(frame)).expect("capacity");
             write(&mut backlog, &socket);
         }
         backlog.replace_with_final(Bytes::from_static(b"the end"));
@@ -283,7 +283,7 @@ fn the_final_frame_for_a_slow_consumer_is_intact() {
         received.extend(client.exchange());
         let last = &received[580..];
         let last = last.strip_prefix(b"\0").unwrap_or(last);
-        assert_eq!(last, b"the end", "with room for {buffer_bytes} bytes");
+        assert_eq!(last, b"the end", "with a buffer of {buffer_bytes} bytes");
     }
 }
 
@@ -298,7 +298,7 @@ proptest! {
         let frames: Vec<_> = (b'A'..).zip(sizes).map(|(name, size)| vec![name; size]).collect();
         let (expected, received) = write_all(&frames, buffer_bytes);
         prop_assert_eq!(received.len(), expected.len());
-        prop_assert!(received == expected, "other bytes came than were written");
+        prop_assert!(received == expected, "the received bytes differ from the written ones");
     }
 }
 
@@ -330,7 +330,7 @@ proptest! {
         }
         let mut read = 0;
         for chunk in bytes.chunks(chunk) {
-            StdIo(&client.io).write_all(chunk).expect("room");
+            StdIo(&client.io).write_all(chunk).expect("buffer space");
             let result = loop {
                 match socket.try_read(&mut [0; 300]) {
                     Ok(more) if more > 0 => read += more,
@@ -353,16 +353,16 @@ proptest! {
 #[test]
 fn the_certificate_is_replaced_only_by_valid_files() {
     let first = pem((2020, 2100));
-    let certificate = Certificate::new(first.clone(), now).expect("sound files");
+    let certificate = Certificate::new(first.clone(), now).expect("valid files");
     let before = certificate.config();
-    let error_for = |pem| certificate.renew(pem).expect_err("unfit files").to_string();
+    let error_for = |pem| certificate.renew(pem).expect_err("invalid files").to_string();
     let other = pem((2020, 2030));
     assert!(error_for(Pem { key: other.key.clone(), ..first.clone() }).contains("not the key"));
     assert_eq!(
         error_for(Pem { cert: b"-".to_vec(), ..first.clone() }),
-        "no certificate is in the file"
+        "the file contains no certificate"
     );
-    assert_eq!(error_for(Pem { key: vec![], ..first.clone() }), "no key is in the file");
+    assert_eq!(error_for(Pem { key: vec![], ..first.clone() }), "the file contains no key");
     let encrypted =
         b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----";
     assert!(error_for(Pem { key: encrypted.to_vec(), ..first.clone() }).contains("openssl pkey"));
@@ -370,7 +370,7 @@ fn the_certificate_is_replaced_only_by_valid_files() {
     assert!(error_for(pem((2027, 2030))).contains("not valid before 2027-01-01"));
     assert_eq!(certificate.renew(first), Ok(None));
     assert!(Arc::ptr_eq(&before, &certificate.config()), "the first one is still in use");
-    let until = certificate.renew(other).expect("sound files").expect("another certificate");
+    let until = certificate.renew(other).expect("valid files").expect("another certificate");
     assert_eq!(until.to_string(), "2030-12-31 00:00 UTC");
     let [("node", remaining)] = certificate.seconds_left()[..] else { panic!("one certificate") };
     assert_eq!(remaining, i64::try_from(until.0 - now().as_secs()).expect("a short time"));

@@ -1,4 +1,4 @@
-//! Keys that another server publishes, before they are there, while they change, and when they can't be used.
+//! Tests JWKS keys: before the first fetch, during rotation, and when the set is unusable.
 use std::collections::BTreeSet;
 
 use p521::elliptic_curve::sec1::ToEncodedPoint as _;
@@ -11,7 +11,7 @@ fn encode(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The 32 bytes of the Ed25519 key, which end its encoding.
+/// The JWK of the Ed25519 key, which is the last 32 bytes of its DER encoding.
 fn ed25519(id: &str) -> Value {
     let (_, document) = p521::pkcs8::Document::from_pem(ED25519.1).expect("PEM");
     let der = document.as_bytes();
@@ -97,7 +97,7 @@ fn a_client_that_retries_late_learns_that_its_key_is_gone() {
     assert_eq!(cause("gone"), Cause::TokenKey);
     for other in 0..5 {
         fetch();
-        assert_eq!(cause(&other.to_string()), Cause::TokenKey, "another client's");
+        assert_eq!(cause(&other.to_string()), Cause::TokenKey, "another client's key");
     }
     assert_eq!(cause("gone"), Cause::TokenSecret);
 }
@@ -106,7 +106,7 @@ fn a_client_that_retries_late_learns_that_its_key_is_gone() {
 fn an_rsa_key_without_alg_verifies_all_rsa_algorithms() {
     let (_, document) = p521::pkcs8::Document::from_pem(RSA.1).expect("PEM");
     let der = document.as_bytes();
-    // The modulus of 2048 bits stands before the exponent, which ends the encoding.
+    // The 2048-bit modulus precedes the exponent, which is last in the DER encoding.
     let n = &der[der.len() - 5 - 256..der.len() - 5];
     let key = json!({"kty": "RSA", "n": encode(n), "e": "AQAB"});
     let keys = KeySet::default();
@@ -131,11 +131,11 @@ fn the_set_reports_whether_a_missing_key_could_be_fetched() {
     assert_eq!((verify("a"), verify("b")), (Ok(()), Err(TokenError::Unreachable)));
     let fetched = jwks(&[ed25519("a")]);
     keys.update(&fetched, keys.take_requested()).expect("a key");
-    assert_eq!(verify("b").expect_err("it isn't there").cause(), Cause::TokenSecret);
-    assert_eq!(verify("c"), Err(TokenError::Fetching), "nobody has looked for it");
+    assert_eq!(verify("b").expect_err("the key is missing").cause(), Cause::TokenSecret);
+    assert_eq!(verify("c"), Err(TokenError::Fetching), "no fetch was made for this key");
     assert_eq!(keys.jwks(), Some(fetched));
     keys.record_failure();
-    assert_eq!(verify("b").expect_err("it wasn't there").cause(), Cause::TokenSecret);
+    assert_eq!(verify("b").expect_err("the key was missing").cause(), Cause::TokenSecret);
     assert_eq!(verify("d"), Err(TokenError::Unreachable));
 }
 
@@ -154,7 +154,7 @@ fn a_set_without_a_usable_key_changes_nothing() {
         (jwks(&[]), "none of its 0 keys"),
         (jwks(&[secret, encryption_key]), "none of its 2 keys can verify tokens"),
         (jwks(&[small]), "this one has 1024"),
-        (jwks(&[short]), "no key for EdDSA"),
+        (jwks(&[short]), "not a key for EdDSA"),
         (jwks(&vec![json!({}); KEYS_MAX + 1]), "101 keys; at most 100"),
     ] {
         let error = keys.update(&set, BTreeSet::new()).expect_err(reason).to_string();

@@ -1,15 +1,15 @@
-//! Clusters whose nodes go by the rule, behind balancers of several kinds.
+//! Tests of the policy in simulated clusters behind several kinds of load balancers.
 use super::*;
 use crate::protocol::ids::{Incarnation, NodeId};
 
-/// Where a client goes that connects again.
+/// How the load balancer routes a reconnecting client.
 #[derive(Clone, Copy, Debug)]
 enum Balancer {
     /// To each node in turn.
     RoundRobin,
     /// To the node with the fewest clients.
     LeastConnections,
-    /// To the node where it was.
+    /// To its previous node.
     Sticky,
 }
 
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// Lets all nodes look so many times, and carries out what they decide. Returns how many clients moved.
+    /// Runs all nodes for this many ticks and applies their decisions. Returns the number of moved clients.
     fn run(&mut self, ticks: u32) -> u64 {
         let before: u64 = self.moved.iter().sum();
         for _ in 0..ticks {
@@ -110,7 +110,7 @@ fn a_distribution_requires_that_all_nodes_serve() {
     let distribution =
         Distribution { view: 255, nodes: 2, local: 9, total: 10, is_most_loaded: true, moved: 3 };
     assert_eq!(Distribution::from_reports(&[report(9), report(1)], 3), Some(distribution));
-    assert_eq!(Distribution::from_reports(&[report(9)], 0), None, "there is nobody else");
+    assert_eq!(Distribution::from_reports(&[report(9)], 0), None, "there is no other node");
     for other in [
         NodeReport { state: NodeState::Joining, ..report(1) },
         NodeReport { state: NodeState::Silent, ..report(1) },
@@ -131,13 +131,13 @@ fn a_small_difference_is_left_alone() {
 #[test]
 fn a_node_backs_off_when_its_clients_come_back() {
     let mut cluster = Cluster::new(&[0, 0, 1_000], Balancer::Sticky);
-    assert_eq!(cluster.run(60), 20, "one try");
-    // Ten minutes, twenty, forty, …: a day has 8,640 looks.
+    assert_eq!(cluster.run(60), 20, "one probe");
+    // The backoff is 10, 20, 40, … minutes. A day has 8,640 ticks.
     assert_eq!(cluster.run(8_580) / 20, 12);
     cluster.balancer = Balancer::LeastConnections;
     cluster.view = 2;
     cluster.run(100);
-    assert!(cluster.clients[2] < 420, "another view is another chance: {:?}", cluster.clients);
+    assert!(cluster.clients[2] < 420, "a new view resets the backoff: {:?}", cluster.clients);
 }
 
 #[test]

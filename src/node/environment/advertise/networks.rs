@@ -1,14 +1,14 @@
-//! The networks that this machine is on, whether or not they lead to others. Linux lists them; elsewhere none is
-//! found.
+//! Lists the directly attached networks, whether or not they route to other networks. Works only on Linux; on other
+//! systems the list is empty.
 use std::fs::read_to_string;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
-/// Any port will do: nothing is sent.
+/// Any port works, because nothing is sent.
 const PORT: u16 = 9;
 
-/// An address in each network. Those of bridges come last: containers have them, and other machines don't reach
-/// them.
+/// Returns one address in each network. Bridge networks come last: they serve containers, and other machines can't
+/// reach them.
 pub(super) fn local_networks() -> Vec<SocketAddr> {
     let read = |path| read_to_string(path).unwrap_or_default();
     let (v4, v6) = (read("/proc/net/route"), read("/proc/net/if_inet6"));
@@ -23,10 +23,10 @@ pub(super) fn local_networks() -> Vec<SocketAddr> {
     addresses.into_iter().map(|(_, ip)| SocketAddr::new(ip, PORT)).collect()
 }
 
-/// Reads a line of the routes: the device, and the first address behind it.
+/// Parses a line of `/proc/net/route`. Returns the device and the first address of its network.
 fn parse_route(line: &str) -> Option<(&str, IpAddr)> {
     let [device, destination, gateway, _, _, _, _, mask] = fields(line)?;
-    // The bytes stand in the order of the network, and are written as a number of this machine.
+    // The bytes are in network order, but are printed as a native-endian number.
     let parse_hex = |hex| Some(Ipv4Addr::from(u32::from_str_radix(hex, 16).ok()?.to_ne_bytes()));
     let (destination, gateway, mask) =
         (parse_hex(destination)?, parse_hex(gateway)?, parse_hex(mask)?);
@@ -36,14 +36,14 @@ fn parse_route(line: &str) -> Option<(&str, IpAddr)> {
     is_attached.then_some((device, Ipv4Addr::from_bits(first).into()))
 }
 
-/// Reads a line of the IPv6 addresses: the device, and an address that counts beyond it.
+/// Parses a line of `/proc/net/if_inet6`. Returns the device and the address, if it has global scope.
 fn parse_ipv6_address(line: &str) -> Option<(&str, IpAddr)> {
     let [address, _, _, scope, _, device] = fields(line)?;
     let address = Ipv6Addr::from_bits(u128::from_str_radix(address, 16).ok()?);
     (scope == "00").then_some((device, address.into()))
 }
 
-/// The first fields of a line; `None` if it has fewer.
+/// Returns the first `N` fields of a line, or `None` if it has fewer.
 fn fields<const N: usize>(line: &str) -> Option<[&str; N]> {
     line.split_whitespace().take(N).collect::<Vec<_>>().try_into().ok()
 }

@@ -1,4 +1,4 @@
-//! The letters on a shortcut: each behind its length, all of it encrypted. Moves no bytes itself.
+//! The codec of a direct link: length-prefixed packets inside a TLS session. It does no I/O.
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::sync::Arc;
@@ -9,38 +9,38 @@ use tokio::sync::oneshot;
 
 use crate::protocol::peer::FRAME_BYTES_MAX;
 
-/// Bytes of a letter's length.
+/// The size of a packet's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// See the module.
+/// Frames and encrypts outgoing packets, and decrypts and splits incoming ones.
 #[derive(Debug)]
 pub struct DirectLinkCodec {
     session: Connection,
     plaintext: BytesMut,
-    /// Bytes that a letter may have.
+    /// The maximum size of an incoming packet.
     packet_bytes_max: usize,
-    /// Dropping it tells that the shortcut has ended, and takes it out of the count.
+    /// Dropping these signals that the direct link is closed, and removes it from the count.
     _guards: (oneshot::Sender<Infallible>, Arc<()>),
 }
 
 impl DirectLinkCodec {
-    /// `most`: the bytes that a letter may have at first.
+    /// Creates a codec. `limit` is the maximum size of an incoming packet until the peer has authenticated.
     pub(super) fn new(
         mut session: Connection,
         limit: usize,
         guards: (oneshot::Sender<Infallible>, Arc<()>),
     ) -> Self {
-        // The holder decides how much may wait.
+        // The owner of the direct link limits how much is buffered.
         session.set_buffer_limit(None);
         Self { session, plaintext: BytesMut::new(), packet_bytes_max: limit, _guards: guards }
     }
 
-    /// The other node has proved itself: its letters may be as long as any.
+    /// Raises the packet size limit to the general maximum, once the peer has authenticated.
     pub(super) fn set_authenticated(&mut self) {
         self.packet_bytes_max = FRAME_BYTES_MAX;
     }
 
-    /// Encrypts a letter. What this returns must be written to the socket next.
+    /// Encrypts a packet. The returned bytes must be written to the socket next.
     pub fn encrypt(&mut self, packet: &[u8]) -> io::Result<Bytes> {
         check_length(packet.len(), FRAME_BYTES_MAX)?;
         let prefix = (packet.len() as u32).to_be_bytes();
@@ -52,7 +52,7 @@ impl DirectLinkCodec {
         Ok(ciphertext.into())
     }
 
-    /// Decrypts what has come from the socket.
+    /// Decrypts bytes that were read from the socket.
     pub fn decrypt(&mut self, mut ciphertext: &[u8]) -> io::Result<()> {
         loop {
             let state = self.session.process_new_packets();
@@ -63,14 +63,14 @@ impl DirectLinkCodec {
             if ciphertext.is_empty() {
                 return Ok(());
             }
-            // After the other side has said goodbye, nothing is read any more.
+            // After the peer's `close_notify`, rustls reads nothing more.
             if self.session.read_tls(&mut ciphertext)? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
     }
 
-    /// The next letter, if all of it has come.
+    /// Returns the next packet, if it is complete.
     pub fn next_packet(&mut self) -> io::Result<Option<Bytes>> {
         let Some(prefix) = self.plaintext.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*prefix) as usize;
@@ -90,6 +90,6 @@ fn check_length(length: usize, limit: usize) -> io::Result<()> {
     if length <= limit {
         return Ok(());
     }
-    let error = format!("a letter of {length} bytes: at most {limit} are allowed");
+    let error = format!("a packet of {length} bytes is over the limit of {limit}");
     Err(io::Error::new(ErrorKind::InvalidData, error))
 }

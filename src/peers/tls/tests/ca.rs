@@ -1,5 +1,4 @@
-//! An authority that signs certificates as ordinary authorities do: with host names, and without any name that
-//! only Orbweb knows.
+//! A test CA that issues certificates as ordinary CAs do: with host names, and without any Orbweb-specific name.
 use std::ops::Range;
 use std::time::Duration;
 
@@ -16,31 +15,31 @@ pub(super) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate.
     pub(super) pem: Vec<u8>,
-    /// Certificates between a node's and that of a root, if this authority is no root.
+    /// The intermediate certificates up to the root; empty if this CA is a root.
     intermediates: Vec<u8>,
 }
 
 impl TestCa {
-    /// A root.
+    /// Creates a root CA.
     pub(super) fn new(name: &str) -> Self {
         let (params, key) = ca_params(name);
         let pem = pem("CERTIFICATE", params.self_signed(&key).unwrap().der());
         Self { issuer: Issuer::new(params, key), pem, intermediates: Vec::new() }
     }
 
-    /// An authority that this one vouches for; nodes still trust this one.
+    /// Creates an intermediate CA that this one signs. Nodes still trust only the root.
     pub(super) fn intermediate(&self, name: &str) -> Self {
         let (params, key) = ca_params(name);
         let cert = pem("CERTIFICATE", params.signed_by(&key, &self.issuer).unwrap().der());
         Self { issuer: Issuer::new(params, key), pem: self.pem.clone(), intermediates: cert }
     }
 
-    /// The files of a node, valid between these days after 1970.
+    /// Issues a node's files, valid for this range of days since the Unix epoch.
     pub(super) fn files(&self, days: Range<u64>) -> OperatorPem {
         self.files_with(days, |_| ())
     }
 
-    /// The same, with a change to the certificate.
+    /// Like [`Self::files`], with a change to the certificate's parameters.
     pub(super) fn files_with(
         &self,
         days: Range<u64>,

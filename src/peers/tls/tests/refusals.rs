@@ -1,11 +1,11 @@
-//! Both ends of a refused connection log the same cause.
+//! Both nodes of a refused connection log the same cause.
 use rcgen::{BasicConstraints, IsCa};
 
 use super::*;
 use crate::identity::WarningThrottle;
 
-/// Lets `dialler` dial `other`, and waits until each has logged a refusal with this text: one refuses, the
-/// other learns it from the alert.
+/// Lets `dialler` dial `other`, and waits until each has logged a refusal with this text. One node refuses, and the
+/// other learns the cause from the TLS alert.
 async fn expect_both_to_log(log: &Log, dialler: &mut Node, other: &Node, text: &str) {
     dialler.dial(other);
     dialler.wait_for_refusal().await;
@@ -34,7 +34,7 @@ async fn the_validity_date_is_logged_whichever_node_dials() {
     }
 }
 
-/// The node's words about the only target, which it dials in vain.
+/// The node's diagnosis of its only target, whose dials fail.
 async fn dial_failure_text(dialler: &Node) -> String {
     let failure = async {
         loop {
@@ -44,7 +44,7 @@ async fn dial_failure_text(dialler: &Node) -> String {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TEST_TIMEOUT, failure).await.expect("a target that isn't reached")
+    timeout(TEST_TIMEOUT, failure).await.expect("a dial failure")
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,7 +54,7 @@ async fn a_node_reports_whose_certificate_is_invalid() {
     let (good, expired) = (ca.files(19_990..20_010), ca.files(19_000..19_999));
     let foreign = TestCa::new("other").files(19_990..20_010);
     let expired_text = "expired on 2024-10-03 00:00 UTC";
-    let unknown_ca_text = "comes from an authority that is not in `tls.ca`";
+    let unknown_ca_text = "is signed by a CA that is not in `tls.ca`";
     for (own_files, other, expected) in [
         (&good, &expired, format!("the certificate of ADDRESS {expired_text}; renew it there")),
         (
@@ -67,7 +67,7 @@ async fn a_node_reports_whose_certificate_is_invalid() {
             &foreign,
             format!(
                 "the certificate of ADDRESS {unknown_ca_text}; \
-                 renew it there, or add its authority to `tls.ca` here"
+                 renew it there, or add its CA to `tls.ca` here"
             ),
         ),
     ] {
@@ -88,7 +88,7 @@ async fn an_unknown_ca_and_a_wrong_secret_are_distinguished() {
 
     let (log, _guard) = Log::capture();
     let mut foreign_node = start("b", &secret, Some(&TestCa::new("other").files(19_990..20_010)));
-    let text = "your certificate comes from an authority that is not in `tls.ca`";
+    let text = "your certificate is signed by a CA that is not in `tls.ca`";
     expect_both_to_log(&log, &mut foreign_node, &a, text).await;
 
     let (log, _guard) = Log::capture();
@@ -132,10 +132,7 @@ fn a_ca_certificate_used_for_a_node_has_a_clear_error() {
     });
     let now = Duration::from_secs(20_000 * DAY);
     let invalid = files.check(&"a".parse().unwrap(), now).unwrap().unwrap().to_string();
-    assert!(
-        invalid.starts_with("`tls.cert`: the certificate is that of an authority"),
-        "{invalid}"
-    );
+    assert!(invalid.starts_with("`tls.cert`: the certificate is a CA certificate"), "{invalid}");
     let valid = ca.files(19_990..20_010).check(&"a".parse().unwrap(), now);
     assert!(matches!(valid, Ok(None)), "{valid:?}");
 }

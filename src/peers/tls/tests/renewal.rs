@@ -1,4 +1,4 @@
-//! Certificates are exchanged while links stand, and a bad set of files never replaces a good one.
+//! Certificates are replaced while links stay open, and invalid files never replace valid ones.
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 
 use super::*;
@@ -30,7 +30,7 @@ async fn a_renewed_certificate_serves_new_links_and_old_ones_stay() {
     assert_eq!(a.peers.certificate_expiries(), [("node", 20 * DAY as i64)]);
     let links = a.peers.links();
     assert_eq!(links.len(), 2);
-    assert_eq!(a.peers.stats().dials, 1, "the link to b was never made again");
+    assert_eq!(a.peers.stats().dials, 1, "the link to b was never redialled");
     assert_eq!(a.peers.renew_certificates(&renewed).unwrap(), Renewal::Unchanged);
 }
 
@@ -55,11 +55,11 @@ async fn a_bad_set_of_files_never_replaces_a_good_one() {
         (OperatorPem { cert: half, ..next.clone() }, "`tls.cert`: "),
         (OperatorPem { key: Vec::new(), ..next.clone() }, "`tls.key`: "),
         (OperatorPem { ca: Vec::new(), ..next.clone() }, "`tls.ca`: no certificate"),
-        (OperatorPem { ca: foreign.ca, ..next.clone() }, "authority that is not in `tls.ca`"),
+        (OperatorPem { ca: foreign.ca, ..next.clone() }, "CA that is not in `tls.ca`"),
         (ca.files(19_000..19_999), "expired on 2024-10-03 00:00 UTC"),
         (ca.files(20_001..20_020), "is not valid before 2024-10-05 00:00 UTC"),
         (ca.files_with(19_990..20_010, uri), r#"is for node "b", this node is named "a""#),
-        (ca.files_with(19_990..20_010, client_only), "lacks an extended key usage"),
+        (ca.files_with(19_990..20_010, client_only), "is missing an extended key usage"),
     ];
     for (files, cause) in bad {
         let error = a.peers.renew_certificates(&files).unwrap_err().to_string();
@@ -84,7 +84,7 @@ async fn cas_are_replaced_without_a_restart() {
     b.dial(&a);
     assert_eq!(b.wait_for_refusal().await, Refusal::Secret);
     let renewal = a.peers.renew_certificates(&OperatorPem { ca: both, ..files }).unwrap();
-    assert!(renewal.to_string().starts_with("new authorities; "), "{renewal}");
+    assert!(renewal.to_string().starts_with("new CAs; "), "{renewal}");
     b.wait_for_link(&a).await;
 }
 
@@ -102,13 +102,13 @@ async fn a_certificate_from_an_ordinary_ca_is_accepted() {
     let (secret, root) = (Secret::generate(), TestCa::new("root"));
     TODAY.set(20_000);
     let intermediate = root.intermediate("intermediate");
-    // One certificate for servers alone, which all nodes share and which names none of them.
+    // One server-only certificate, which all nodes share and which names none of them.
     let shared = intermediate.files(19_990..20_010);
     let a = start("a", &secret, Some(&shared));
     let b = start("b", &secret, Some(&shared));
     a.dial(&b);
     a.wait_for_link(&b).await;
-    // One for clients alone, for a node that only dials.
+    // A client-only certificate, for a node that only dials.
     let client_only = intermediate.files_with(19_990..20_010, |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     });

@@ -1,4 +1,4 @@
-//! The floor as a system: two processes of this program.
+//! Runs the baseline server (`floor`) as two processes of this program.
 use std::net::SocketAddr;
 use std::path::Path;
 

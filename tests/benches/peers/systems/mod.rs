@@ -1,4 +1,4 @@
-//! The systems that are measured: how each is started, and how a client speaks to it.
+//! The measured systems: how to start each one, and the protocol that its clients speak.
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,21 +22,21 @@ use orbweb::Protocol;
 
 /// The script that installs the other systems.
 const SETUP: &str = "tests/benches/peers/setup";
-/// How often to try a start. Another program may take the ports first.
+/// How many times to try starting a system. Another program may take the ports first.
 const START_ATTEMPTS: usize = 3;
 
 /// A system, by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub(crate) enum SystemKind {
-    /// The least that any server can cost on this kernel if it writes once for each delivery
+    /// Baseline: the minimum cost on this kernel for a server that writes once per delivery
     Floor,
-    /// The binary of the profile `dist`, or the one that ORBWEB_BINARY names
+    /// The binary of the `dist` profile, or the one that ORBWEB_BINARY names
     Orbweb,
     /// The same, each node on one thread (`client.shards = 1`)
     OrbwebOne,
     /// The same as orbweb, with clients that speak Protobuf
     OrbwebProtobuf,
-    /// The same as orbweb, with clients that speak Pusher; only where rooms publish
+    /// The same as orbweb, with clients that speak Pusher; only in scenarios with rooms
     OrbwebPusher,
     /// Another version: the binary that ORBWEB_OTHER names
     OrbwebOther,
@@ -48,24 +48,24 @@ pub(crate) enum SystemKind {
     Mosquitto,
 }
 
-/// Two nodes that run, and what their clients say.
+/// A running two-node system and its client protocol.
 pub(crate) trait System {
-    /// The processes that it consists of.
+    /// The IDs of its processes.
     fn pids(&self) -> Vec<u32>;
     /// The address at which clients of each node connect.
     fn addresses(&self) -> [SocketAddr; 2];
-    /// The messages of a client until it is authenticated and in its room.
+    /// The steps by which a client authenticates and joins its room.
     fn handshake(&self, member: &Member) -> Result<Vec<Step>>;
-    /// The frame by which a client publishes data to the room or user that it publishes to.
+    /// Encodes the frame that publishes `data` to the member's target room or user.
     fn publish_frame(&self, member: &Member, sequence: usize, data: &[u8]) -> Vec<u8>;
-    /// Whether a client gets what it publishes itself.
+    /// Whether a client receives its own publications.
     fn echoes(&self) -> bool {
         true
     }
 }
 
 impl SystemKind {
-    /// Checks that everything that it needs is here.
+    /// Checks that the required programs are installed.
     pub(crate) fn check_installed(self) -> Result<()> {
         match self {
             Self::Floor => Ok(()),
@@ -73,7 +73,8 @@ impl SystemKind {
                 ensure_exists(&orbweb::binary(), ".ci/dist")
             }
             Self::OrbwebOther => {
-                let binary = orbweb::other_binary().context("ORBWEB_OTHER names no binary")?;
+                let binary = orbweb::other_binary()
+                    .context("ORBWEB_OTHER isn't set; set it to the path of a binary")?;
                 ensure_exists(&binary, "a build of that version")
             }
             Self::Nats => ensure_exists(&nats::binary(), SETUP),
@@ -85,12 +86,12 @@ impl SystemKind {
         }
     }
 
-    /// Whether its clients can do this work.
+    /// Whether the system's clients can run this scenario.
     pub(crate) fn supports(self, scenario: &Scenario) -> bool {
         self != Self::OrbwebPusher || !scenario.is_one_to_one()
     }
 
-    /// Starts two nodes as the scenario needs them; logs go into the folder.
+    /// Starts two nodes configured for the scenario. They write their logs to the directory.
     pub(crate) fn start(self, directory: &Path, scenario: &Scenario) -> Result<Box<dyn System>> {
         let mut attempts = (0..START_ATTEMPTS).map(|_| -> Result<Box<dyn System>> {
             Ok(match self {
@@ -118,7 +119,7 @@ impl SystemKind {
                 Self::Mosquitto => Box::new(mosquitto::Mosquitto::start(directory)?),
             })
         });
-        let first = attempts.next().context("no start is allowed")?;
+        let first = attempts.next().context("the number of start attempts is 0")?;
         first.or_else(|error| attempts.find_map(Result::ok).ok_or(error))
     }
 }
@@ -139,44 +140,44 @@ impl fmt::Display for SystemKind {
     }
 }
 
-/// The folder into which `setup` installs the other systems.
+/// The directory into which `setup` installs the other systems.
 fn install_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("peers")
 }
 
-/// This folder of the repository.
+/// The source directory of this benchmark.
 fn source_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/benches/peers")
 }
 
 fn ensure_exists(path: &Path, command: &str) -> Result<()> {
-    ensure!(path.exists(), "{} is missing; it comes by: {command}", path.display());
+    ensure!(path.exists(), "{} is missing; get it with: {command}", path.display());
     Ok(())
 }
 
-/// The path of a program of the machine. Debian has some servers in folders that only root's `PATH` names.
+/// Finds a program in `PATH` or an `sbin` directory. Debian installs some servers outside a normal user's `PATH`.
 fn find_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
-    found.with_context(|| format!("{name} is missing; it comes by: {SETUP}"))
+    found.with_context(|| format!("{name} is missing; install it with: {SETUP}"))
 }
 
 fn pids(servers: &[Server]) -> Vec<u32> {
     servers.iter().map(Server::pid).collect()
 }
 
-/// The name of a room, in systems that give it one.
+/// The name of a room, for systems that name rooms.
 fn room_name(room: usize) -> String {
     format!("room-{room}")
 }
 
-/// The first step of every client.
+/// The WebSocket upgrade, which is the first step of every handshake.
 fn upgrade(path: &str, protocol: Option<&str>) -> Step {
     Step { send: crate::frame::upgrade_request(path, protocol).into(), expect: b"HTTP/1.1 101 " }
 }
 
-/// A connect token (JWT, HS256) of a user, for an hour.
+/// Signs a connection token (JWT, HS256) for a user, valid for an hour.
 fn token(user: &str, secret: &str) -> Result<String> {
     let expires_at =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs() + 3600;

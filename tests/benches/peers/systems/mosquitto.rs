@@ -1,4 +1,4 @@
-//! Mosquitto: two brokers with a bridge, MQTT 3.1.1 over WebSocket, quality of service 0.
+//! Mosquitto: two bridged brokers, MQTT 3.1.1 over WebSocket, QoS 0.
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -25,7 +25,7 @@ impl Mosquitto {
         let mqtt = [ports::free()?, ports::free()?];
         let passwords = create_password_file(directory)?;
         let node = |index: usize| -> Result<Server> {
-            // Otherwise a broker that root starts becomes a user that can't read the folder.
+            // Without `user root`, a broker started by root switches to a user that can't read the directory.
             let mut config = format!(
                 "user root\npassword_file {passwords}\nmax_queued_messages 0\nset_tcp_nodelay true\n\
                  listener {} 127.0.0.1\n\
@@ -52,13 +52,13 @@ impl Mosquitto {
     }
 }
 
-/// The file of users that a broker wants, made by its own tool.
+/// Creates the broker's password file with `mosquitto_passwd`.
 fn create_password_file(directory: &Path) -> Result<String> {
     let file = directory.join("mosquitto.passwords");
     let tool = find_program("mosquitto_passwd")?;
     let status =
         Command::new(tool).args(["-c", "-b"]).arg(&file).args([USER, PASSWORD]).status()?;
-    ensure!(status.success(), "mosquitto_passwd made no {}", file.display());
+    ensure!(status.success(), "mosquitto_passwd failed to create {}", file.display());
     Ok(file.display().to_string())
 }
 
@@ -72,7 +72,7 @@ impl System for Mosquitto {
     }
 
     fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
-        // Level 4; a name, a password and a clean session; no keep-alive.
+        // Protocol level 4; flags for user name, password and clean session; no keep-alive.
         let mut connect = vec![0, 4, b'M', b'Q', b'T', b'T', 4, 0xc2, 0, 0];
         connect
             .extend([mqtt_string(&member.user), mqtt_string(USER), mqtt_string(PASSWORD)].concat());
@@ -96,7 +96,7 @@ impl System for Mosquitto {
     }
 }
 
-/// Text with its length before it.
+/// Encodes a length-prefixed string.
 fn mqtt_string(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
 }

@@ -1,4 +1,4 @@
-//! Orbweb as it ships, or each node on one thread: two nodes, and two copies of what has history.
+//! Orbweb: two nodes with the default number of threads or one each. Channels with history have two replicas.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::scenario::{Member, Recipients};
 const TOKEN_SECRET: &str = "the secret of tokens that open nothing but a benchmark";
 const API_KEY: &str = "the-key-of-a-benchmark";
 const SLOTS: u64 = 16_384;
-/// Pings are further apart than a run is long, because the load generator answers no system's pings.
+/// The ping interval is longer than a run, because the load generator doesn't respond to any system's pings.
 const CONFIG: &str = r#"
 copies = 2
 [client]
@@ -33,7 +33,7 @@ ROOMS
 [inbox]
 allow_publish = true
 "#;
-/// Settings of rooms that keep as much as inboxes do.
+/// Settings that give rooms the same history as inboxes.
 const HISTORY_SETTINGS: &str = "history_size = 100\nhistory_ttl = \"2m\"\nrecovery = true\n";
 /// Settings of inboxes without history.
 const NO_HISTORY_SETTINGS: &str = "history_size = 0\nhistory_ttl = \"0s\"\nrecovery = false\n";
@@ -59,20 +59,20 @@ pub(super) fn binary() -> PathBuf {
         .unwrap_or_else(|| install_dir().with_file_name("dist").join("orbweb"))
 }
 
-/// The other binary that is measured, if a variable names one.
+/// The other binary that is measured, if `ORBWEB_OTHER` is set.
 pub(super) fn other_binary() -> Option<PathBuf> {
     path_from_env("ORBWEB_OTHER")
 }
 
-/// The path that a variable names.
+/// Reads a path from an environment variable.
 fn path_from_env(variable: &str) -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os(variable)?);
-    // Absolute, because nodes are started in a folder of their own.
+    // The path must be absolute, because nodes run in their own working directory.
     Some(std::path::absolute(&path).unwrap_or(path))
 }
 
 impl Orbweb {
-    /// Starts nodes with so many threads for connections; 0 = they choose that themselves.
+    /// Starts two nodes, each with `shards` threads for connections. With 0, the nodes choose the number.
     pub(super) fn start(
         binary: &Path,
         directory: &Path,
@@ -115,14 +115,15 @@ impl Orbweb {
         let mut second = node(1, Some(mesh[0]))?;
         second.wait_until_listening(addresses[1])?;
         for (server, address) in [(&mut first, addresses[0]), (&mut second, addresses[1])] {
-            server
-                .wait_until("in a whole cluster", || is_cluster_ready(address).unwrap_or(false))?;
+            server.wait_until("in a fully replicated cluster", || {
+                is_cluster_ready(address).unwrap_or(false)
+            })?;
         }
         Ok(Self { servers: [first, second], addresses, recipients, protocol })
     }
 }
 
-/// Whether this node sees two nodes, and all slots with their copies.
+/// Whether this node sees two nodes, and all slots are owned and fully replicated.
 fn is_cluster_ready(address: SocketAddr) -> Result<bool> {
     let mut response =
         ureq::get(format!("http://{address}/api/status")).header("X-API-Key", API_KEY).call()?;
@@ -166,7 +167,7 @@ impl System for Orbweb {
             };
             vec![
                 upgrade("/connection/websocket", Some("centrifuge-protobuf")),
-                // The answers begin with the id and the number of the result.
+                // A reply starts with the command ID and the field tag of the result.
                 step(command(1, 4, &[(1, token.as_bytes())]), b"\x08\x01\x2a"),
                 step(command(2, 5, &[(1, channel.as_bytes())]), b"\x08\x02\x32"),
             ]
@@ -192,7 +193,7 @@ impl System for Orbweb {
         if self.protocol == Protocol::Pusher {
             return pusher::publish_frame(member, data);
         }
-        // Higher than the ids of the entry.
+        // Above the IDs that the handshake uses.
         let id = sequence + 3;
         let channel = self.channel(member.target_room);
         if self.protocol == Protocol::Protobuf {

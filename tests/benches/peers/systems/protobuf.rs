@@ -1,7 +1,7 @@
-//! Commands of a client that speaks Protobuf, as far as a benchmark needs them.
+//! A minimal Protobuf encoder for the client commands that the benchmark needs.
 
-/// A command behind its length. `request` is the number of what it asks for, and `fields` are its texts and
-/// payloads by their numbers.
+/// Encodes a length-prefixed command. `request` is the field number of the request type. `fields` are the request's
+/// strings and payloads, by field number.
 pub(super) fn command(id: usize, request: u8, fields: &[(u8, &[u8])]) -> Vec<u8> {
     let mut content = Vec::new();
     for (field_number, value) in fields {

@@ -1,4 +1,4 @@
-//! Clients of Orbweb that speak Pusher. They publish events of clients, which need a signed channel.
+//! Orbweb clients that speak the Pusher protocol. They publish client events, which require a private channel.
 use ring::hmac;
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::frame::{Opcode, client_frame};
 use crate::scenario::Member;
 
 const SECRET: &str = "secret-1";
-/// The settings of their app.
+/// The settings of the Pusher app.
 pub(super) const CONFIG: &str = r#"
 [[pusher.apps]]
 id = "1"
@@ -18,7 +18,7 @@ namespace = "app"
 client_events = true
 [namespaces.app]
 "#;
-/// Stands before the id of the connection, and behind it.
+/// The text before the socket ID in the server's greeting. `GREETING_SUFFIX` is the text that closes the greeting.
 const SOCKET_ID_PREFIX: &str = r#"socket_id\":\""#;
 const GREETING_SUFFIX: &str = r#"\"}"}"#;
 
@@ -26,7 +26,7 @@ fn channel(room: usize) -> String {
     format!("private-{}", room_name(room))
 }
 
-/// The messages of a client until it is in its room.
+/// The steps by which a client joins its room.
 pub(super) fn handshake(member: &Member) -> Vec<Step> {
     let channel = channel(member.room);
     let subscribe = move |greeting: &[u8]| {
@@ -50,7 +50,7 @@ pub(super) fn handshake(member: &Member) -> Vec<Step> {
     ]
 }
 
-/// The frame by which a client publishes data to the others in its room.
+/// Encodes the frame that publishes `data` to the other members of the room.
 pub(super) fn publish_frame(member: &Member, data: &[u8]) -> Vec<u8> {
     let prefix =
         format!(r#"{{"event":"client-b","channel":"{}","data":"#, channel(member.target_room));

@@ -1,4 +1,4 @@
-//! Socket.IO: two Node.js processes, and the Redis between them.
+//! Socket.IO: two Node.js processes, connected through Redis.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -29,7 +29,7 @@ impl SocketIo {
         let args = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
         let mut redis = Server::start(directory, "redis", &find_program("redis-server")?, args)?;
         redis.wait_until_listening(redis_address)?;
-        // The script must be beside the packages: Node.js looks for them from there.
+        // The script must be next to the packages, because Node.js resolves them relative to it.
         let script = install_dir().join("js/server.mjs");
         std::fs::copy(source_dir().join("js/server.mjs"), &script)?;
         let addresses = [ports::free()?, ports::free()?];
@@ -69,7 +69,7 @@ impl System for SocketIo {
         };
         Ok(vec![
             upgrade("/socket.io/?EIO=4&transport=websocket", None),
-            // The engine's greeting, the namespace's, and the answer to the first event.
+            // Wait for the Engine.IO handshake, the namespace handshake, and the acknowledgement of the first event.
             Step { send: vec![].into(), expect: b"0{\"sid\"" },
             step(format!("40{auth}"), b"40{\"sid\""),
             step(format!("420{}", json!(["join", room_name(member.room)])), b"430["),

@@ -1,4 +1,4 @@
-//! Checks reads that share questions against a plain record of what was asked when.
+//! Checks read coalescing against a simple model of which queries were sent when.
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ const NODES: usize = 3;
 #[derive(Clone, Debug)]
 enum Step {
     Read(u32),
-    /// The owner answers one of the questions that it has got.
+    /// The owner responds to one of the queries in flight.
     Respond(prop::sample::Index, usize),
     Advance(u64),
 }
@@ -25,7 +25,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..100)
 }
 
-/// Short reads and long ones.
+/// Cheap and expensive reads.
 fn read_key(kind: u32) -> ReadKey {
     let query = match kind {
         0 => Query::PresenceStats,
@@ -42,16 +42,16 @@ struct Model {
     reads: Reads,
     now: u64,
     last_number: u64,
-    /// Questions that wait, with how many reads share each.
+    /// Queued queries, each with its kind and the number of reads that share it.
     queued: BTreeMap<u64, (u32, usize)>,
-    /// Questions that the owner has got.
+    /// Queries in flight.
     sent: BTreeMap<u64, (u32, usize)>,
     answered: usize,
 }
 
 impl Model {
     fn channel() -> Channel {
-        Channel::parse("room").expect("a name")
+        Channel::parse("room").expect("a valid name")
     }
 
     fn read(&mut self, kind: u32) {
@@ -85,11 +85,11 @@ impl Model {
 
     fn send(&mut self) {
         while let Some(number) = self.reads.pop(&Self::channel(), Millis(self.now), NODES) {
-            let pending = self.queued.remove(&number).expect("it waited");
+            let pending = self.queued.remove(&number).expect("it was queued");
             self.sent.insert(number, pending);
         }
         let kinds: BTreeSet<u32> = self.sent.values().map(|(kind, _)| *kind).collect();
-        assert_eq!(kinds.len(), self.sent.len(), "one of a kind is on its way");
+        assert_eq!(kinds.len(), self.sent.len(), "at most one query per kind is in flight");
     }
 }
 
@@ -115,11 +115,11 @@ proptest! {
         while model.answered < reads {
             model.advance(60_000);
             let next = model.sent.keys().next().copied();
-            prop_assert!(next.is_some(), "{:?} wait for ever", model.queued);
+            prop_assert!(next.is_some(), "{:?} are never sent", model.queued);
             next.into_iter().for_each(|number| model.respond(number, 0));
         }
         model.advance(60_000);
-        prop_assert!(model.reads.channels.is_empty(), "nothing is kept of a channel that nobody reads");
+        prop_assert!(model.reads.channels.is_empty(), "an idle channel leaves no state behind");
     }
 }
 

@@ -1,28 +1,29 @@
-//! The pace of long answers about one channel: each is paid for with a pause that grows with its length.
+//! A leaky-bucket rate limiter for the expensive reads of one channel. Each response adds its size to a debt that
+//! drains over time, so a larger response causes a longer delay.
 use crate::protocol::time::Millis;
 
-/// Bytes of answers about one channel that all gateways together may ask its owner for in a millisecond. To
-/// build and send them takes about a tenth of the owner's time.
+/// The response bytes per millisecond that all gateways together may request for one channel. Building and sending them
+/// takes about a tenth of the owner's time.
 const BYTES_PER_MS: u64 = 96 << 10;
-/// Bytes that may be asked for without a pause, so that short pages of a history don't wait for each other.
+/// The bytes that may be requested without a delay, so that small pages of a history don't wait for each other.
 const BURST_BYTES: u64 = 256 << 10;
-/// The cost of an answer beside its content.
+/// The fixed cost of a response, in addition to its content.
 const RESPONSE_OVERHEAD_BYTES: u64 = 1 << 10;
 
-/// See the module.
+/// The rate limiter of one channel.
 #[derive(Debug, Default)]
 pub(super) struct ReadThrottle {
-    /// Bytes that aren't paid for yet.
+    /// The bytes that haven't drained yet.
     debt: u64,
     drained_at: Millis,
-    /// Answers that are awaited.
+    /// The number of queries in flight.
     in_flight: u64,
-    /// The longest answer since the last time when nothing was owed; 0 = none came yet.
+    /// The largest response since the throttle was last idle; 0 if there was none.
     largest_response: u64,
 }
 
 impl ReadThrottle {
-    /// Pays for the time that has passed; `nodes` share the owner's time.
+    /// Drains the debt for the elapsed time. `nodes` is the number of nodes that share the owner's time.
     pub(super) fn advance(&mut self, now: Millis, nodes: usize) {
         let drained = now.since(self.drained_at) * BYTES_PER_MS / nodes.max(1) as u64;
         if drained > 0 {
@@ -34,7 +35,7 @@ impl ReadThrottle {
         }
     }
 
-    /// Whether one more answer may be asked for. Until one has come, nobody knows how long they are.
+    /// Whether another query may be sent. The response size is unknown until the first response arrives.
     pub(super) fn allows(&self) -> bool {
         let expected = (self.in_flight + 1) * self.largest_response;
         match self.in_flight {
@@ -43,12 +44,12 @@ impl ReadThrottle {
         }
     }
 
-    /// An answer was asked for.
+    /// Records that a query was sent.
     pub(super) fn on_request(&mut self) {
         self.in_flight += 1;
     }
 
-    /// An answer has come, or is awaited no longer.
+    /// Records that a response has arrived, or that its query was abandoned.
     pub(super) fn on_response(&mut self, cost: usize) {
         let cost = cost as u64 + RESPONSE_OVERHEAD_BYTES;
         self.in_flight = self.in_flight.saturating_sub(1);
@@ -56,7 +57,7 @@ impl ReadThrottle {
         self.debt += cost;
     }
 
-    /// Whether all is paid for.
+    /// Whether the debt has fully drained.
     pub(super) fn has_no_debt(&self) -> bool {
         self.debt == 0
     }
@@ -66,7 +67,7 @@ impl ReadThrottle {
 mod tests {
     use super::*;
 
-    /// How many answers of this length come within a second, if each comes at once.
+    /// How many responses of this size are allowed in one second, with zero latency.
     fn responses_per_second(bytes: usize, nodes: usize) -> u64 {
         let (mut throttle, mut responses) = (ReadThrottle::default(), 0);
         for now in 0..1_000 {

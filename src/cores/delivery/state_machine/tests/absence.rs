@@ -1,4 +1,4 @@
-//! Users' records and positions in streams, when their holders are away for longer than every timer.
+//! Users' records and stream positions, when their replicas are offline for longer than every timeout.
 use super::replicas::{five_nodes_without_values, heal, run_without};
 use super::*;
 
@@ -15,7 +15,7 @@ fn with_attributes() -> (Mesh, [Incarnation; 5]) {
     (mesh, nodes)
 }
 
-/// Deletes an attribute, and lets the nodes that aren't cut off run for an hour. The others are paused.
+/// Deletes an attribute, and runs the nodes that aren't partitioned for an hour. The others are paused.
 fn delete_role_and_wait(mesh: &mut Mesh, node: Incarnation) {
     let delete =
         RequestKind::Operation(OperationBody::User(UserChange::Delete { key: "role".into() }));
@@ -37,7 +37,7 @@ fn a_deleted_attribute_stays_deleted_however_long_a_replica_was_offline() {
         assert_eq!(
             mesh.attributes(nodes[4]),
             [("theme".into(), "dark".into())],
-            "holder {replica}"
+            "replica {replica}"
         );
     }
 }
@@ -48,7 +48,7 @@ fn an_attribute_deleted_while_all_replicas_are_offline_stays_deleted() {
     let gateway = rest[2];
     run_without(&mut mesh, &[owner, follower], 6_000);
     delete_role_and_wait(&mut mesh, gateway);
-    // Another node stands in for the follower, and takes the old tombstone with its copy.
+    // A substitute follower receives the old tombstone with its snapshot.
     let has_replica = |node: &&Incarnation| {
         mesh.machines[node].ownership().slot_data(alice().slot(SLOTS)).is_some()
     };
@@ -64,7 +64,7 @@ fn an_attribute_deleted_while_all_replicas_are_offline_stays_deleted() {
 fn a_client_does_not_resume_from_a_position_lost_with_both_replicas() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
-    // The third node stands in for the follower, and keeps its copy afterwards.
+    // The third node substitutes for the follower, and keeps its replica afterwards.
     run_without(&mut mesh, &[follower], 1_000);
     mesh.publish(owner, "kept");
     heal(&mut mesh);

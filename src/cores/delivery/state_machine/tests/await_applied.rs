@@ -1,9 +1,9 @@
-//! The server API is answered when its call has had its effect on all nodes.
+//! A server API call gets its reply once it has taken effect on all nodes.
 use super::*;
 use crate::protocol::peer::Subscription;
 
 pub(super) fn room() -> Channel {
-    Channel::parse("room").expect("a name")
+    Channel::parse("room").expect("a valid name")
 }
 
 pub(super) fn subscribe(client: u128) -> RequestKind {
@@ -11,7 +11,7 @@ pub(super) fn subscribe(client: u128) -> RequestKind {
 }
 
 impl Mesh {
-    /// Begins a request about a channel without history, and returns its number.
+    /// Starts a request on a channel without history, and returns its number.
     pub(super) fn start_ephemeral_request(
         &mut self,
         node: Incarnation,
@@ -48,13 +48,13 @@ fn a_publication_without_history_is_acknowledged_once_its_owner_accepts_it() {
 
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { query: Query::Fanout(_), .. });
     let lost = mesh.fan_out(other, "2");
-    assert_eq!(mesh.replies.remove(&lost), None, "nobody has taken it");
+    assert_eq!(mesh.replies.remove(&lost), None, "no owner has accepted it");
     mesh.drop_if = |_| false;
     mesh.run(2_500);
-    assert_eq!(mesh.take_publications(), [], "sent twice, it might come twice");
+    assert_eq!(mesh.take_publications(), [], "a retry could deliver it twice");
     mesh.kill(owner);
     let failed = Some(Reply::Failed(ErrorCode::Internal));
-    assert_eq!(mesh.replies.remove(&lost), failed, "it isn't known whether the owner took it");
+    assert_eq!(mesh.replies.remove(&lost), failed, "it is unknown whether the owner accepted it");
 
     let accepted = mesh.fan_out(other, "3");
     mesh.run(100);
@@ -71,15 +71,15 @@ fn an_api_subscription_completes_when_all_connections_have_applied_it() {
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(room()))));
     let applied = mesh.start_request(owner, alice(), RequestKind::AwaitApplied(room()));
     mesh.run(100);
-    assert_eq!(mesh.replies.get(&applied), None, "no connection has followed");
+    assert_eq!(mesh.replies.get(&applied), None, "no connection has subscribed");
     mesh.start_ephemeral_request(gateway, room(), subscribe(1));
     mesh.run(100);
-    assert_eq!(mesh.replies.get(&applied), None, "one of two has");
+    assert_eq!(mesh.replies.get(&applied), None, "only one of two has subscribed");
     mesh.start_ephemeral_request(follower, room(), subscribe(2));
     mesh.run(100);
     assert_eq!(mesh.replies.remove(&applied), Some(Reply::Applied));
 
-    // The API has unsubscribed one connection alone, and subscribes the user again.
+    // The API has unsubscribed a single connection, and subscribes the user again.
     mesh.start_ephemeral_request(gateway, room(), RequestKind::Unsubscribe { client: ClientId(1) });
     mesh.executed.clear();
     let applied = mesh.start_request(owner, alice(), RequestKind::AwaitApplied(room()));
@@ -114,5 +114,5 @@ fn a_call_for_a_user_without_connections_completes_immediately() {
     let never_applied = mesh.start_request(gateway, alice(), RequestKind::AwaitApplied(room()));
     mesh.run(OPERATION_TIMEOUT_MS + 100);
     let failed = Some(Reply::Failed(ErrorCode::Internal));
-    assert_eq!(mesh.replies.remove(&never_applied), failed, "the connection never follows");
+    assert_eq!(mesh.replies.remove(&never_applied), failed, "the connection never subscribes");
 }

@@ -1,5 +1,5 @@
-//! Lines of a stream that parted and are united again: which publications gateways deliver, and which
-//! positions they tell their clients.
+//! Branches of a stream that diverged and are merged again: which publications gateways deliver, and which positions
+//! they report to their clients.
 use super::*;
 
 #[test]
@@ -9,8 +9,8 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         let [owner, follower, gateway] = mesh.roles();
         mesh.connect(gateway, 1);
         ["1", "2", "3"].into_iter().for_each(|data| mesh.publish(owner, data));
-        // The next owner knows nothing of these publications, and begins the stream anew. The gateway asks it
-        // for the missing ones, or doesn't meet it before the first owner is back.
+        // The next owner doesn't know these publications, and restarts the stream. The gateway either queries it for
+        // missed publications, or doesn't reach it before the first owner returns.
         let mut offline = vec![owner];
         offline.extend((!sees_new_owner).then_some(gateway));
         let machines =
@@ -32,12 +32,12 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         let advanced = std::mem::take(&mut mesh.advanced_positions);
         assert!(matches!(advanced[..], [Position { offset: 4, .. }]), "{advanced:?}");
         let new_epochs = std::mem::take(&mut mesh.new_epochs);
-        assert_eq!(new_epochs, 1, "to the line of the other side");
+        assert_eq!(new_epochs, 1, "one switch to the other side's branch");
         mesh.publish(owner, "5");
         assert_eq!(
             (take_delivered(&mut mesh), mesh.new_epochs),
             (vec!["5".to_owned()], 1),
-            "and from it"
+            "one switch back"
         );
         mesh.publish(owner, "6");
         assert_eq!((take_delivered(&mut mesh), mesh.new_epochs), (vec!["6".to_owned()], 1));

@@ -1,4 +1,4 @@
-//! Which nodes a claim asks and tells, and what it leaves out so that a large cluster stays cheap.
+//! Which nodes a claim contacts, and which messages it omits so that claims stay cheap in a large cluster.
 use super::*;
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{RangeTerm, SlotRange, SlotTerm};
@@ -78,7 +78,10 @@ fn a_pending_claim_contacts_a_former_owner_that_returns() {
         [successor, former_owner]
     );
     mesh.set_view_on(&[successor], &[successor, third], &[unresponsive, former_owner]);
-    assert!(!mesh.machines[&successor].ownership().owns(slot), "it waits for the silent node");
+    assert!(
+        !mesh.machines[&successor].ownership().owns(slot),
+        "it waits for the unresponsive node"
+    );
     assert_eq!(promised_to(&mesh, former_owner), successor);
 }
 
@@ -90,7 +93,7 @@ fn a_lease_needs_as_many_nodes_as_a_claim() {
     let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
     let Some(PeerFrame::Confirm { number, slots }) = mesh.inject_frame(owner, one, read).pop()
     else {
-        panic!("the owner asks nobody")
+        panic!("the owner requested no lease")
     };
     let responses = [one, one, other].map(|witness| {
         let sent = mesh.inject_frame(

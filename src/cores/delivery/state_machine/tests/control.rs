@@ -1,4 +1,4 @@
-//! Orders of the server API reach a user's connections everywhere, and revoked tokens stay revoked.
+//! Control commands of the server API reach a user's connections on all nodes, and revoked tokens stay revoked.
 use super::*;
 use crate::protocol::peer::{ConnectionSelector, ControlCommand, ControlResult};
 
@@ -20,10 +20,10 @@ fn revoked() -> TokenRevocation {
     TokenRevocation::Token("id-1".into())
 }
 
-/// How many connections an answer speaks of.
+/// The number of connections that a reply lists.
 fn connections(reply: Reply) -> usize {
     let Reply::Control { results: found, unresponsive } = reply else {
-        panic!("not done: {reply:?}")
+        panic!("not executed: {reply:?}")
     };
     assert_eq!(unresponsive, [""; 0]);
     let count = |found: &ControlResult| match found {
@@ -34,7 +34,7 @@ fn connections(reply: Reply) -> usize {
 }
 
 impl Mesh {
-    /// The revoked tokens that a new connection is told of.
+    /// Connects, and returns the revoked tokens that the new connection receives.
     pub(super) fn connect_and_get_revoked(
         &mut self,
         node: Incarnation,
@@ -70,8 +70,8 @@ fn a_command_is_executed_once_on_each_node_with_connections_of_the_user() {
     assert_eq!(mesh.replies.get(&request), None);
     mesh.drop_if = |_| false;
     mesh.run(1_000);
-    let reply = mesh.replies.remove(&request).expect("the nodes were asked again");
-    assert_eq!((connections(reply), mesh.executed.len()), (2, 2), "nothing is done twice");
+    let reply = mesh.replies.remove(&request).expect("the command was retried");
+    assert_eq!((connections(reply), mesh.executed.len()), (2, 2), "nothing is executed twice");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_read_only_command_is_executed_again_on_retry() {
     mesh.run(700);
     mesh.drop_if = |_| false;
     mesh.run(700);
-    assert_eq!(connections(mesh.replies.remove(&request).expect("an answer")), 1);
+    assert_eq!(connections(mesh.replies.remove(&request).expect("a reply")), 1);
     assert!(mesh.executed.len() > 1, "{:?}", mesh.executed);
 }
 
@@ -116,7 +116,7 @@ fn a_command_times_out_on_an_unresponsive_node_and_completes_on_a_dead_one() {
 
     let request = mesh.start_request(owner, alice(), control_command(close()));
     mesh.kill(gateway);
-    assert_eq!(connections(mesh.replies.remove(&request).expect("an answer")), 0);
+    assert_eq!(connections(mesh.replies.remove(&request).expect("a reply")), 0);
 }
 
 #[test]
@@ -139,14 +139,14 @@ fn all_nodes_list_their_channels_and_unresponsive_nodes_are_reported() {
         Reply::Control { results: found, unresponsive } => {
             (found.iter().map(|(_, found)| clients(found)).sum::<u32>(), unresponsive.len())
         }
-        other => panic!("not answered: {other:?}"),
+        other => panic!("unexpected reply: {other:?}"),
     };
     assert_eq!(count(&mesh.request(gateway, channels("#al*"))), (3, 0));
     assert_eq!(count(&mesh.request(gateway, channels("bob"))), (0, 0));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::ControlCommand { .. });
     let request = mesh.start_request(gateway, alice(), channels(""));
     mesh.run(3_000);
-    assert_eq!(count(&mesh.replies.remove(&request).expect("an answer")), (1, 2));
+    assert_eq!(count(&mesh.replies.remove(&request).expect("a reply")), (1, 2));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn many_channels_are_scanned_in_batches() {
     for n in 0..CHANNELS {
         mesh.start_request(
             gateway,
-            Channel::parse(&format!("room:{n}")).expect("a name"),
+            Channel::parse(&format!("room:{n}")).expect("a valid name"),
             subscribe(),
         );
     }
@@ -169,14 +169,17 @@ fn many_channels_are_scanned_in_batches() {
         .map(|command| mesh.start_request(gateway, alice(), RequestKind::Control(command.into())));
     let mut steps = 0;
     while mesh.machines[&gateway].is_searching() {
-        assert!(mesh.replies.len() < replies_before + 2, "nothing is left to do");
+        assert!(
+            mesh.replies.len() < replies_before + 2,
+            "both replies arrived while a search is still running"
+        );
         mesh.inject(gateway, Event::ContinueSearch);
         steps += 1;
     }
     assert!((20..100).contains(&steps), "{steps} steps");
     let [found, counted] = requests.map(|requests| match mesh.replies.remove(&requests) {
         Some(Reply::Control { results: found, .. }) => found.into_iter().map(|(_, found)| found),
-        other => panic!("no answer: {other:?}"),
+        other => panic!("no reply: {other:?}"),
     });
     let found = found.map(|found| match found {
         ControlResult::Channels(Some(channels)) => channels.len(),
@@ -203,7 +206,7 @@ fn a_node_that_dies_during_a_cluster_wide_query_is_reported() {
     mesh.run(1_000);
     let reply = mesh.replies.remove(&request);
     let Some(Reply::Control { results: found, unresponsive }) = reply else {
-        panic!("no answer: {reply:?}")
+        panic!("no reply: {reply:?}")
     };
     assert_eq!((found.len(), unresponsive), (2, vec![format!("n{}", { owner.0 })]));
 }
@@ -229,13 +232,13 @@ fn a_revocation_reaches_connections_and_survives_owner_changes_until_it_expires(
     let revoke = RequestKind::Operation(OperationBody::User(revoked().into_change(HOUR_MS)));
     assert_eq!(mesh.request(follower, revoke), Reply::Changed { copies: 2 });
     assert_eq!(mesh.revoked, [(gateway, vec![revoked()])]);
-    assert_eq!(mesh.attributes(gateway), [], "no attribute shows it");
+    assert_eq!(mesh.attributes(gateway), [], "the revocation isn't visible as an attribute");
 
     mesh.disconnect(gateway, 1);
     mesh.kill(owner);
     assert_eq!(mesh.connect_and_get_revoked(gateway, 2), [revoked()]);
     mesh.disconnect(gateway, 2);
-    // The record's other data ends with the session, which is much shorter.
+    // The record's other data expires with the session, whose TTL is much shorter.
     mesh.run(3 * SESSIONS.ttl_ms);
     assert_eq!(mesh.connect_and_get_revoked(follower, 3), [revoked()]);
     mesh.now += HOUR_MS;

@@ -1,9 +1,9 @@
-//! Nodes that acknowledge only what is on their disks.
+//! Nodes with synchronous writes, which acknowledge only data that is on their disks.
 use super::*;
 use crate::ownership::headroom::Headroom;
 
 impl Mesh {
-    /// Three nodes. Those in `waiting` hold only what their disks have.
+    /// Three nodes. Those in `synchronous` count as replicas only for data that is on their disks.
     fn with_disks(synchronous: &[Incarnation]) -> Self {
         let mut mesh = Self::new();
         let nodes = [4, 5, 6].map(Incarnation);
@@ -19,7 +19,7 @@ impl Mesh {
         mesh
     }
 
-    /// Writes all that is new to the disk of a node.
+    /// Writes all pending journal batches of a node to its disk.
     fn sync_disk(&mut self, node: Incarnation) {
         while let Some(batch) = self.awaited_batch(node) {
             self.inject(node, Event::JournalSynced(batch));
@@ -31,19 +31,19 @@ impl Mesh {
         nodes.into_iter().for_each(|node| self.sync_disk(node));
     }
 
-    /// The number of the next batch of a node, if something waits for it.
+    /// The number of a node's next journal batch, if something waits for it.
     fn awaited_batch(&mut self, node: Incarnation) -> Option<u64> {
-        let machine = self.machines.get_mut(&node).expect("it is there");
+        let machine = self.machines.get_mut(&node).expect("a node");
         let batch = machine.disk().take_batch(Millis(self.now), &[]);
         batch.has_waiters.then_some(batch.number)
     }
 
-    /// How many copies the answer to a publication names; `None` if it isn't there yet.
+    /// The number of replicas in the reply to a publication; `None` if there is no reply yet.
     fn acked_replicas(&self, number: u64) -> Option<u8> {
         match self.replies.get(&number) {
             Some(Reply::Published { copies, .. }) => Some(*copies),
             None => None,
-            other => panic!("neither published nor waiting: {other:?}"),
+            other => panic!("neither published nor pending: {other:?}"),
         }
     }
 }
@@ -59,7 +59,7 @@ fn a_publication_is_acknowledged_when_it_is_on_enough_disks() {
         let sync_order = [owner, follower];
         mesh.sync_disk(sync_order[first]);
         assert_eq!(mesh.acked_replicas(number), None, "it is on one disk");
-        assert_eq!(mesh.take_publications(), [], "nobody is shown it yet");
+        assert_eq!(mesh.take_publications(), [], "it isn't delivered yet");
         mesh.sync_disk(sync_order[1 - first]);
         assert_eq!(mesh.acked_replicas(number), Some(2));
     }
@@ -97,9 +97,9 @@ fn a_snapshot_counts_as_a_replica_once_it_is_on_disk() {
         mesh.machines[&follower].ownership().replication_report().is_fully_replicated()
     };
     mesh.run(2_000);
-    assert!(!is_replicated(&mesh), "no disk has all that the new owner and its follower hold");
+    assert!(!is_replicated(&mesh), "no disk has all the data of the new owner and its follower");
     mesh.sync_disk(follower);
-    assert!(!is_replicated(&mesh), "the copy of {third} isn't on its disk");
+    assert!(!is_replicated(&mesh), "the replica of {third} isn't on its disk");
     mesh.sync_disk(third);
     mesh.run(100);
     mesh.sync_disk(follower);
@@ -112,8 +112,8 @@ fn a_node_with_a_failing_disk_refuses_writes_and_recovers_later() {
     let [owner, follower, third] = mesh.roles();
     let pending = mesh.start_request(third, alice(), publication("a"));
     mesh.run(20);
-    let batch = mesh.awaited_batch(owner).expect("something waits");
-    let machine = mesh.machines.get_mut(&owner).expect("it is there");
+    let batch = mesh.awaited_batch(owner).expect("an awaited batch");
+    let machine = mesh.machines.get_mut(&owner).expect("a node");
     machine.disk().record_write_failure(batch, vec![alice().slot(SLOTS)]);
     assert_eq!(machine.usage().headroom, Headroom::DiskFailed);
     assert_eq!(mesh.request(third, publication("b")), Reply::Failed(ErrorCode::NoDisk));
@@ -125,7 +125,7 @@ fn a_node_with_a_failing_disk_refuses_writes_and_recovers_later() {
     mesh.run(20);
     mesh.sync_disks([owner, follower]);
     assert_eq!(mesh.acked_replicas(number), Some(2));
-    // If a follower can't write, its owners hear of it.
+    // If a follower can't write, the owners of its slots are notified.
     mesh.inject(owner, Event::Headroom([(follower, Headroom::DiskFailed)].into()));
     assert_eq!(mesh.request(third, publication("d")), Reply::Failed(ErrorCode::NoDisk));
 }

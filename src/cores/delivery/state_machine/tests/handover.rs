@@ -3,7 +3,7 @@ use super::*;
 use crate::ownership::slot_data::SNAPSHOT_PART_BYTES;
 use crate::protocol::backend::{EventFilter, EventKind};
 
-/// An outlook with `members` in its view. The `non_members` are alive and own nothing.
+/// A cluster state with `members` in its view. The `non_members` are alive and own no slots.
 fn cluster_state_event(
     members: &[Incarnation],
     non_members: &[Incarnation],
@@ -22,8 +22,8 @@ fn cluster_state_event(
     }))
 }
 
-/// Handles an event and all frames that follow from it, except the parts of copies. Returns each part with its
-/// receiver, for the test to deliver.
+/// Handles an event and all resulting frames, except snapshot chunks. Returns each chunk with its receiver, for the
+/// test to deliver.
 fn withhold_snapshots(
     mesh: &mut Mesh,
     node: Incarnation,
@@ -70,7 +70,7 @@ fn a_claimant_waits_for_a_slow_snapshot_and_continues_its_stream() {
     const PUBLISHED: u64 = 5;
     let mut mesh = Mesh::new();
     let [owner, successor, replica] = mesh.roles();
-    // The heir misses these publications. Each fills one part of a copy.
+    // The successor misses these publications. Each fills one snapshot chunk.
     let absent = mesh.machines.remove(&successor).expect("a node");
     mesh.set_view(&[owner, replica]);
     mesh.run(500);
@@ -94,8 +94,8 @@ fn a_claimant_waits_for_a_slow_snapshot_and_continues_its_stream() {
         cluster_state_event(&[successor, replica], &[], Serving::Full),
     );
     let next = mesh.start_request(successor, alice(), publication("next"));
-    // The whole copy takes longer than a claimant waits for a silent node.
-    assert!(chunks.len() as u64 >= PUBLISHED, "{} parts", chunks.len());
+    // The snapshot transfer takes longer than a claimant waits for an unresponsive node.
+    assert!(chunks.len() as u64 >= PUBLISHED, "{} chunks", chunks.len());
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
     for (to, chunk) in chunks {
         mesh.run(400);
@@ -131,7 +131,7 @@ fn requests_parked_during_a_claim_do_not_undo_later_subscriptions() {
         machine.set_webhook_filter(EventFilter { connections: true, ..EventFilter::default() });
     }
     mesh.connect(successor, 1);
-    // By the heir's view, the slot belongs to it, but it may not claim yet. So the requests of its clients wait.
+    // In the successor's view the slot belongs to it, but it may not claim yet. So its clients' requests are parked.
     mesh.inject(successor, cluster_state_event(&[successor, third], &[owner], Serving::No));
     mesh.start_request(successor, alice(), RequestKind::Unsubscribe { client: ClientId(1) });
     let subscribe =
@@ -141,7 +141,7 @@ fn requests_parked_during_a_claim_do_not_undo_later_subscriptions() {
         mesh.inject(node, cluster_state_event(&[successor, third], &[owner], Serving::Full));
     }
     mesh.run(1_500);
-    // The backend confirms each batch, and then gets the next.
+    // The backend acknowledges each batch, and then gets the next.
     let mut events = Vec::new();
     while let Some((node, EventBatch { slot, number, events: batch })) = mesh.webhook_batches.pop()
     {

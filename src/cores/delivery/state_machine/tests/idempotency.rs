@@ -1,4 +1,4 @@
-//! Idempotency keys of publications that aren't kept: the owner remembers the key, and nothing else.
+//! Idempotency keys of publications that aren't stored: the owner remembers only the key.
 use super::await_applied::{room, subscribe};
 use super::*;
 
@@ -33,7 +33,7 @@ impl Mesh {
     }
 }
 
-/// A publication of which a channel with history keeps only the key.
+/// A publication of which a channel with history stores only the key.
 fn key_only_publication(data: &'static str, key: &str) -> RequestKind {
     let message = Arc::new(Message { data: data.into(), ..Message::default() });
     RequestKind::Operation(OperationBody::PublishTransient { message, key: key.into() })
@@ -62,7 +62,7 @@ fn a_publication_is_delivered_once_per_key_even_after_the_owner_dies() {
 
         let slot_data = mesh.machines[&follower].ownership().slot_data(room().slot(SLOTS));
         let stream = slot_data.and_then(|slot_data| slot_data.stream(&room())).expect("a stream");
-        assert!(stream.is_empty(), "only the keys are kept");
+        assert!(stream.is_empty(), "only the keys are stored");
     }
 }
 
@@ -77,7 +77,7 @@ fn a_new_follower_gets_earlier_keys_even_if_a_later_one_precedes_its_snapshot() 
     mesh.drop_if = |_| false;
     mesh.run(3_000);
     let slot_data =
-        mesh.machines[&third].ownership().slot_data(alice().slot(SLOTS)).expect("a copy");
+        mesh.machines[&third].ownership().slot_data(alice().slot(SLOTS)).expect("a replica");
     for key in ["earlier", "later"] {
         let known = slot_data.operation_of_key(&alice(), &key.into(), Millis(mesh.now));
         assert!(known.is_some(), "{key}");
@@ -90,7 +90,7 @@ fn a_channel_with_history_can_store_only_the_key() {
     let [owner, follower, third] = mesh.roles();
     mesh.connect(third, 7);
     let expected = Reply::Published { position: None, copies: 2 };
-    // The second comes while the first waits for its copy.
+    // The second arrives while the first is being replicated.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let both = [owner, third]
         .map(|node| mesh.start_request(node, alice(), key_only_publication("1", "k")));
@@ -101,7 +101,7 @@ fn a_channel_with_history_can_store_only_the_key() {
     for number in both {
         assert_eq!(mesh.replies.remove(&number), Some(expected.clone()));
     }
-    // Publications that are kept have the same keys.
+    // Stored publications share the same keys.
     let keyed = |data: &'static str, key: &str| {
         let message = Arc::new(Message { data: data.into(), ..Message::default() });
         RequestKind::Operation(OperationBody::Publish { message, key: Some(key.into()) })
@@ -145,7 +145,7 @@ fn a_duplicate_key_blocks_no_other_publication() {
     mesh.run(100);
     mesh.assert_published(first);
     mesh.take_publications();
-    // The next follower gets no whole copy, so nobody knows how many nodes hold the first publication.
+    // The next follower gets no complete snapshot, so the number of replicas of the first publication is unknown.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
     mesh.kill(owner);
     mesh.publish_keyed(third, "1", "k");
@@ -161,7 +161,7 @@ fn a_follower_does_not_overtake_publications_that_the_owner_must_deliver() {
         let mut mesh = Mesh::new();
         let [owner, follower, _] = mesh.roles();
         mesh.connect(follower, 7);
-        // The follower shows the first at once, and the owner doesn't hear of it.
+        // The follower delivers the first immediately, and its acknowledgement to the owner is lost.
         mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
         mesh.start_request(owner, alice(), publication("1"));
         let message = Arc::new(Message { data: "2".into(), ..Message::default() });
@@ -172,7 +172,7 @@ fn a_follower_does_not_overtake_publications_that_the_owner_must_deliver() {
         mesh.drop_if = |_| false;
         mesh.run(1_000);
         let expected = ["1", "2", "3"].map(|data| (follower, data.to_owned()));
-        assert_eq!(mesh.take_publications(), expected, "only the key is kept: {key_only}");
+        assert_eq!(mesh.take_publications(), expected, "key only: {key_only}");
     }
 }
 

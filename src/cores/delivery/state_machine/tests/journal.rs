@@ -1,4 +1,4 @@
-//! The records on a disk are enough to have again all that its node held.
+//! The journal on disk is sufficient to restore all the data of its node.
 use super::removal::remove;
 use super::*;
 use crate::disk::{FORMAT, Record, SegmentHeader, SegmentReader, append};
@@ -7,14 +7,14 @@ use crate::ownership::replay::RecoveredState;
 use crate::protocol::backend::EventFilter;
 use crate::protocol::ids::Slot;
 
-/// The file of each node.
+/// The journal file of each node.
 struct Disks(BTreeMap<Incarnation, Vec<u8>>);
 
 impl Disks {
     fn attach(mesh: &mut Mesh) -> Self {
         let nodes = mesh.machines.iter_mut().map(|(node, machine)| {
             machine.disk().enable_journal([]);
-            let (cluster, name) = ("shop".to_owned(), "n1".parse().expect("a name"));
+            let (cluster, name) = ("shop".to_owned(), "n1".parse().expect("a valid name"));
             let head = SegmentHeader {
                 format: FORMAT,
                 cluster,
@@ -24,13 +24,13 @@ impl Disks {
                 run: 1,
             };
             let mut bytes = Vec::new();
-            append(&mut bytes, &Record::Header(head)).expect("our own types can be written");
+            append(&mut bytes, &Record::Header(head)).expect("records are serializable");
             (*node, bytes)
         });
         Self(nodes.collect())
     }
 
-    /// Writes all that is new. Returns how many bytes.
+    /// Writes all pending journal records. Returns the number of bytes written.
     fn sync(&mut self, mesh: &mut Mesh) -> usize {
         let before: usize = self.0.values().map(Vec::len).sum();
         for (node, machine) in &mut mesh.machines {
@@ -41,7 +41,7 @@ impl Disks {
                 more = batch.has_more;
                 let uptime = Record::ClusterTime { ms: mesh.now };
                 for record in [uptime].into_iter().chain(batch.into_records()) {
-                    append(bytes, &record).expect("our own types can be written");
+                    append(bytes, &record).expect("records are serializable");
                 }
             }
         }
@@ -52,7 +52,7 @@ impl Disks {
         read(&self.0[&node])
     }
 
-    /// Checks that each disk has what its node holds.
+    /// Checks that each journal matches its node's data in memory.
     fn check(&self, mesh: &Mesh) {
         for (node, machine) in &mesh.machines {
             let recovered = self.read(*node);
@@ -72,14 +72,14 @@ impl Disks {
 
 fn read(file: &[u8]) -> RecoveredState {
     let (mut on_disk, segment) =
-        (RecoveredState::default(), SegmentReader::open(file).expect("it has a head"));
+        (RecoveredState::default(), SegmentReader::open(file).expect("a valid header"));
     on_disk.add(Record::Header(segment.header.clone()));
-    segment.for_each(|record| on_disk.add(record.expect("nothing is damaged")));
+    segment.for_each(|record| on_disk.add(record.expect("no record is corrupt")));
     on_disk
 }
 
 impl Mesh {
-    /// Three new nodes, of which the first has what a disk kept.
+    /// Three new nodes, the first of which is restored from disk.
     fn restored(recovered: RecoveredState) -> Self {
         Self::restored_with(recovered, &EventFilter::default())
     }
@@ -173,7 +173,7 @@ fn the_journal_matches_the_data_in_memory() {
     mesh.run(2_000);
     disks.sync(&mut mesh);
     disks.check(&mesh);
-    assert_eq!(disks.sync(&mut mesh), 2 * 23, "nothing is new but the time");
+    assert_eq!(disks.sync(&mut mesh), 2 * 23, "only the uptime records are new");
 }
 
 #[test]
@@ -191,13 +191,13 @@ fn a_restarted_node_recovers_its_data_and_claims_higher_epochs() {
     recovered.add_downtime(59_000, 2);
     let mut mesh = Mesh::restored(recovered);
     let nodes = [4, 5, 6].map(Incarnation);
-    assert_eq!(mesh.history_len(nodes[1]), Ok(1), "it has a second left");
+    assert_eq!(mesh.history_len(nodes[1]), Ok(1), "one second of its TTL is left");
     assert_eq!(mesh.attributes(nodes[2]), [("theme".to_owned(), "dark".to_owned())]);
     assert!(
         mesh.machines.values().all(|machine| machine.ownership().promised(slot).term > before.term)
     );
     mesh.run(2_000);
-    assert_eq!(mesh.history_len(nodes[1]), Ok(0), "its time to live goes on");
+    assert_eq!(mesh.history_len(nodes[1]), Ok(0), "its TTL keeps running");
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn positions_in_an_idle_channel_survive_a_full_cluster_restart() {
     mesh.run(5_000);
     let reply = mesh.request(Incarnation(5), publication("new"));
     let Reply::Published { position: Some(position), .. } = reply else { panic!("{reply:?}") };
-    assert_eq!(position.offset, 2, "the stream goes on");
+    assert_eq!(position.offset, 2, "the stream continues");
 }
 
 #[test]
@@ -231,12 +231,12 @@ fn a_large_snapshot_is_written_to_disk_in_chunks() {
     let mut disks = Disks::attach(&mut mesh);
     disks.sync(&mut mesh);
     mesh.kill(follower);
-    // Another node gets a copy now.
+    // Another node receives a snapshot.
     mesh.run(3_000);
     disks.sync(&mut mesh);
     disks.check(&mesh);
     for (node, file) in &disks.0 {
-        let sizes = SegmentReader::open(file).expect("it has a head").map(|record| match record {
+        let sizes = SegmentReader::open(file).expect("a valid header").map(|record| match record {
             Ok(Record::Merged { snapshot, .. }) => {
                 let entries = snapshot.streams.iter().flat_map(|stream| &stream.entries);
                 entries.map(|entry| entry.publication.message.data.len()).sum()
@@ -275,7 +275,7 @@ fn records_without_ranges_are_not_restored_after_a_long_downtime() {
     disks.sync(&mut mesh);
     let [owner, ..] = mesh.roles();
     let theme = [("theme".to_owned(), "dark".to_owned())];
-    // With one copy, nobody else can have deleted it.
+    // With a replication factor of 1, no other node can have deleted it.
     for (minutes, copies, expected) in [(1, 2, &theme[..]), (10, 2, &[]), (10, 1, &theme[..])] {
         let mut recovered = disks.read(owner);
         recovered.add_downtime(minutes * 60_000, copies);
@@ -302,11 +302,14 @@ fn a_slow_disk_costs_no_memory_and_catches_up() {
     }
     let written = disks.sync(&mut mesh);
     let retained_bytes = 2 * (OPTIONS.history_size as usize + 1) * size;
-    assert!(written < retained_bytes, "{written} bytes: only what is still held by two nodes");
+    assert!(
+        written < retained_bytes,
+        "{written} bytes: expected only the data that two nodes still store"
+    );
     disks.check(&mesh);
 }
 
-/// The folder of a node of the first version with `data_dir`.
+/// A journal file written by the first version that had `data_dir`.
 const GOLDEN: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/data-1/0000000001.orbweb");
 
@@ -319,7 +322,7 @@ fn keyed() -> RequestKind {
     })
 }
 
-/// Makes [`GOLDEN`], which is never made again: `ORBWEB_WRITE_GOLDEN=1` does it if there is none.
+/// Creates [`GOLDEN`], which is never regenerated. `ORBWEB_WRITE_GOLDEN=1` runs this if the file doesn't exist.
 fn write_golden() {
     let mut mesh = Mesh::new();
     mesh.publish(Incarnation(1), "whole");
@@ -337,8 +340,8 @@ fn write_golden() {
     mesh.publish(follower, "of the next owner");
     disks.sync(&mut mesh);
     let file = disks.0.get_mut(&follower).expect("it has a disk");
-    append(file, &Record::CleanShutdown).expect("our own types can be written");
-    std::fs::write(GOLDEN, file).expect("the folder is there");
+    append(file, &Record::CleanShutdown).expect("records are serializable");
+    std::fs::write(GOLDEN, file).expect("the directory exists");
 }
 
 #[test]
@@ -346,7 +349,7 @@ fn every_version_reads_the_first_file_format() {
     if std::env::var_os("ORBWEB_WRITE_GOLDEN").is_some() && !std::path::Path::new(GOLDEN).exists() {
         write_golden();
     }
-    let recovered = read(&std::fs::read(GOLDEN).expect("the file belongs to the repository"));
+    let recovered = read(&std::fs::read(GOLDEN).expect("the file is in the repository"));
     assert!(recovered.stopped_cleanly && recovered.cluster_time_ms > 500, "{recovered:?}");
     let mut mesh = Mesh::restored(recovered);
     let node = Incarnation(5);
@@ -355,7 +358,7 @@ fn every_version_reads_the_first_file_format() {
         mesh.attributes(node),
         attributes.map(|(key, value)| (key.to_owned(), value.to_owned()))
     );
-    assert_eq!(mesh.history_len(node), Ok(3), "a, once, and that of the next owner");
+    assert_eq!(mesh.history_len(node), Ok(3), "`a`, `once`, and the next owner's publication");
     mesh.request(node, keyed());
     assert_eq!(mesh.history_len(node), Ok(3), "its key is known");
 }

@@ -1,5 +1,5 @@
-//! A lock, as `SET NX` takes it, while its owner can't commit. Uncommitted changes are never shown, and they
-//! contradict no reply when that owner comes back.
+//! A lock acquired with `SET NX` while the slot's owner can't commit. Uncommitted writes are never visible, and they
+//! contradict no reply when that owner returns.
 use super::*;
 use crate::protocol::value::{
     Condition, KeySpace, Ttl, ValueEdit, ValueQuery, ValueReply, ValueRequest, ValueResponse,
@@ -38,7 +38,7 @@ pub(super) fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
     }
 }
 
-/// The holder of the lock, by the reply to a read.
+/// The holder of the lock, according to the reply to a read.
 pub(super) fn lock_holder(reply: Reply) -> Option<Bytes> {
     match reply {
         Reply::Value(ValueResponse::State(state)) => state.value.map(|value| value.bytes),
@@ -46,7 +46,7 @@ pub(super) fn lock_holder(reply: Reply) -> Option<Bytes> {
     }
 }
 
-/// Makes the first change of the slot. Later ones no longer wait for a follower before they run.
+/// Makes the slot's first write. Later writes run without first waiting for a follower.
 fn make_first_write(mesh: &mut Mesh, node: Incarnation) {
     assert_eq!(is_granted(mesh.request(node, unlock())), Ok(false));
 }
@@ -63,7 +63,7 @@ fn add_gateway(mesh: &mut Mesh) -> Incarnation {
     gateway
 }
 
-/// Cuts the owner off until `meanwhile` has run. The other two nodes take its slots over.
+/// Disconnects the owner until `meanwhile` has run. The other two nodes take over its slots.
 fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
     let all @ [owner, successor, third] = mesh.roles();
     let absent = mesh.machines.remove(&owner).expect("an owner");

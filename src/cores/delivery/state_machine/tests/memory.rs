@@ -1,14 +1,13 @@
-//! Nodes whose memory is nearly full refuse more data that they would have to keep, and lose nothing that
-//! they have.
+//! Nodes whose memory is nearly full refuse new data that they would have to store, and lose no existing data.
 use super::*;
 use crate::ownership::headroom::Headroom;
 use crate::protocol::ids::Slot;
 
-/// Bytes that all streams and records of a node may take here.
+/// The memory limit for all streams and records of a node, in bytes.
 const MEMORY_LIMIT: u64 = 600_000;
 
 fn channel(number: usize) -> Channel {
-    Channel::parse(&format!("c{number}")).expect("a name")
+    Channel::parse(&format!("c{number}")).expect("a valid name")
 }
 
 fn large_publication() -> RequestKind {
@@ -17,8 +16,7 @@ fn large_publication() -> RequestKind {
 }
 
 impl Mesh {
-    /// Three nodes with little memory. Channels are filled until one is refused; returns how many were
-    /// filled.
+    /// Three nodes with little memory. Fills channels until a publication is refused, and returns how many were filled.
     fn full() -> (Self, usize) {
         let mut mesh = Self::new();
         mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(MEMORY_LIMIT));
@@ -27,7 +25,7 @@ impl Mesh {
         (mesh, accepted)
     }
 
-    /// Each node hears which others have little room.
+    /// Notifies each node of the nodes that have little headroom.
     fn gossip(&mut self) {
         let headrooms =
             self.machines.iter().map(|(node, machine)| (*node, machine.usage().headroom));
@@ -67,7 +65,7 @@ fn full_nodes_refuse_new_data_and_keep_accepted_data() {
     let refused: u64 =
         mesh.machines.values().map(|machine| machine.status().counters.refused_for_memory).sum();
     assert_eq!(refused, 1, "it is refused once and counted once");
-    // The other nodes may have room for some more.
+    // The other nodes may have headroom for some more.
     let later = (accepted + 1..accepted + 100).filter(|number| mesh.fill(*number).is_ok());
     let accepted: Vec<usize> = (0..accepted).chain(later.collect::<Vec<_>>()).collect();
     let slots = (0..SLOTS).map(Slot);
@@ -77,10 +75,10 @@ fn full_nodes_refuse_new_data_and_keep_accepted_data() {
         let stored: usize = all_data.map(|slot_data| slot_data.bytes()).sum();
         assert!(
             stored < MEMORY_LIMIT as usize * 3 / 4,
-            "{stored} bytes: room for the copies of a dead node"
+            "{stored} bytes: headroom must remain for the replicas of a dead node"
         );
     }
-    // If one node dies, the others hold all of it.
+    // If one node dies, the others store all the data.
     mesh.kill(Incarnation(3));
     mesh.run(3_000);
     for number in accepted {
@@ -107,7 +105,7 @@ fn reads_and_deletes_work_on_full_nodes() {
     let subscribe =
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
     let reply = mesh.request_on(gateway, channel(1), subscribe);
-    assert_eq!(reply, Reply::Failed(ErrorCode::NoMemory), "it would begin a stream");
+    assert_eq!(reply, Reply::Failed(ErrorCode::NoMemory), "it would create a stream");
     mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(MEMORY_LIMIT));
     mesh.run(200);
     assert!(matches!(mesh.set_attribute(gateway, "other", "1"), Reply::Changed { .. }));
@@ -150,7 +148,7 @@ fn an_owner_refuses_data_that_a_full_follower_would_have_to_store() {
     assert_eq!(reply, Reply::Failed(ErrorCode::NoMemory));
     assert!(
         matches!(mesh.set_attribute(other, "k", "1"), Reply::Changed { .. }),
-        "small things still fit"
+        "small writes still fit"
     );
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
     mesh.publish(other, "3");
@@ -167,7 +165,8 @@ fn a_refused_publication_is_not_accepted_by_a_later_owner() {
     mesh.run(100);
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
     mesh.drop_if = |_| false;
-    // The gateway sends it again, because the answer was lost. It stays refused, though there is room now.
+    // The gateway retries because the response was lost. The publication stays refused, although there is headroom
+    // again.
     mesh.run(1_000);
     assert_eq!(mesh.replies.get(&refused), Some(&Reply::Failed(ErrorCode::NoMemory)));
     mesh.publish(gateway, "2");
@@ -191,12 +190,12 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     assert_eq!(first.offset, 2);
     (0..2 * OPTIONS.history_size).for_each(|_| mesh.publish(gateway, "later"));
     assert_eq!(position(mesh.request(gateway, keyed.clone())), first);
-    assert_eq!(position(mesh.request(owner, keyed.clone())), first, "whoever asks");
+    assert_eq!(position(mesh.request(owner, keyed.clone())), first, "on any gateway");
     mesh.kill(owner);
-    // The owner tells the position once another node has a copy again.
+    // The owner returns the position once another node has a replica again.
     mesh.run(500);
     assert_eq!(position(mesh.request(gateway, keyed.clone())), first, "the follower knows it");
-    // Nodes that join later get the key with a copy.
+    // Nodes that join later get the key with a snapshot.
     let newcomers = [9, 10].map(Incarnation);
     mesh.machines
         .extend(newcomers.map(|node| (node, StateMachine::new(node, SETTINGS, node.0 as u64))));

@@ -1,4 +1,4 @@
-//! Operations on owners: each is done once, and answered when enough nodes hold it, within limits.
+//! Operations at their owners: each is applied once and acknowledged when enough nodes store it, within limits.
 use super::*;
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::Outcome;
@@ -49,7 +49,7 @@ fn a_change_whose_response_is_lost_is_applied_once() {
         RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })),
     );
     mesh.run(100);
-    // Another change undoes it: if the first were made again, that would show.
+    // Another change overwrites it, so applying the first one again would be visible.
     mesh.set_attribute(owner, "k", "2");
     mesh.drop_if = |_| false;
     mesh.run(1_000);
@@ -77,9 +77,9 @@ fn a_duplicate_of_an_uncommitted_keyed_publication_blocks_nothing() {
     assert_eq!(
         slot_data.map(|slot_data| slot_data.applied().last(gateway)),
         Some(5),
-        "all but the repetitions"
+        "all but the duplicates"
     );
-    assert!(mesh.replies.is_empty(), "nothing is held by two: {:?}", mesh.replies);
+    assert!(mesh.replies.is_empty(), "nothing is committed: {:?}", mesh.replies);
     mesh.drop_if = |_| false;
     mesh.run(2_500);
     let offsets = requests.map(|number| match mesh.replies.get(&number) {
@@ -99,10 +99,9 @@ fn a_duplicate_keyed_publication_is_acknowledged_once_two_nodes_store_it() {
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
     let publish = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
     let requests = [(); 2].map(|()| mesh.start_request(gateway, alice(), publish.clone()));
-    // The gateway sends both again meanwhile. The stream has dropped publications that are as old as they
-    // might be.
+    // The gateway resends both in the meantime. The stream has evicted publications that are as old as these might be.
     mesh.run(1_500);
-    assert!(mesh.replies.is_empty(), "nobody else holds it: {:?}", mesh.replies);
+    assert!(mesh.replies.is_empty(), "no other node stores it: {:?}", mesh.replies);
     mesh.drop_if = |_| false;
     mesh.run(2_500);
     for number in requests {
@@ -122,7 +121,7 @@ fn a_snapshot_from_a_follower_does_not_count_as_its_acknowledgement() {
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
     let number = mesh.start_request(gateway, alice(), publication("1"));
     mesh.run(50);
-    // The follower shows the owner its copy, and the owner takes it in. The gateway asks again meanwhile.
+    // The follower reports its replica to the owner, which merges it. The gateway retries in the meantime.
     let slots = vec![SlotDigest { slot: alice().slot(SLOTS), digest: 1 }];
     let frames = vec![PeerFrame::OrphanReport { slots }];
     mesh.inject(owner, Event::Frames { from: follower, frames });
@@ -160,7 +159,8 @@ fn a_change_survives_an_owner_that_dies_before_acknowledging_it() {
 fn too_many_subscriptions_are_refused() {
     let mut mesh = Mesh::new();
     let [owner, ..] = mesh.roles();
-    let subscribe = |n| UserChange::Subscribe(Channel::parse(&format!("c{n}")).expect("a name"));
+    let subscribe =
+        |n| UserChange::Subscribe(Channel::parse(&format!("c{n}")).expect("a valid name"));
     for n in 0..USER_SUBSCRIPTIONS_MAX {
         let reply = mesh.request(owner, RequestKind::Operation(OperationBody::User(subscribe(n))));
         assert_eq!(reply, Reply::Changed { copies: 2 });
@@ -195,7 +195,7 @@ fn requests_to_an_unresponsive_owner_are_limited_and_time_out_with_unknown_outco
         assert_eq!(mesh.replies.remove(&refused), Some(busy));
         mesh.now += OPERATION_TIMEOUT_MS - 1_000;
         mesh.run(980);
-        assert!(mesh.replies.is_empty(), "their time isn't over");
+        assert!(mesh.replies.is_empty(), "they haven't timed out yet");
         mesh.run(40);
         let replies = std::mem::take(&mut mesh.replies);
         assert!(replies.keys().eq(&requests), "{} of {limit}", replies.len());
@@ -215,7 +215,7 @@ fn a_cancelled_subscribe_gets_a_reply() {
     let first = mesh.start_request(gateway, alice(), subscribe());
     let second = mesh.start_request(gateway, alice(), subscribe());
     let failed = Reply::Failed(ErrorCode::Internal);
-    assert_eq!(mesh.replies, [(first, failed.clone())].into(), "the second takes its place");
+    assert_eq!(mesh.replies, [(first, failed.clone())].into(), "the second replaces the first");
     mesh.start_request(gateway, alice(), RequestKind::Unsubscribe { client });
     assert_eq!(mesh.replies.get(&second), Some(&failed));
 }
@@ -238,7 +238,7 @@ fn publications_refused_as_busy_are_not_applied_and_the_others_are() {
     let refused = mesh.replies.len();
     let busy = Reply::Failed(ErrorCode::TooManyRequests);
     assert!(refused > 0 && mesh.replies.values().all(|reply| *reply == busy));
-    // The gateway sends the waiting ones again meanwhile.
+    // The gateway resends the pending ones in the meantime.
     mesh.run(1_500);
     assert_eq!(mesh.replies.len(), refused);
     mesh.drop_if = |_| false;
@@ -278,7 +278,7 @@ fn the_next_owner_does_not_report_refused_publications_as_published() {
     };
     let requests: Vec<u64> = (0..40).map(|_| publish(&mut mesh, vec![b' '; 1 << 20])).collect();
     let stored = last_offset(&mesh, owner);
-    assert!((11..40).contains(&stored), "{stored} had room");
+    assert!((11..40).contains(&stored), "{stored} were accepted");
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
     mesh.run(1_000);
     let last = publish(&mut mesh, vec![b'1']);
@@ -306,7 +306,7 @@ fn the_next_owner_deduplicates_a_retry_even_after_the_publication_was_evicted() 
     assert_eq!(
         mesh.history_len(follower),
         Ok(OPTIONS.history_size as usize),
-        "the first is dropped"
+        "the first was evicted"
     );
     mesh.drop_if = |_| false;
     mesh.run(1_000);
@@ -343,7 +343,7 @@ fn a_refused_change_is_not_applied_later() {
     mesh.inject(owner, frames(&operation));
     mesh.drop_if = |_| false;
     mesh.run(1_500);
-    // The same operation comes a second time, as if it had been sent twice.
+    // The same operation arrives again, as if it had been sent twice.
     mesh.inject(owner, frames(&operation));
     mesh.run(500);
     assert_eq!(mesh.attributes(owner), []);
@@ -368,11 +368,15 @@ fn an_idempotency_key_outlives_its_stream() {
         mesh.run(2_000);
     }
     assert_eq!(mesh.history_len(owner), Ok(0));
-    assert_eq!(publish(&mut mesh, "k"), Some(1), "it was published there, and is gone");
+    assert_eq!(
+        publish(&mut mesh, "k"),
+        Some(1),
+        "it was published at this offset, and has expired"
+    );
     assert_eq!(publish(&mut mesh, "other"), Some(2));
 }
 
-/// Publishes a version, and returns the offset that the answer names.
+/// Publishes a version, and returns the offset in the reply.
 fn publish_version(mesh: &mut Mesh, gateway: Incarnation, epoch: &str, number: u64) -> u64 {
     let message = Arc::new(Message { data: number.to_string().into(), ..Message::default() });
     let key = Some(version_key(epoch, number));
@@ -394,7 +398,11 @@ fn a_stale_version_is_not_published_even_if_the_owner_dies() {
     mesh.run(1_000);
     let offsets = [6, 1, 7].map(|number| publish_version(&mut mesh, gateway, "", number));
     assert_eq!(offsets, [3, 3, 4]);
-    assert_eq!(publish_version(&mut mesh, gateway, "restarted", 1), 5, "it counts anew");
+    assert_eq!(
+        publish_version(&mut mesh, gateway, "restarted", 1),
+        5,
+        "a new version epoch restarts the count"
+    );
     assert_eq!(mesh.history_len(gateway), Ok(5));
 }
 
@@ -413,7 +421,7 @@ fn a_version_is_stale_only_once_the_newer_one_is_committed() {
     });
     mesh.run(200);
     assert!(mesh.replies.is_empty(), "only the owner has the newer one: {:?}", mesh.replies);
-    // It is lost with the owner. Its gateway sends both again, in their order.
+    // The newer one is lost with the owner. The gateway resends both, in order.
     mesh.kill(owner);
     mesh.drop_if = |_| false;
     mesh.run(2_000);
@@ -446,7 +454,11 @@ fn the_client_info_of_pending_subscriptions_is_limited_in_size() {
     assert_eq!(subscribe(max), Some(Reply::Failed(ErrorCode::TooManyRequests)));
     mesh.drop_if = |_| false;
     mesh.run(2_500);
-    assert_eq!(mesh.replies.len() as u128, max - 1, "they are answered, and there is room again");
+    assert_eq!(
+        mesh.replies.len() as u128,
+        max - 1,
+        "they are answered, and their capacity is freed"
+    );
     assert!(mesh.replies.values().all(|reply| matches!(reply, Reply::Subscribed(_))));
 }
 

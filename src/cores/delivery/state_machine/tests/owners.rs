@@ -1,4 +1,4 @@
-//! Slots that change owners: what a new owner shows, and which copies others drop.
+//! Slots that change owners: which reads a new owner serves, and which replicas other nodes drop.
 use super::*;
 use crate::ownership::slot_data::SlotData;
 use crate::protocol::ids::{Epoch, StreamEpoch};
@@ -29,7 +29,7 @@ fn a_new_owner_serves_no_reads_while_a_live_node_is_unresponsive() {
             == Some(follower)
     };
     let unresponsive =
-        (4..).map(Incarnation).find(keeps_slot_on_follower).expect("one that takes other slots");
+        (4..).map(Incarnation).find(keeps_slot_on_follower).expect("a node that gets other slots");
     mesh.machines.remove(&owner);
     mesh.set_view(&members_with(unresponsive));
     mesh.run(1_500);
@@ -80,7 +80,7 @@ fn a_node_known_only_from_peers_is_awaited_no_longer_than_one_that_disappeared()
     mesh.machines.insert(newcomer, StateMachine::new(newcomer, SETTINGS, 4));
     let nodes = [one, other, newcomer];
     let channel = channel_owned_by(newcomer, &nodes);
-    // The others haven't noticed the death when the newcomer claims.
+    // The others haven't detected the failure when the new node claims.
     mesh.set_view_on(&[newcomer], &nodes, &[]);
     mesh.run(60);
     let started_at = mesh.now;
@@ -89,7 +89,7 @@ fn a_node_known_only_from_peers_is_awaited_no_longer_than_one_that_disappeared()
         mesh.run(started_at + ms - 100 - mesh.now);
         can_read_history(mesh, newcomer, &channel)
     };
-    assert!(!is_readable_at(&mut mesh, 1_500), "it may have what was acknowledged");
+    assert!(!is_readable_at(&mut mesh, 1_500), "the dead node may have acknowledged data");
     assert!(!is_readable_at(&mut mesh, 4_900));
     assert!(is_readable_at(&mut mesh, 5_200));
 }
@@ -113,10 +113,10 @@ fn a_new_node_learns_which_nodes_disappeared_before_it_joined() {
 /// A channel that belongs to `owner` among these nodes.
 fn channel_owned_by(owner: Incarnation, nodes: &[Incarnation]) -> Channel {
     let placement = Placement::compute(&view(nodes), SLOTS);
-    let mut channels = (0..100).map(|n| Channel::parse(&format!("c{n}")).expect("a name"));
+    let mut channels = (0..100).map(|n| Channel::parse(&format!("c{n}")).expect("a valid name"));
     let is_owned =
         |channel: &Channel| placement.preferred_owner(channel.slot(SLOTS)) == Some(owner);
-    channels.find(is_owned).expect("one of its own")
+    channels.find(is_owned).expect("a channel of this owner")
 }
 
 /// Whether a node can read the history of a channel.
@@ -162,7 +162,7 @@ fn an_orphaned_replica_is_dropped_once_the_owner_has_its_data() {
         let slot_data = mesh.machines[&node].ownership().slot_data(slot);
         slot_data.is_some_and(|slot_data| slot_data.user(&alice()).is_some())
     };
-    // Without the follower the third holds the second copy.
+    // Without the follower, the third node has the second replica.
     mesh.set_view(&[owner, third]);
     mesh.run(500);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::OrphanAck { .. });
@@ -171,7 +171,7 @@ fn an_orphaned_replica_is_dropped_once_the_owner_has_its_data() {
     assert!([owner, follower, third].into_iter().all(|node| has_replica(&mesh, node)));
     mesh.now += 121_000;
     mesh.run(6_000);
-    assert!(has_replica(&mesh, third), "nobody has said that it isn't the only one");
+    assert!(has_replica(&mesh, third), "the owner hasn't confirmed that it has the data");
     mesh.drop_if = |_| false;
     mesh.run(6_000);
     let remaining = [owner, follower, third].map(|node| has_replica(&mesh, node));
@@ -188,8 +188,8 @@ fn an_orphaned_replica_is_counted_until_the_owner_confirms_its_data() {
     };
     mesh.set_attribute(owner, "k", "1");
     mesh.run(100);
-    assert_eq!(orphans(&mesh), [0, 0, 0], "what comes from the owner it has");
-    // The others take the owner for dead. The follower then owns what only it and the third hold.
+    assert_eq!(orphans(&mesh), [0, 0, 0], "data from the owner is not orphaned");
+    // The others declare the owner dead. The follower then owns data that only it and the third node store.
     mesh.set_view(&[follower, third]);
     mesh.run(3_000);
     mesh.set_attribute(follower, "k", "2");
@@ -198,7 +198,7 @@ fn an_orphaned_replica_is_counted_until_the_owner_confirms_its_data() {
     mesh.run(6_000);
     assert!(mesh.machines[&owner].ownership().owns(alice().slot(SLOTS)));
     let counts = orphans(&mesh);
-    assert!(counts[1] > 0 && counts[2] > 0, "nobody has said that it has it: {counts:?}");
+    assert!(counts[1] > 0 && counts[2] > 0, "the owner hasn't confirmed the data: {counts:?}");
     mesh.drop_if = |_| false;
     mesh.run(2_500);
     assert_eq!(orphans(&mesh), [0, 0, 0]);
@@ -211,7 +211,7 @@ fn a_replica_promised_to_a_failed_claimant_still_reaches_the_owner() {
     let [owner, follower, third] = mesh.roles();
     let slot = alice().slot(SLOTS);
     mesh.set_attribute(owner, "k", "1");
-    // The third has a copy for which it isn't needed any more.
+    // The third node has a replica that is no longer needed.
     mesh.set_view(&[owner, third]);
     mesh.run(500);
     mesh.set_view(&[owner, follower, third]);
@@ -226,7 +226,7 @@ fn a_replica_promised_to_a_failed_claimant_still_reaches_the_owner() {
     mesh.inject(third, Event::Frames { from: dead, frames: vec![prepare] });
     mesh.run(100);
     mesh.drop_if = |_| false;
-    assert_eq!(orphans(&mesh), 1, "its owner's word is over");
+    assert_eq!(orphans(&mesh), 1, "the owner's confirmation is no longer valid");
     mesh.run(6_000);
     assert_eq!(orphans(&mesh), 0);
     let owner = mesh.machines[&owner].ownership();
@@ -238,7 +238,7 @@ fn a_follower_drops_publications_that_the_owner_has_reappended_and_evicted() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
     let slot = alice().slot(SLOTS);
-    // The follower begins a line that nobody else has.
+    // The follower starts a branch that no other node has.
     let offline = mesh.machines.remove(&owner).expect("a node");
     mesh.set_view(&[follower, third]);
     mesh.run(500);
@@ -252,8 +252,8 @@ fn a_follower_drops_publications_that_the_owner_has_reappended_and_evicted() {
         );
     }
     mesh.drop_if = |_| false;
-    // The owner begins another line with a later epoch. Later, the publications of the first line are added
-    // to it.
+    // The owner starts another branch with a later epoch. The publications of the first branch are appended to it
+    // afterwards.
     mesh.machines.insert(owner, offline);
     let offline = mesh.machines.remove(&follower).expect("a node");
     mesh.set_view(&[owner, third]);
@@ -272,7 +272,7 @@ fn a_follower_drops_publications_that_the_owner_has_reappended_and_evicted() {
     assert_eq!(mesh.history_len(owner), Ok(6));
     (0..OPTIONS.history_size).for_each(|_| mesh.publish(owner, "later"));
     let slot_data = |mesh: &Mesh, node| {
-        mesh.machines[&node].ownership().slot_data(slot).expect("something is held").clone()
+        mesh.machines[&node].ownership().slot_data(slot).expect("a replica").clone()
     };
     assert_eq!(slot_data(&mesh, follower).stream(&alice()).map(|stream| stream.len()), Some(5));
     mesh.drop_if = |_| false;
@@ -305,7 +305,7 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
             machine.ownership().slot_data(slot).map(|slot_data| slot_data.publications().count()),
         )
     };
-    // The publication has another owner's epoch, and lies behind all that the copy below has.
+    // The publication has another owner's epoch, and comes after everything in the snapshot below.
     let epoch = StreamEpoch { epoch: Epoch { term: term - 1, owner: third }, index: 1 };
     let publication = Publication { epoch, offset: 3, message: Arc::default() };
     let operation = OperationId { gateway: third, number: 3 };
@@ -319,11 +319,11 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     let followed =
         FollowRequest { slot, term, number: 1, digest: 1, committed: false, urgent: false };
     let (Some(pull), Some(1)) = inject(PeerFrame::Follow { slots: vec![followed] }) else {
-        panic!("no copy is asked for")
+        panic!("no snapshot was requested")
     };
     let snapshots = SlotData::default().snapshot_parts(slot, &[], Millis(600));
     let pulled = PeerFrame::Pulled { claim: 0, pull, number: 1, snapshots, last: true };
-    assert_eq!(inject(pulled), (None, Some(1)), "it was acknowledged as held");
+    assert_eq!(inject(pulled), (None, Some(1)), "it was acknowledged as stored");
     let kept =
         PeerFrame::OrphanAck { slots: vec![AckedOrphan { slot, digest: 0, is_complete: true }] };
     assert_eq!(inject(kept), (None, Some(1)));
@@ -342,7 +342,7 @@ fn a_slot_moves_to_a_joining_node_once_and_parks_nothing_even_if_views_lag() {
     mesh.set_attribute(old[0], "k", "1");
     mesh.machines.insert(joiner, StateMachine::new(joiner, SETTINGS, 4));
     mesh.set_view_on(&members_with(joiner), &old, &[joiner]);
-    // After this time nobody backs off any more because it won a moment ago.
+    // After this time, no node still backs off because of a recently won claim.
     mesh.run(11_000);
     let won = |mesh: &Mesh| {
         old.map(|node| {
@@ -357,12 +357,16 @@ fn a_slot_moves_to_a_joining_node_once_and_parks_nothing_even_if_views_lag() {
         let set = UserChange::Set { key: "k".into(), value: Bytes::from(value.to_string()) };
         let number =
             mesh.start_request(gateway, alice(), RequestKind::Operation(OperationBody::User(set)));
-        assert_eq!(mesh.replies.remove(&number), Some(Reply::Changed { copies: 2 }), "at once");
+        assert_eq!(
+            mesh.replies.remove(&number),
+            Some(Reply::Changed { copies: 2 }),
+            "without delay"
+        );
         mesh.run(20);
     }
     mesh.set_view_on(&old, &members_with(joiner), &[]);
     mesh.run(1_000);
-    assert_eq!(won(&mesh), before, "nobody took a slot back");
+    assert_eq!(won(&mesh), before, "no node reclaimed a slot");
     assert!(mesh.machines[&joiner].ownership().owns(slot));
     assert_eq!(mesh.attributes(old[1]), single_attribute("k", &value.to_string()));
 }
@@ -375,7 +379,7 @@ fn a_stalled_owner_applies_nothing_before_it_reconfirms_its_ownership() {
     mesh.set_view(&[follower, third]);
     mesh.run(500);
     assert_eq!(mesh.set_attribute(third, "k", "1"), Reply::Changed { copies: 2 });
-    // The old owner goes on. An operation that has waited for it comes before any news of what it has missed.
+    // The old owner resumes. An operation that was queued for it arrives before it learns what it has missed.
     mesh.machines.insert(owner, stalled);
     mesh.drop_if = |frame| !matches!(frame, PeerFrame::Operation(_));
     let (key, value) = ("k".into(), Bytes::from_static(b"2"));
@@ -397,7 +401,7 @@ fn a_stalled_owner_applies_nothing_before_it_reconfirms_its_ownership() {
 fn a_change_that_a_successor_may_have_overridden_is_not_acknowledged() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
-    // The owner is cut off, and doesn't know that the others take it for dead.
+    // The owner is partitioned, and doesn't know that the others have declared it dead.
     let mut old = mesh.machines.remove(&owner).expect("an owner");
     mesh.set_view(&[follower, third]);
     for _ in 0..25 {
@@ -405,7 +409,7 @@ fn a_change_that_a_successor_may_have_overridden_is_not_acknowledged() {
         old.handle(Event::Tick, Millis(mesh.now), &mut Vec::new());
     }
     assert_eq!(mesh.set_attribute(third, "k", "1"), Reply::Changed { copies: 2 });
-    // The old owner changes the same field, which nobody else hears of. Then it is back.
+    // The old owner changes the same field, and no other node learns of it. Then the owner rejoins.
     mesh.machines.insert(owner, old);
     mesh.drop_if = |frame| !matches!(frame, PeerFrame::Operation(_));
     let (key, value) = ("k".into(), Bytes::from_static(b"2"));
@@ -438,7 +442,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
             RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) }),
         )
     };
-    // Only the owner has the publication when the others go on without it.
+    // Only the owner has the publication when the others continue without it.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     keyed(&mut mesh, owner);
     let old = mesh.machines.remove(&owner).expect("an owner");
@@ -447,7 +451,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
     mesh.run(500);
     mesh.publish(third, "2");
     mesh.machines.insert(owner, old);
-    // The gateway can't publish it again, and nobody gets a whole copy from the old owner.
+    // The gateway can't resend it, and no node gets a complete snapshot from the old owner.
     mesh.drop_if =
         |frame| matches!(frame, PeerFrame::Operation(_) | PeerFrame::Pulled { claim: 0, .. });
     mesh.set_view(&[owner, follower, third]);
@@ -455,7 +459,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
     assert_eq!(
         mesh.machines[&owner].ownership().counters().publications_reappended,
         1,
-        "it had lost its place"
+        "the publication was detached"
     );
     mesh.kill(owner);
     mesh.drop_if = |_| false;
@@ -470,7 +474,7 @@ fn an_isolated_owner_serves_no_reads_once_another_may_have_taken_over() {
         let mut mesh = Mesh::with_copies(copies);
         let [owner, follower, third] = mesh.roles();
         mesh.publish(owner, "1");
-        // The owner's ticks are on time, but it hears nothing, and the others go on without it.
+        // The owner's ticks are on time, but it receives nothing, and the others continue without it.
         let mut isolated = mesh.machines.remove(&owner).expect("an owner");
         mesh.set_view(&[follower, third]);
         for _ in 0..30 {
@@ -495,7 +499,7 @@ fn an_isolated_owner_serves_no_reads_once_another_may_have_taken_over() {
 fn a_snapshot_transfer_lost_with_a_link_is_retried_on_reconnect() {
     let pulls: fn(&PeerFrame) -> bool = |frame| matches!(frame, PeerFrame::Pull { .. });
     let chunks: fn(&PeerFrame) -> bool = |frame| matches!(frame, PeerFrame::Pulled { .. });
-    // Perhaps only the holder sees that the link is new.
+    // It may be that only the node with the data sees the reconnect.
     for (lost, both) in [(pulls, true), (chunks, true), (chunks, false)] {
         let mut mesh = Mesh::new();
         let [owner, follower, third] = mesh.roles();
@@ -511,7 +515,7 @@ fn a_snapshot_transfer_lost_with_a_link_is_retried_on_reconnect() {
         };
         mesh.drop_if = |_| false;
         mesh.run(500);
-        assert!(!has_replica(&mesh), "it waits for what is lost");
+        assert!(!has_replica(&mesh), "it waits for the lost frames");
         mesh.inject(owner, link_up(third));
         if both {
             mesh.inject(third, link_up(owner));
@@ -532,12 +536,12 @@ fn a_leaving_node_waits_for_members_that_disappeared_recently() {
     mesh.set_view(&[owner]);
     mesh.inject(owner, Event::Leave);
     mesh.run(5_000);
-    assert_eq!(mesh.drained, [], "they may be back");
+    assert_eq!(mesh.drained, [], "the others may return");
     mesh.machines.extend(others.into_iter().filter_map(|(node, machine)| Some((node, machine?))));
     mesh.set_view_on(&[owner, follower, third], &[follower, third], &[]);
     mesh.run(2_000);
     assert_eq!(mesh.drained, [owner]);
-    assert_eq!(mesh.history_len(third), Ok(1), "they have what it had");
+    assert_eq!(mesh.history_len(third), Ok(1), "the others have its data");
 }
 
 #[test]
@@ -569,7 +573,7 @@ fn an_owner_requests_no_lease_for_a_slot_that_it_loses_in_the_same_batch() {
         let requests_lease = |action: &Action| {
             matches!(action, Action::Send(OutgoingFrame { frame: PeerFrame::Confirm { .. }, .. }))
         };
-        // The question would name the claimant's term as one of the former owner.
+        // The lease request would present the claimant's term as the former owner's.
         assert_eq!(actions.iter().any(requests_lease), !loses);
     }
 }

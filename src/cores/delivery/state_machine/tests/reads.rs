@@ -1,15 +1,15 @@
-//! Reads through a gateway: which questions it sends to owners, and which clients get the answers.
+//! Reads through a gateway: which queries it sends to owners, and which clients get the responses.
 use super::*;
 use crate::delivery::shared::ResponseEncoding;
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{Lane, Query, Response};
 
-/// A gateway; the test plays its owners.
+/// A gateway; the test acts as its owners.
 struct Gateway {
     machine: StateMachine,
     owner: Incarnation,
     now: u64,
-    /// Numbers of the questions that it has sent, and what they ask.
+    /// The queries that it has sent, with their numbers.
     queries: Vec<(u64, Query)>,
     replies: Vec<(u64, Reply)>,
 }
@@ -56,7 +56,7 @@ impl Gateway {
         }
     }
 
-    /// The numbers of the questions that were sent since the last call.
+    /// The numbers of the queries sent since the last call.
     fn take_query_numbers(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.queries).into_iter().map(|(number, _)| number).collect()
     }
@@ -70,18 +70,20 @@ fn stats(clients: u64) -> Response {
 fn identical_reads_share_a_response_that_is_not_older_than_they_are() {
     let mut gateway = Gateway::new();
     gateway.request(1, RequestKind::Read(Query::PresenceStats));
-    let [first] = gateway.take_query_numbers()[..] else { panic!("one question") };
+    let [first] = gateway.take_query_numbers()[..] else { panic!("expected one query") };
     for number in 2..=1_000 {
         gateway.request(number, RequestKind::Read(Query::PresenceStats));
     }
     assert!(
         gateway.take_query_numbers().is_empty(),
-        "the answer on its way may be older than they are"
+        "the response in flight may be older than these reads"
     );
     gateway.respond(first, stats(1));
     let counts = |clients| Reply::Read(stats(clients).into());
     assert_eq!(gateway.replies, [(1, counts(1))]);
-    let [second] = gateway.take_query_numbers()[..] else { panic!("one question for all others") };
+    let [second] = gateway.take_query_numbers()[..] else {
+        panic!("expected one query for all other reads")
+    };
     gateway.respond(second, stats(2));
     let others = (2..=1_000).map(|number| (number, counts(2)));
     assert_eq!(gateway.replies.split_off(1), others.collect::<Vec<_>>());
@@ -95,7 +97,9 @@ fn concurrent_presence_reads_share_one_encoded_response() {
         gateway.request(number, RequestKind::Read(Query::Presence));
     }
     for _ in 0..2 {
-        let [number] = gateway.take_query_numbers()[..] else { panic!("one question at a time") };
+        let [number] = gateway.take_query_numbers()[..] else {
+            panic!("expected one query at a time")
+        };
         gateway.respond(number, Response::Presence(vec![]));
     }
     let shared: Vec<_> = gateway.replies.iter().map(|(_, reply)| reply).collect();
@@ -118,10 +122,10 @@ fn a_large_response_throttles_expensive_reads_but_not_cheap_ones() {
     };
     gateway.request(1, RequestKind::Read(Query::Presence));
     gateway.request(2, RequestKind::Read(Query::Presence));
-    let [first] = gateway.take_query_numbers()[..] else { panic!("one question") };
+    let [first] = gateway.take_query_numbers()[..] else { panic!("expected one query") };
     gateway.respond(first, Response::Presence(vec![info]));
     gateway.request(3, RequestKind::Read(Query::PresenceStats));
-    let [cheap] = gateway.take_query_numbers()[..] else { panic!("the short one") };
+    let [cheap] = gateway.take_query_numbers()[..] else { panic!("expected the cheap query") };
     gateway.respond(cheap, stats(1));
     gateway.run(400);
     assert!(gateway.take_query_numbers().is_empty());
@@ -141,7 +145,7 @@ fn a_query_to_a_slow_owner_is_not_retried_immediately() {
     gateway.run(1_900);
     assert!(gateway.take_query_numbers().is_empty());
     gateway.handle(link_up(gateway.owner));
-    assert_eq!(gateway.take_query_numbers().len(), 1, "the question or its answer is lost");
+    assert_eq!(gateway.take_query_numbers().len(), 1, "the query or its response may be lost");
     gateway.run(2_100);
     assert_eq!(gateway.take_query_numbers().len(), 1);
 }
@@ -169,7 +173,7 @@ fn a_large_response_uses_the_bulk_lane() {
     for (bytes, expected) in [(10, Lane::Data), (100 << 10, Lane::Bulk)] {
         let message = Arc::new(Message { data: vec![b'1'; bytes].into(), ..Message::default() });
         mesh.request(owner, RequestKind::Operation(OperationBody::Publish { message, key: None }));
-        // This read makes sure that the owner is known to be the owner for a while.
+        // This read gives the owner a lease.
         assert!(mesh.history_len(gateway).is_ok());
         let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
         let (slot, channel, query) = (alice().slot(SLOTS), alice(), Query::History(history));

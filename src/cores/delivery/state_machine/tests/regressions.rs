@@ -1,4 +1,4 @@
-//! Bugs that the simulations found, each by the frames that show it alone.
+//! Regression tests for bugs that the simulations found, each reduced to the frames that reproduce it.
 use super::*;
 use crate::ownership::slot_data::SlotData;
 use crate::protocol::ids::{Epoch, StreamEpoch};
@@ -30,9 +30,9 @@ fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_da
     mesh.kill(dead);
     mesh.run(1_000);
     let slot = alice().slot(SLOTS);
-    let head = mesh.machines[&owner].ownership().slot_data(slot).expect("a copy").last_positions()
-        [0]
-    .position;
+    let head =
+        mesh.machines[&owner].ownership().slot_data(slot).expect("a replica").last_positions()[0]
+            .position;
     let is_reset = |mesh: &mut Mesh| {
         let position = Some(Position { offset: head.offset + 5, ..head });
         let channel =
@@ -44,7 +44,10 @@ fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_da
         };
         mesh.inject_frame(owner, gateway, frame).iter().any(resets)
     };
-    assert!(!is_reset(&mut mesh), "the dead node may come back with what the gateway has seen");
+    assert!(
+        !is_reset(&mut mesh),
+        "the dead node may return with the publications that the gateway has delivered"
+    );
     mesh.run(6_000);
     assert!(is_reset(&mut mesh));
 }
@@ -78,7 +81,11 @@ fn a_slot_is_compared_until_no_stale_query_can_reach_an_owner() {
         }
         let last = *compared.last().expect("a comparison");
         assert!(last > 2 * OPERATION_TIMEOUT_MS, "{compared:?}");
-        assert_eq!(last < 20_000, by_owner, "only the owner can end it: {compared:?}");
+        assert_eq!(
+            last < 20_000,
+            by_owner,
+            "only the owner can stop the comparisons: {compared:?}"
+        );
     }
 }
 
@@ -94,9 +101,9 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
         PeerFrame::Pull { pull, .. } => Some(*pull),
         _ => None,
     });
-    // The copy continues alice's inbox at a place that the owner doesn't have.
+    // The snapshot continues alice's inbox from a position that the owner doesn't have.
     let slot_data = |mesh: &Mesh| mesh.machines[&owner].ownership().slot_data(slot).cloned();
-    let mut theirs = slot_data(&mesh).expect("a copy");
+    let mut theirs = slot_data(&mesh).expect("a replica");
     let head = theirs.last_positions()[0].position;
     let at = |offset| Position { offset, ..head };
     for number in 2..=4 {
@@ -114,8 +121,8 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     }
     let have = [StreamTop { channel: alice(), position: at(3) }];
     let mut snapshots = theirs.snapshot_parts(slot, &have, Millis(mesh.now));
-    let mut names = (0..).map(|n| Channel::parse(&format!("c{n}")).expect("a name"));
-    let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("one of many");
+    let mut names = (0..).map(|n| Channel::parse(&format!("c{n}")).expect("a valid name"));
+    let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("a channel in the slot");
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: replica }, index: 1 };
     let publication = Publication { epoch, offset: 4, message: Arc::default() };
     let operation = OperationId { gateway: replica, number: 9 };
@@ -123,11 +130,14 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     let follows = Position { epoch, offset: 3 };
     let publication = DetachedPublication { options: OPTIONS, follows, entry };
     snapshots[0].detached.push(DetachedSnapshot { channel: channel.clone(), publication });
-    let pull = pull.expect("the owner lacks it");
+    let pull = pull.expect("the owner pulls a snapshot");
     let pulled = PeerFrame::Pulled { claim: 0, pull, number: 1, snapshots, last: true };
     let responses = mesh.inject_frame(owner, replica, pulled);
-    assert!(responses.contains(&PeerFrame::PulledAck { pull, number: 0 }), "it doesn't fit");
-    let slot_data: SlotData = slot_data(&mesh).expect("a copy");
+    assert!(
+        responses.contains(&PeerFrame::PulledAck { pull, number: 0 }),
+        "the snapshot is rejected"
+    );
+    let slot_data: SlotData = slot_data(&mesh).expect("a replica");
     assert_eq!(slot_data.stream(&alice()).map(|stream| stream.len()), Some(1));
     let reattached = slot_data.stream(&channel).map(|stream| stream.len());
     assert_eq!((reattached, slot_data.detached_count()), (Some(1), 0));
@@ -141,7 +151,7 @@ fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
         owner,
         Event::Headroom([(follower, crate::ownership::headroom::Headroom::Exhausted)].into()),
     );
-    // The gateway hears no answer, and seems dead to the others for a while.
+    // The gateway receives no response, and the others consider it dead for a while.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
     mesh.start_request(gateway, alice(), publication("1"));
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
@@ -156,5 +166,5 @@ fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
     let Ok(Response::History { publications, .. }) = read else { panic!("no history: {read:?}") };
     let [first, second] = &publications[..] else { panic!("{publications:?}") };
     assert_eq!([&first.message.data, &second.message.data], ["2", "1"]);
-    assert!(first.epoch < second.epoch, "within an epoch the sender's order holds");
+    assert!(first.epoch < second.epoch, "within an epoch the sender's order is preserved");
 }

@@ -35,7 +35,7 @@ fn a_removed_history_is_gone_and_its_position_stays() {
     let next = published_position(mesh.request(third, publication("c")));
     assert_eq!(next, Position { offset: last.offset + 1, ..last });
     mesh.kill(owner);
-    assert_eq!(mesh.history_len(follower), Ok(1), "the next owner has only what came later");
+    assert_eq!(mesh.history_len(follower), Ok(1), "the next owner has only the later publication");
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_node_that_was_offline_does_not_resurrect_a_removed_history() {
     assert_eq!(remove(&mut mesh, third), Reply::Changed { copies: 2 });
     mesh.set_view(&[owner, follower, third]);
     mesh.run(6_000);
-    // It has a copy from before the removal, and the same last position as the others.
+    // The follower has a replica from before the removal, and the same last position as the others.
     mesh.kill(owner);
     assert_eq!(mesh.history_len(third), Ok(0));
 }
@@ -67,7 +67,7 @@ fn a_removed_publication_whose_response_is_lost_is_reported_as_published() {
     mesh.request(follower, keyed());
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
     let first = mesh.start_request(gateway, alice(), publication("a"));
-    // This repeat has a number of its own, and nobody but the owner knows what became of it.
+    // This duplicate has its own sequence number, and only the owner knows its outcome.
     mesh.start_request(gateway, alice(), keyed());
     mesh.start_request(gateway, alice(), publication("b"));
     assert_eq!(remove(&mut mesh, owner), Reply::Changed { copies: 2 });
@@ -83,7 +83,7 @@ fn a_removal_covers_a_publication_that_only_the_follower_has_acknowledged() {
     let mut mesh = Mesh::new();
     let [_, follower, third] = mesh.roles();
     mesh.publish(follower, "a");
-    // The follower answers its own client, while the owner doesn't know yet that two nodes hold the publication.
+    // The follower replies to its own client before the owner knows that two nodes store the publication.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
     mesh.publish(follower, "b");
     let removal =

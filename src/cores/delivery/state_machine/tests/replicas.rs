@@ -1,11 +1,11 @@
-//! Values with `partition = "majority"`, in a cluster of five that is cut apart. Nodes notice a cut only when a test
-//! shows them another view.
+//! Values with `partition = "majority"`, in a partitioned cluster of five. Nodes detect a partition only when a test
+//! gives them another view.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use crate::ownership::MissingValues;
 use crate::protocol::peer::Operation;
 
-/// Five nodes that hold a lock for "a", in the order in which they are to hold its slot.
+/// Five nodes that store a lock held by "a", in the preference order of its slot.
 fn five_nodes_with_lock() -> (Mesh, [Incarnation; 5]) {
     let (mut mesh, preference) = five_nodes_without_values();
     assert_eq!(is_granted(mesh.request(preference[0], lock("a"))), Ok(true));
@@ -28,14 +28,14 @@ pub(super) fn five_nodes_without_values() -> (Mesh, [Incarnation; 5]) {
     )
 }
 
-/// The reply to a request, if it comes within this time.
+/// The reply to a request, if it arrives within `ms`.
 fn reply_within(mesh: &mut Mesh, node: Incarnation, kind: RequestKind, ms: u64) -> Option<Reply> {
     let number = mesh.start_request(node, alice(), kind);
     mesh.run(ms);
     mesh.replies.remove(&number)
 }
 
-/// Cuts some nodes off, and lets the rest go on without them for this long.
+/// Partitions some nodes away, and runs the rest without them for `ms`.
 pub(super) fn run_without(mesh: &mut Mesh, partitioned: &[Incarnation], ms: u64) {
     mesh.partitioned = partitioned.into();
     let rest: Vec<_> =
@@ -44,7 +44,7 @@ pub(super) fn run_without(mesh: &mut Mesh, partitioned: &[Incarnation], ms: u64)
     mesh.run(ms);
 }
 
-/// Replaces a node by a new process of the same name, which remembers nothing.
+/// Replaces a node with a new process that has the same name and no state.
 fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
     let restarted = Incarnation(node.0 + RESTART_OFFSET);
     mesh.machines.remove(&node);
@@ -191,7 +191,7 @@ fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_dele
     assert_eq!(is_granted(mesh.request(rest[0], unlock())), Ok(false));
     assert_eq!(missing_values(&mesh).nodes.len(), 2);
     heal(&mut mesh);
-    // The owner has just seen the earlier processes vanish.
+    // The owner has just seen the earlier processes disappear.
     mesh.run(2_000);
     assert_eq!(lock_holder(mesh.request(owner, read())), None);
     assert_eq!(missing_values(&mesh), MissingValues::default());
@@ -253,7 +253,7 @@ fn a_new_owner_serves_no_value_before_its_replicas_have_it() {
 #[test]
 fn a_restarted_node_does_not_confirm_an_old_replica_set() {
     let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
-    // The owner, the spare and one more node register a set without the follower.
+    // The owner, the substitute follower and one more node register a replica set without the follower.
     mesh.partitioned = vec![follower, fifth];
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 1_000).map(is_granted), Some(Ok(true)));
     restart(&mut mesh, fourth);
@@ -283,7 +283,7 @@ fn nodes_forget_the_operations_of_a_gateway_that_is_gone() {
     };
     mesh.kill(gateway);
     mesh.run(10_000);
-    assert_eq!(remembered(&mesh), [true; 2], "its requests may still be on their way");
+    assert_eq!(remembered(&mesh), [true; 2], "its requests may still be in flight");
     mesh.run(10_000);
     assert_eq!(remembered(&mesh), [false; 2]);
 }

@@ -1,9 +1,9 @@
-//! The number of copies changes while nodes run. They may learn of that one after the other.
+//! The replication factor changes at run time. Nodes may learn of the change at different times.
 use super::*;
 use crate::ownership::replication_report::ReplicationReport;
 
 impl Mesh {
-    /// From now on these nodes go by another number of copies.
+    /// Changes the effective replication factor of these nodes.
     fn set_replication_factor(&mut self, copies: u8, to: &[Incarnation]) {
         self.copies = copies;
         let mut nodes = self.roles();
@@ -30,7 +30,11 @@ fn a_higher_factor_replicates_immediately_and_then_survives_two_failures() {
         repairable: unrepaired,
         ..
     } = mesh.report(owner);
-    assert_eq!((required, wanted, set, unrepaired), (3, 3, 2, 1), "the node is still set to two");
+    assert_eq!(
+        (required, wanted, set, unrepaired),
+        (3, 3, 2, 1),
+        "the node is still configured for two replicas"
+    );
     mesh.run(1_000);
     assert!(mesh.report(owner).is_fully_replicated(), "{:?}", mesh.report(owner));
     assert_eq!(mesh.set_attribute(third, "new", "2"), Reply::Changed { copies: 3 });
@@ -38,7 +42,7 @@ fn a_higher_factor_replicates_immediately_and_then_survives_two_failures() {
     mesh.machines.retain(|node, _| ![owner, follower].contains(node));
     mesh.copies = 1;
     mesh.set_view(&[third]);
-    // For 5 s the dead nodes might come back, and know more.
+    // For 5 s, the dead nodes might return with newer data.
     mesh.run(5_500);
     let kept = ["new", "old"].into_iter().zip(["2", "1"]);
     assert_eq!(
@@ -70,7 +74,7 @@ fn a_write_waiting_for_a_replica_is_acknowledged_when_the_factor_is_lowered() {
     let [owner, follower, third] = nodes;
     mesh.set_replication_factor(3, &nodes);
     mesh.run(1_000);
-    // It dies, and nobody has noticed yet.
+    // The node fails, and the others haven't detected it yet.
     mesh.machines.remove(&third);
     let (key, value) = ("k".into(), Bytes::from_static(b"1"));
     let number = mesh.start_request(

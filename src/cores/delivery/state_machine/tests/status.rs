@@ -1,4 +1,4 @@
-//! The status of users: the owner keeps it with the user's record, and tells clients that watch it.
+//! The online status of users: the owner stores it in the user's record, and notifies the clients that watch it.
 use super::*;
 
 fn offline_for_ms(status: Status) -> u64 {
@@ -71,7 +71,7 @@ fn a_subscribe_waiting_for_a_commit_when_its_gateway_dies_brings_no_user_online(
     assert_eq!(
         mesh.attributes(follower),
         single_attribute("a", "1"),
-        "what was taken is committed"
+        "the accepted change is committed"
     );
     assert_eq!(mesh.status(follower), Status::Unknown);
 }
@@ -90,7 +90,7 @@ fn users_of_a_dead_gateway_go_offline_only_if_they_do_not_reconnect() {
         }
         mesh.run(20_000);
         let expected = if reconnects { vec![] } else { vec![(follower, false)] };
-        assert_eq!(mesh.take_status_changes(), expected, "back: {reconnects}");
+        assert_eq!(mesh.take_status_changes(), expected, "reconnects: {reconnects}");
     }
 }
 
@@ -99,7 +99,7 @@ fn the_next_owner_continues_tracking_the_status() {
     for reconnects in [true, false] {
         let mut mesh = Mesh::new();
         let [owner, follower, gateway] = mesh.roles();
-        // Owner and connection are gone at once: the user was connected to the owner itself.
+        // The owner and the connection fail together: the user was connected to the owner itself.
         mesh.connect(owner, 1);
         assert_eq!(mesh.watch_status(gateway, 9), Status::Online);
         mesh.kill(owner);
@@ -107,10 +107,10 @@ fn the_next_owner_continues_tracking_the_status() {
             mesh.connect(follower, 2);
         }
         mesh.run(9_000);
-        assert_eq!(mesh.take_status_changes(), [], "back: {reconnects}");
+        assert_eq!(mesh.take_status_changes(), [], "reconnects: {reconnects}");
         mesh.run(3_000);
         let expected = if reconnects { vec![] } else { vec![(gateway, false)] };
-        assert_eq!(mesh.take_status_changes(), expected, "back: {reconnects}");
+        assert_eq!(mesh.take_status_changes(), expected, "reconnects: {reconnects}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A user's subscriptions reach its connections everywhere.
+//! A user's subscriptions reach the user's connections on all nodes.
 use super::*;
 
 #[test]
@@ -77,7 +77,7 @@ fn an_offset_without_an_epoch_refers_to_the_current_stream() {
     mesh.publish(gateway, "2");
     mesh.publish(gateway, "3");
     assert_eq!(missed(&mut mesh, 0), (true, vec![1, 2, 3]));
-    assert_eq!(missed(&mut mesh, 1), (true, vec![2, 3]), "the epoch is another than that of 1");
+    assert_eq!(missed(&mut mesh, 1), (true, vec![2, 3]), "the epoch has changed since offset 1");
     mesh.run(6_000);
     assert_eq!(missed(&mut mesh, 4), (false, vec![]), "it belongs to a stream that is gone");
 }
@@ -150,7 +150,7 @@ fn a_new_subscription_is_not_closed_when_an_earlier_query_times_out() {
     let second = mesh.start_request(gateway, alice(), subscribe);
     mesh.run(3_000);
     mesh.publish(owner, "1");
-    // The next publication shows that one is missing, and the gateway asks for it in vain.
+    // The next publication reveals a gap, and the gateway's catch-up query is lost.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. });
     mesh.publish(owner, "2");
     mesh.disconnect(gateway, 1);

@@ -1,4 +1,4 @@
-//! Values: reads without a request, and requests that are handled together.
+//! Values: local reads without a request, and batched requests.
 use super::*;
 use crate::protocol::value::{KeySpace, Ttl, ValueEdit, ValueQuery, ValueRequest, ValueStep};
 
@@ -22,20 +22,20 @@ fn a_local_read_needs_an_owner_with_a_lease_and_a_committed_value() {
         mesh.machines[&node].try_read_value(&key, Millis(mesh.now + delay_ms)).is_some()
     };
     mesh.request(owner, set(key.clone()));
-    assert!(!is_readable(&mesh, owner, 0), "nobody has confirmed it");
+    assert!(!is_readable(&mesh, owner, 0), "the owner has no lease");
     mesh.request(owner, RequestKind::Read(Query::Values(ValueQuery::Read(key.clone()))));
     assert!(is_readable(&mesh, owner, 0) && !is_readable(&mesh, follower, 0));
-    assert!(!is_readable(&mesh, owner, 300), "it was held up");
+    assert!(!is_readable(&mesh, owner, 300), "the owner was stalled");
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     mesh.start_request(owner, alice(), set(key.clone()));
-    assert!(!is_readable(&mesh, owner, 0), "no follower holds the change");
+    assert!(!is_readable(&mesh, owner, 0), "no follower stores the change");
 }
 
 #[test]
 fn batched_writes_reach_each_follower_in_one_frame() {
     let mut mesh = Mesh::new();
     let ([owner, ..], keys) = (mesh.roles(), keys(&mesh).take(50).collect::<Vec<_>>());
-    // The first change of a slot waits for its replicas.
+    // The first write to a slot waits for its replicas.
     keys.iter().for_each(|key| drop(mesh.request(owner, set(key.clone()))));
     let (machine, now) = (mesh.machines.get_mut(&owner).expect("a node"), Millis(mesh.now));
     let mut actions = Vec::new();
@@ -77,7 +77,7 @@ fn a_new_owner_refuses_values_if_others_still_see_the_members_that_it_has_lost()
             |slot| ownership.promised(slot).owner == successor && !ownership.owns(slot);
         let keys = (0_u8..=255).map(|n| ValueKey::new(KeySpace::Database(0), &[n]));
         let key = keys.flatten().find(|key| is_claimed(key.slot(SLOTS))).expect("a claim");
-        // Their departure is so long ago by then that it no longer counts by itself.
+        // By then they have been gone for so long that their departure alone no longer counts.
         mesh.run(5_500);
         mesh.drop_if = |_| false;
         mesh.run(2_000);

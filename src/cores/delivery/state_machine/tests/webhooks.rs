@@ -1,4 +1,4 @@
-//! The operator's backend is told who is online, and which channels have subscribers.
+//! Webhook events: the backend is notified of which users are online and which channels have subscribers.
 use std::collections::BTreeSet;
 
 use super::*;
@@ -33,7 +33,7 @@ fn offline() -> EventKind {
 }
 
 impl Mesh {
-    /// Subscribes a client of a user to a channel that shows who is there.
+    /// Subscribes a user's client to a channel with presence.
     fn join_with_presence(&mut self, node: Incarnation, client: ClientId, user: &str) {
         let (conn_info, chan_info) = (Bytes::new(), Bytes::new());
         let info = Some(ClientInfo { user: user.into(), client, conn_info, chan_info });
@@ -44,13 +44,13 @@ impl Mesh {
         self.run(100);
     }
 
-    /// The events that the backend was told since the last call.
+    /// The events dispatched to the backend since the last call.
     fn take_webhook_events(&mut self) -> Vec<EventKind> {
         let batches = std::mem::take(&mut self.webhook_batches);
         batches.into_iter().flat_map(|(_, batch)| batch.events).map(|event| event.kind).collect()
     }
 
-    /// The backend confirms all that it was told.
+    /// Acknowledges all dispatched batches, and returns their events.
     fn ack_webhooks(&mut self) -> Vec<EventKind> {
         for (node, EventBatch { slot, number, .. }) in self.webhook_batches.clone() {
             self.inject(node, Event::WebhooksAcked { slot, number });
@@ -72,7 +72,7 @@ fn events_are_redispatched_until_the_backend_acknowledges_them() {
     assert_eq!(mesh.ack_webhooks(), [online()]);
     mesh.disconnect(third, 1);
     mesh.run(SESSIONS.offline_after_ms - 1_000);
-    assert_eq!(mesh.take_webhook_events(), [], "the user may be back soon");
+    assert_eq!(mesh.take_webhook_events(), [], "the user may reconnect soon");
     mesh.run(1_500);
     assert_eq!(mesh.ack_webhooks(), [offline()]);
     mesh.run(2 * REDELIVERY_MS);
@@ -96,7 +96,7 @@ fn the_next_owner_dispatches_unacknowledged_events() {
     );
     mesh.ack_webhooks();
     mesh.kill(third);
-    // The user was at the third node.
+    // The user was connected to the third node.
     mesh.run(SESSIONS.offline_after_ms + 5_000);
     assert_eq!(mesh.ack_webhooks(), []);
 }
@@ -196,7 +196,7 @@ fn each_connect_and_disconnect_is_reported_even_if_its_node_or_the_owner_dies() 
         mesh.run(100);
         assert_eq!(mesh.ack_webhooks(), [disconnected(2)]);
         mesh.kill(node);
-        // A new owner first waits for the word of a node that may live.
+        // A new owner first waits for a response from a node that may still be alive.
         mesh.run(6_000);
         assert_eq!(mesh.ack_webhooks(), [disconnected(1)]);
     }
@@ -225,7 +225,7 @@ fn each_publication_is_reported_to_the_backend_even_if_the_owner_dies() {
     mesh.kill(owner);
     assert_eq!(
         mesh.webhook_batches[0].1.events[0].id, first,
-        "the next owner tells the same event"
+        "the next owner dispatches the same event"
     );
     assert_eq!(payloads(mesh.ack_webhooks()), ["1", "2"]);
     mesh.run(2 * REDELIVERY_MS);
@@ -253,7 +253,7 @@ fn a_node_keeps_events_as_long_as_the_owner_counts_it_as_a_replica() {
     let mut mesh = mesh();
     let nodes = mesh.roles();
     let [owner, follower, third] = nodes;
-    // The third node doesn't know yet that it is to hold the slot, too.
+    // The third node doesn't know yet that it is a replica of the slot, too.
     mesh.copies = 3;
     mesh.set_view_on(&[owner, follower], &nodes, &[]);
     mesh.connect(third, 1);

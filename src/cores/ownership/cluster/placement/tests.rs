@@ -1,4 +1,4 @@
-//! Balance, moves and the golden fixture of placements.
+//! Tests of placements: balance, slot movement, and the golden fixture.
 #[path = "../../../../../tests/benches/name_sets.rs"]
 mod name_sets;
 
@@ -27,7 +27,7 @@ fn names(view: &View, nodes: impl Iterator<Item = Incarnation>) -> Vec<&str> {
     nodes.map(|node| name(node).id.name.as_str()).collect()
 }
 
-/// Some rows to read, and the hash of the whole table for rings of several sizes.
+/// Some human-readable rows, and the hash of the whole table for rings of several sizes.
 fn golden() -> String {
     let mut text = String::from("# slot: owner and followers, of 64 slots; b has weight 2\n");
     let weighted = [("a", 1), ("b", 2), ("c", 1), ("d", 1), ("e", 1)].into_iter().zip(1..);

@@ -1,9 +1,9 @@
-//! Which part of a cut cluster may serve.
+//! Tests of which side of a network partition may serve.
 use super::*;
 use crate::ownership::cluster::view::Member;
 use crate::protocol::ids::NodeId;
 
-/// Nodes whose names are one letter. Each hears what the others of its part gossip.
+/// Nodes with single-letter names. Each receives the gossip of the others on its side.
 struct Nodes {
     quorums: BTreeMap<char, Quorum>,
     leaving: String,
@@ -17,7 +17,7 @@ impl Nodes {
         Self { quorums, leaving: String::new(), seeds: names.to_owned(), now: Millis(0) }
     }
 
-    /// Each node sees its own part. Returns the names of the nodes that may serve.
+    /// Each node observes its own side. Returns the names of the nodes that may serve.
     fn observe(&mut self, sides: &[&str]) -> String {
         let gossip: BTreeMap<char, BTreeSet<Names>> =
             self.quorums.iter().map(|(name, quorum)| (*name, quorum.stable.clone())).collect();
@@ -54,7 +54,7 @@ impl Nodes {
         self.quorums.extend(names.chars().map(|name| (name, Quorum::default())));
     }
 
-    /// Sees the same for this long. Returns which nodes may serve at the end.
+    /// Repeats the same observation for `ms`. Returns the nodes that may serve afterwards.
     fn observe_for(&mut self, ms: u64, sides: &[&str]) -> String {
         for _ in 0..ms / 100 {
             self.observe(sides);
@@ -177,7 +177,7 @@ fn a_new_cluster_forms_once_most_of_its_seeds_run() {
 fn a_node_that_missed_the_newest_membership_forms_no_second_majority() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe_for(STABLE_AFTER_MS, &["abcde"]);
-    // For `c` the ten seconds begin later, so `a` and `b` alone remember the smaller membership.
+    // The ten seconds start later for `c`, so only `a` and `b` remember the smaller membership.
     nodes.observe(&["abc", "de"]);
     nodes.now = nodes.now + STABLE_AFTER_MS;
     nodes.quorums.get_mut(&'c').unwrap().unchanged = None;
@@ -193,7 +193,7 @@ fn a_node_that_missed_the_newest_membership_forms_no_second_majority() {
     assert_eq!(nodes.observe(&["ab", "cde"]), "ab");
 }
 
-/// Random cuts of seven nodes, each for a random time: of two parts, one at most serves.
+/// Random partitions of seven nodes, each for a random duration: at most one side serves.
 #[test]
 fn two_sides_of_a_partition_never_both_serve() {
     use rand::rngs::StdRng;
@@ -211,7 +211,7 @@ fn two_sides_of_a_partition_never_both_serve() {
             for _ in 0..rng.random_range(1..30) {
                 nodes.now = nodes.now + 500;
                 if rng.random_bool(0.1) {
-                    // A node that was stalled begins to count its ten seconds anew.
+                    // A node that was stalled restarts its ten-second timer.
                     let name = char::from(b'a' + rng.random_range(0..7));
                     nodes.quorums.get_mut(&name).unwrap().unchanged = None;
                 }
@@ -223,5 +223,5 @@ fn two_sides_of_a_partition_never_both_serve() {
             }
         }
     }
-    assert!(served > 1_000, "hardly any part served");
+    assert!(served > 1_000, "too few sides served for the test to be meaningful");
 }

@@ -1,8 +1,8 @@
-//! When a node may serve: each rule, and what ends it.
+//! Tests of when a node may serve: each rule, and when it stops applying.
 use super::*;
 use crate::protocol::ids::{Incarnation, NodeId};
 
-/// A gate and what it is shown; each verb changes one thing.
+/// A gate and its inputs. Each method changes one input.
 struct Harness {
     gate: ServingGate,
     copies: u8,
@@ -33,7 +33,7 @@ fn new_harness(copies: u8, degraded: DegradedPolicy) -> Harness {
     }
 }
 
-/// Nodes whose names are one letter each.
+/// Nodes with single-letter names.
 fn members(names: &str) -> Vec<Member> {
     let id = |name: char| NodeId {
         name: name.to_string().parse().unwrap(),
@@ -43,7 +43,7 @@ fn members(names: &str) -> Vec<Member> {
 }
 
 impl Harness {
-    /// Sees these nodes, one letter each, and a link to a peer if there is one.
+    /// Observes these nodes, one letter each, and a link if one of them is a peer.
     fn sees(&mut self, names: &str) -> Serving {
         self.view = View::new(members(names));
         self.has_link = names.len() > 1;
@@ -66,7 +66,7 @@ impl Harness {
         self.gate.observe(self.now, observation)
     }
 
-    /// Sees these nodes until they are the stable membership.
+    /// Observes these nodes until they are the stable membership.
     fn stabilizes_with(&mut self, names: &str) {
         self.sees(names);
         self.after(STABLE_AFTER_MS);
@@ -77,7 +77,7 @@ impl Harness {
         self.leaving.push(name.parse().unwrap());
     }
 
-    /// Sees `a` alone for long enough to serve degraded.
+    /// Observes only `a`, for long enough to serve in degraded mode.
     fn is_left_alone(&mut self) -> Serving {
         self.joining.clear();
         self.sees("a");
@@ -131,7 +131,7 @@ fn half_of_the_stable_membership_serves_after_three_seconds() {
     assert_eq!(harness.after(DEGRADED_AFTER_MS - 1), Serving::No);
     assert_eq!(harness.after(1), Serving::Degraded);
     assert_eq!(harness.sees("ab"), Serving::Full);
-    assert_eq!(harness.sees("a"), Serving::No, "the three seconds begin anew");
+    assert_eq!(harness.sees("a"), Serving::No, "the three-second timer restarts");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn less_than_half_never_serves() {
     harness.stabilizes_with("abc");
     assert_eq!(harness.sees("a"), Serving::No);
     assert_eq!(harness.after(600_000), Serving::No);
-    assert_eq!(harness.stable(), "abc", "a view that isn't repaired changes nothing");
+    assert_eq!(harness.stable(), "abc", "an under-replicated view changes nothing");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn the_stable_membership_shrinks_only_to_a_view_with_half_of_it() {
     harness.stabilizes_with("abc");
     harness.sees("cxyz");
     harness.after(60_000);
-    assert_eq!(harness.stable(), "abcxyz", "strangers add to it");
+    assert_eq!(harness.stable(), "abcxyz", "unknown nodes are added to it");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn an_announced_leave_shrinks_the_stable_membership_immediately() {
     harness.after(0);
     assert_eq!(harness.stable(), "ab");
     harness.after(60_000);
-    assert_eq!(harness.stable(), "ab", "though the view still holds it");
+    assert_eq!(harness.stable(), "ab", "although c is still in the view");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_new_node_serves_immediately_when_its_only_peer_leaves() {
 
     let mut crashed = new_harness(2, DegradedPolicy::Half);
     crashed.sees("ab");
-    assert_eq!(crashed.sees("a"), Serving::No, "b said nothing");
+    assert_eq!(crashed.sees("a"), Serving::No, "b announced no leave");
     assert_eq!(crashed.after(60_000), Serving::No, "and a knows of no stable membership");
 }
 
@@ -221,7 +221,7 @@ fn a_crash_during_a_leave_is_waited_for() {
     let mut harness = new_harness(3, DegradedPolicy::Half);
     harness.stabilizes_with("abc");
     harness.receives_leave_of("b");
-    assert_eq!(harness.sees("a"), Serving::No, "c is missing and said nothing");
+    assert_eq!(harness.sees("a"), Serving::No, "c is missing and announced no leave");
     assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::Degraded);
 }
 
@@ -278,10 +278,10 @@ fn a_higher_replication_factor_needs_more_nodes_from_then_on() {
     harness.receives_leave_of("c");
     assert_eq!(harness.sees("ab"), Serving::Full);
     harness.copies = 3;
-    assert_eq!(harness.after(0), Serving::Degraded, "only the node is missing that has left");
+    assert_eq!(harness.after(0), Serving::Degraded, "the only missing node left gracefully");
     harness.leaving.clear();
     assert_eq!(harness.sees("abc"), Serving::Full);
-    assert_eq!(harness.sees("ab"), Serving::No, "c vanished");
+    assert_eq!(harness.sees("ab"), Serving::No, "c failed");
     harness.copies = 2;
     assert_eq!(harness.after(0), Serving::Full);
 }
@@ -298,7 +298,7 @@ fn a_restarted_node_is_the_same_to_the_stable_membership() {
     assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::Degraded);
 }
 
-/// A gate that has seen the last of these nodes leave.
+/// A gate that has observed the last of these nodes leave.
 fn after_a_leave(names: &str) -> Harness {
     let (mut harness, (rest, leaver)) =
         (new_harness(2, DegradedPolicy::Half), names.split_at(names.len() - 1));
@@ -314,12 +314,12 @@ fn a_node_that_has_restarted_counts_at_once() {
     let mut harness = after_a_leave("abc");
     harness.sees("abc");
     harness.sees("ab");
-    assert_eq!(harness.is_left_alone(), Serving::No, "b and c go on");
+    assert_eq!(harness.is_left_alone(), Serving::No, "b and c may still be serving");
     assert_eq!(harness.after(600_000), Serving::No);
 
     let mut pair = after_a_leave("ab");
     pair.sees("ab");
-    assert_eq!(pair.is_left_alone(), Serving::Degraded, "a cluster of two survives a death");
+    assert_eq!(pair.is_left_alone(), Serving::Degraded, "a cluster of two survives one failure");
 }
 
 #[test]

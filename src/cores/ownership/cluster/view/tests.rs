@@ -1,4 +1,4 @@
-//! Which nodes are eligible. From the same gossip, all nodes conclude the same.
+//! Tests of which nodes are eligible. All nodes derive the same view from the same gossip.
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -10,7 +10,7 @@ fn member(node: usize) -> Member {
     Member { id: NodeId { name, incarnation: Incarnation(node as u128) }, weight: 1 }
 }
 
-/// `nodes` members; `linked(a, b)` tells whether `a` lists `b`.
+/// Builds `nodes` members. `linked(a, b)` returns whether `a` lists `b`.
 fn candidates(nodes: usize, linked: impl Fn(usize, usize) -> bool) -> Vec<Candidate> {
     let candidate = |a: usize| {
         let listed = (0..nodes).filter(|&b| b != a && linked(a, b));
@@ -21,7 +21,7 @@ fn candidates(nodes: usize, linked: impl Fn(usize, usize) -> bool) -> Vec<Candid
     (0..nodes).map(candidate).collect()
 }
 
-/// The same candidates; those of `newer` gossip which links are missing.
+/// The same candidates, but those with the given indexes gossip their missing links instead.
 fn with_missing_link_lists(candidates: &[Candidate], newer: &BTreeSet<usize>) -> Vec<Candidate> {
     let names = candidates.iter().map(|other| NameHash::of(&other.member.id.name));
     let mut all: Vec<NameHash> = names.collect();

@@ -1,5 +1,5 @@
-//! The numbers of the operations that were applied to a slot. A gateway sends an operation again until it is answered,
-//! so an owner must know whether it was applied, even if nothing else is left of it.
+//! Deduplication: the numbers of the operations applied to a slot. A gateway retries an operation until it gets a
+//! response, so an owner must know whether it was applied, even if no other trace of it is left.
 use std::collections::BTreeMap;
 
 use crate::ownership::data::lazy_box::{HasEmpty, LazyBox};
@@ -7,30 +7,31 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::message::OperationId;
 use crate::small_map::SmallMap;
 
-/// Gateways whose last operation number is remembered for a slot. Above it, the numbers of gateways that have
-/// left the cluster are forgotten at once.
+/// Maximum number of gateways whose last operation number a slot tracks. Above it, the numbers of gateways that have
+/// left the cluster are discarded immediately.
 const GATEWAYS_MAX: usize = 1_024;
-/// Gaps remembered for a slot. Above it, the oldest gap of a gateway is forgotten, and so are the numbers before it.
+/// Maximum number of gaps tracked per slot. Above it, a gateway's oldest gap is evicted, along with the numbers before
+/// it.
 pub const GAPS_MAX: usize = 256;
-/// Bytes of a gap. A third of a map's nodes is empty.
+/// Size of one gap entry. B-tree nodes are one third empty.
 const GAP_BYTES: usize = size_of::<(OperationId, u64)>() / 2 * 3;
 
-/// The first and last of a gateway's operations that are known to be applied, except those in the gaps.
+/// The range of a gateway's operation numbers that are known to be applied, except for those in gaps.
 #[derive(Clone, Copy, Debug, Default)]
 struct NumberRange {
     first: u64,
     last: u64,
 }
 
-/// Nodes that hold the same may know rows of different lengths.
+/// Replicas with the same data may know ranges of different lengths.
 impl PartialEq for NumberRange {
     fn eq(&self, other: &Self) -> bool {
         self.last == other.last
     }
 }
 
-/// Operations amid the rows that may not have been applied: an owner has refused them, or they changed nothing, such as
-/// a repeat with a known idempotency key. Each gap is the first of them, and the number of the last.
+/// Operations within the ranges that may not have been applied: an owner refused them, or they changed nothing, such as
+/// a retry with a known idempotency key. Maps the first operation of each gap to the number of the last.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct Gaps(BTreeMap<OperationId, u64>);
 
@@ -46,13 +47,13 @@ impl Gaps {
         })
     }
 
-    /// The gaps of one gateway, in order: the first and the last number of each.
+    /// The gaps of one gateway in order, each as its first and last number.
     fn of_gateway(&self, gateway: Incarnation) -> impl Iterator<Item = (u64, u64)> {
         let all = OperationId { gateway, number: 0 }..=OperationId { gateway, number: u64::MAX };
         self.0.range(all).map(|(first, last)| (first.number, *last))
     }
 
-    /// Takes the numbers from `first` to `last` out of the gaps of a gateway.
+    /// Removes the numbers from `first` to `last` from a gateway's gaps.
     fn fill(&mut self, gateway: Incarnation, first: u64, last: u64) {
         let overlapping =
             self.of_gateway(gateway).filter(|(from, to)| *from <= last && first <= *to);
@@ -66,13 +67,14 @@ impl Gaps {
         }
     }
 
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.0.len() * GAP_BYTES
     }
 }
 
-/// See the module. Two of them are equal if they have the same last operations: an owner may know gaps that others don't.
+/// The operation numbers applied to a slot, per gateway. Equality compares only the last operations, because an owner
+/// may know gaps that other nodes don't.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedOperations {
     ranges: SmallMap<Incarnation, NumberRange>,
@@ -86,13 +88,13 @@ impl PartialEq for AppliedOperations {
 }
 
 impl AppliedOperations {
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         let gaps = if self.gaps.is_unallocated() { 0 } else { self.gaps.bytes() };
         self.ranges.len() * 2 * size_of::<(Incarnation, NumberRange)>() + gaps
     }
 
-    /// Whether none is known.
+    /// Whether no operation is recorded.
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
@@ -103,7 +105,7 @@ impl AppliedOperations {
         self.ranges.iter().map(last).map(|(gateway, number)| OperationId { gateway, number })
     }
 
-    /// The highest number applied of a gateway's operations; 0 = none.
+    /// The highest applied operation number of a gateway, or 0 if there is none.
     pub fn last(&self, gateway: Incarnation) -> u64 {
         self.ranges.get(&gateway).map_or(0, |range| range.last)
     }
@@ -115,7 +117,7 @@ impl AppliedOperations {
             && !self.gaps.contains(operation)
     }
 
-    /// Notes that an operation was applied.
+    /// Records that an operation was applied.
     pub(super) fn record(&mut self, operation: OperationId) {
         let range = self.ranges.get_or_default(operation.gateway);
         let before = range.last;
@@ -125,11 +127,11 @@ impl AppliedOperations {
         }
     }
 
-    /// Notes that nothing is known of the operations between `before` and this one.
+    /// Records that the operations between `before` and this one are unknown.
     #[cold]
     fn record_gap(&mut self, OperationId { gateway, number }: OperationId, before: u64) {
         if before == 0 {
-            // Nothing earlier is known of this gateway.
+            // This is the first known operation of this gateway.
             return self.set_range_start(gateway, number);
         }
         self.gaps.0.insert(OperationId { gateway, number: before + 1 }, number - 1);
@@ -144,8 +146,8 @@ impl AppliedOperations {
         }
     }
 
-    /// The operations that are known to be applied, as copies tell them: for each gateway, the first and the last
-    /// number of each row without a gap.
+    /// Encodes the applied operations for a snapshot: for each gateway, the first and last number of each contiguous
+    /// range.
     pub(super) fn to_snapshot(&self) -> Vec<OperationId> {
         let mut bounds = Vec::with_capacity(2 * self.ranges.len());
         for (&gateway, range) in &self.ranges {
@@ -160,8 +162,8 @@ impl AppliedOperations {
         bounds
     }
 
-    /// Notes the operations that a copy tells as applied. A node of an earlier version tells only the last one of each
-    /// gateway.
+    /// Records the operations that a snapshot lists as applied. A node of an earlier version sends only the last one of
+    /// each gateway.
     pub(super) fn merge_snapshot(&mut self, bounds: &[OperationId]) {
         for of_gateway in bounds.chunk_by(|one, next| one.gateway == next.gateway) {
             for range in of_gateway.chunks(2) {
@@ -198,7 +200,7 @@ impl AppliedOperations {
         }
     }
 
-    /// Forgets the numbers of gateways that aren't `is_live`, if there are too many. Returns whether it did so.
+    /// Discards the numbers of dead gateways, if too many gateways are tracked. Returns whether the limit was exceeded.
     pub(super) fn prune_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) -> bool {
         let too_many = self.ranges.len() > GATEWAYS_MAX;
         if too_many {
@@ -207,7 +209,7 @@ impl AppliedOperations {
         too_many
     }
 
-    /// Forgets the numbers of all gateways but those that `keep`.
+    /// Keeps only the numbers of the gateways that satisfy the predicate.
     pub(super) fn retain(&mut self, keep: impl Fn(Incarnation) -> bool) {
         self.ranges.retain(|gateway, _| keep(*gateway));
         if !self.gaps.is_unallocated() {

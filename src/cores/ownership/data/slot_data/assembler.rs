@@ -1,11 +1,11 @@
-//! Joins the pieces of a stream, of the records, or of a table of values, that are too long for one part of a copy. The
-//! node that pulls a copy does this, with the parts in the order in which `copies` made them.
+//! Reassembles streams, records and value tables that are too large for one snapshot part. The node that pulls a
+//! snapshot does this, and feeds in the parts in the order in which `SlotData::snapshot_parts` produced them.
 use crate::protocol::peer::{
     RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot, ValuesSnapshot,
 };
 
-/// The pieces that wait for the rest. They can't be merged one by one: if lines have parted, the beginning of one says
-/// too little, and half a table would have half a transaction.
+/// Buffers chunks until the rest arrives. Chunks can't be merged one by one: the beginning of a diverged branch carries
+/// too little information, and half a table could contain half a transaction.
 #[derive(Debug, Default)]
 pub struct SnapshotAssembler {
     stream: Option<StreamSnapshot>,
@@ -14,8 +14,8 @@ pub struct SnapshotAssembler {
 }
 
 impl SnapshotAssembler {
-    /// Takes the next part of a copy, and returns it with the streams and the table that are complete. `None` if it
-    /// doesn't continue the part before.
+    /// Takes the next snapshot part, and returns it with the streams and the table that are complete. Returns `None` if
+    /// it doesn't continue the previous part.
     pub fn push(&mut self, mut part: SlotSnapshot) -> Option<SlotSnapshot> {
         self.assemble_records(&mut part)?;
         self.assemble_values(&mut part)?;

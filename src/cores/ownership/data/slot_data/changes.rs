@@ -1,4 +1,4 @@
-//! The changes of a slot's owner, as its followers repeat them.
+//! Replays the changes of a slot's owner on its followers.
 use super::SlotData;
 use super::detached::{Appended, DetachedEntry};
 use crate::mutant::{Rule, without};

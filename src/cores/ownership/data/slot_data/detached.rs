@@ -1,6 +1,6 @@
-//! A *loose* publication has no place on its channel's line: the publication before it is missing here, or
-//! its line has parted from the channel's. It is kept beside the line. As soon as what it follows is here, it
-//! gets its place; or the slot's owner appends it anew. A stream is never made only for loose publications.
+//! A *detached* publication has no position on its channel's branch: its predecessor is missing here, or its branch has
+//! diverged from the channel's. It is stored outside the stream. It is attached as soon as its predecessor arrives, or
+//! the slot's owner appends it again. A stream is never created only for detached publications.
 use std::collections::{BTreeSet, HashMap};
 
 use super::SlotData;
@@ -10,14 +10,14 @@ use crate::protocol::ids::Position;
 use crate::protocol::message::OperationId;
 use crate::protocol::time::Millis;
 
-/// Most loose publications of a channel, as a multiple of its `history_size`: so many parts of a split may
-/// each have gone on by themselves. Above it, the earliest are dropped. The stream would drop them anyway
-/// once all were appended.
+/// The limit on a channel's detached publications, as a multiple of its `history_size`: this many sides of a partition
+/// may each have appended independently. Above it, the earliest are dropped. The stream would drop them anyway once all
+/// were appended.
 pub const BRANCHES_MAX: usize = 4;
-/// Loose publications that every channel may have, even if its stream keeps fewer.
+/// The lowest limit on a channel's detached publications, even if its stream retains fewer.
 pub const DETACHED_LIMIT_MIN: usize = 1_024;
 
-/// A loose publication. It is copied together with the rest of the holding.
+/// A detached publication. Snapshots include it with the rest of the slot data.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct DetachedEntry {
     pub(super) options: ChannelOptions,
@@ -26,13 +26,13 @@ pub(super) struct DetachedEntry {
 }
 
 impl DetachedEntry {
-    /// Roughly its bytes.
+    /// Approximate memory usage in bytes.
     pub(super) fn memory_size(&self) -> usize {
         size_of::<Self>() + self.entry.payload_bytes()
     }
 
-    /// Whether the line has the publication under this name or a later one, or has dropped it. If the line
-    /// has it under an earlier name, it stays loose: the later name is the one that will be on the line.
+    /// Whether the stream has the publication at this position or a later one, or has dropped it. If the stream has it
+    /// at an earlier position, it stays detached: the later position is the one that will be on the branch.
     fn is_known(&self, stream: &Stream) -> bool {
         let (operation, position) = (self.entry.operation, self.entry.publication.position());
         let at_same_position = stream.entry(position.offset).is_some_and(|(_, entry)| {
@@ -44,27 +44,27 @@ impl DetachedEntry {
     }
 }
 
-/// The operations that may have come onto the line since the last check.
+/// The operations that may have been appended to the stream since the last check.
 #[derive(Clone, Copy)]
 pub(super) enum Appended {
     /// Only this one.
     Only(OperationId),
-    /// Any.
+    /// Any operation.
     Any,
 }
 
 impl SlotData {
-    /// How many loose publications there are.
+    /// The number of detached publications.
     pub fn detached_count(&self) -> usize {
         self.detached.values().map(Vec::len).sum()
     }
 
-    /// Keeps a loose publication.
+    /// Stores a detached publication.
     pub(super) fn add_detached(&mut self, channel: &Channel, detached: DetachedEntry, now: Millis) {
         let operation = detached.entry.operation;
         let queue = self.detached.entry(channel.clone()).or_default();
         if detached.entry.expires_at > now {
-            // Sorted by name, so that the publications of each sender keep their order.
+            // Sorted by position, so that each sender's publications keep their order.
             let key = (detached.entry.publication.position(), operation);
             let key_of = |it: &DetachedEntry| (it.entry.publication.position(), it.entry.operation);
             if let Err(index) = queue.binary_search_by_key(&key, key_of) {
@@ -77,17 +77,16 @@ impl SlotData {
         }
     }
 
-    /// Gives loose publications their places on the line, as far as what they follow is here, and drops those
-    /// that the line has already.
+    /// Appends the detached publications whose predecessors have arrived, and drops those that the stream already has.
     pub(super) fn reattach(&mut self, channel: &Channel, appended: Appended, now: Millis) {
         let Some(queue) = self.detached.get_mut(channel) else { return };
         if let Some(mut stream) = self.streams.get_mut(channel) {
-            // If two follow the same position, the one of the higher epoch belongs to the line.
+            // If two have the same predecessor, the one with the higher epoch belongs to the branch.
             let mut attached = BTreeSet::new();
             while let Some(index) = queue.iter().rposition(|it| it.previous == stream.position()) {
                 let DetachedEntry { previous, entry, .. } = queue.remove(index);
                 attached.insert(entry.operation);
-                // It fits, as was just checked.
+                // This can't fail: the predecessor was just checked.
                 let _attached = stream.append_replicated(previous, entry, now);
             }
             match appended {
@@ -113,7 +112,7 @@ impl SlotData {
         }
     }
 
-    /// Takes out the loose publications, which the owner appends anew: channel, configuration, publication.
+    /// Takes out the detached publications for the owner to append again, as (channel, configuration, entry).
     pub fn take_detached(&mut self, now: Millis) -> Vec<(Channel, ChannelOptions, Entry)> {
         for channel in self.detached.keys().cloned().collect::<Vec<_>>() {
             self.reattach(&channel, Appended::Any, now);
@@ -131,7 +130,7 @@ impl SlotData {
             }
             for DetachedEntry { options, entry, .. } in detached {
                 let operation = entry.operation;
-                // A message may be here twice: under two names, or from two operations with the same key.
+                // A message may be here twice: at two positions, or from two operations with the same key.
                 let is_duplicate = positions.contains_key(&operation)
                     || self.keys.has_other(&channel, operation, &positions, now);
                 if !is_duplicate {
@@ -143,7 +142,7 @@ impl SlotData {
         taken
     }
 
-    /// Drops loose publications, if `should_drop` says so for the channel and the name.
+    /// Drops the detached publications whose channel and position satisfy the predicate.
     pub fn drop_detached(&mut self, should_drop: impl Fn(&Channel, Position) -> bool) {
         let before = self.detached_count();
         self.detached.retain(|channel, queue| {
@@ -155,8 +154,8 @@ impl SlotData {
         }
     }
 
-    /// Drops loose publications that need no place any more: they were removed, the line has or had them, or it has
-    /// one with the same idempotency key. Call this only if the lines are as their owner has them.
+    /// Drops detached publications that no longer need to be attached: they were removed, the stream has or had them,
+    /// or it has one with the same idempotency key. Call this only if the streams match the owner's.
     pub fn drop_redundant_detached(&mut self, now: Millis) {
         let before = self.detached_count();
         let Self { streams, keys, detached, removed, .. } = self;

@@ -1,5 +1,5 @@
-//! The fingerprint by which nodes find out that they hold the same of a slot. It is remembered until the
-//! holding changes.
+//! The fingerprint that nodes compare to check that they store the same data for a slot. It is cached until the data
+//! changes.
 use xxhash_rust::xxh3::Xxh3;
 
 use super::SlotData;
@@ -9,7 +9,7 @@ use crate::protocol::message::OperationId;
 use crate::protocol::user::Stamp;
 
 impl SlotData {
-    /// The fingerprint. Equal content has the same on every node.
+    /// Returns the fingerprint. Equal content has the same fingerprint on every node.
     pub fn digest(&self) -> u64 {
         let values = self.values.fingerprint();
         if let Some(cached) = self.digest.get() {

@@ -1,5 +1,5 @@
-//! The events of a slot that the operator's backend hasn't confirmed. The owner's change of a record or a stream makes
-//! each of them on every node that holds the slot, so they survive what the change survives.
+//! A slot's webhook events that the backend hasn't acknowledged. Every replica derives them from the owner's changes to
+//! records and streams, so an event is as durable as its change.
 use std::collections::BTreeMap;
 
 use super::{ALLOC_OVERHEAD, SlotData};
@@ -11,17 +11,17 @@ use crate::protocol::peer::{EventDetail, EventWatermark, EventsSnapshot, Pending
 use crate::protocol::time::Millis;
 use crate::protocol::user::{Stamp, StampedChange, UserChange};
 
-/// Events kept for a slot while the backend doesn't confirm them. Above it, the oldest are dropped.
+/// Maximum number of unacknowledged events per slot. Above it, the oldest are dropped.
 pub const EVENTS_MAX: usize = 4_096;
-/// Bytes of the events that are kept for a slot.
+/// Maximum total size of a slot's unacknowledged events.
 pub const EVENTS_BYTES_MAX: usize = 1 << 20;
-/// Epochs for which a slot remembers up to where events were told. The oldest are forgotten first: their events would
-/// be told twice if a node came back with them.
+/// Maximum number of epochs for which a slot tracks delivery progress. The oldest are evicted first, and their events
+/// would be delivered twice if a node came back with them.
 pub const EVENT_EPOCHS_MAX: usize = 64;
-/// Bytes of an event beside the name of its subject. A third of a map's nodes is empty.
+/// Size of an event, excluding the name of its subject. B-tree nodes are one third empty.
 const EVENT_OVERHEAD_BYTES: usize = size_of::<(Stamp, UndeliveredEvent)>() / 2 * 3 + ALLOC_OVERHEAD;
 
-/// An event that the backend hasn't confirmed.
+/// An event that the backend hasn't acknowledged.
 #[derive(Clone, Debug)]
 struct UndeliveredEvent {
     subject: Channel,
@@ -30,7 +30,7 @@ struct UndeliveredEvent {
     detail: Option<Box<EventDetail>>,
 }
 
-/// Nodes have different clocks.
+/// Ignores the time, because nodes have different clocks.
 impl PartialEq for UndeliveredEvent {
     fn eq(&self, other: &Self) -> bool {
         (&self.subject, self.joined, &self.detail) == (&other.subject, other.joined, &other.detail)
@@ -51,7 +51,7 @@ impl UndeliveredEvent {
     }
 }
 
-/// See the module. Two of them are merged by union.
+/// A slot's pending events and its delivery progress. Two queues merge by set union.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct EventQueue {
     pending: BTreeMap<Stamp, UndeliveredEvent>,
@@ -88,7 +88,7 @@ impl EventQueue {
         self.progress.entry(epoch).or_insert(initial)
     }
 
-    /// Notes which events needn't be told any more.
+    /// Advances the delivery progress, and drops the events that no longer need delivery.
     fn advance(&mut self, progress: &[EventWatermark]) {
         for EventWatermark { epoch, up_to: upto, dropped, reported } in progress.iter().copied() {
             let known = self.progress_of(epoch);
@@ -108,7 +108,7 @@ impl EventQueue {
         }
     }
 
-    /// How many dropped events the backend doesn't know of.
+    /// The number of dropped events that haven't been reported to the backend.
     pub(crate) fn unreported_drops(&self) -> u64 {
         self.progress
             .values()
@@ -116,12 +116,12 @@ impl EventQueue {
             .sum()
     }
 
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to deliver.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.unreported_drops() == 0
     }
 
-    /// The events that wait, in order.
+    /// The pending events, in order.
     pub(crate) fn pending(&self, now: Millis) -> impl Iterator<Item = PendingEvent> {
         self.pending.iter().map(
             move |(&stamp, UndeliveredEvent { subject, joined, occurred_at, detail })| {
@@ -136,16 +136,16 @@ impl EventQueue {
         )
     }
 
-    /// The stamp of the event about the publication at this position, if the event waits.
+    /// The stamp of the pending event for the publication at this position, if there is one.
     pub(crate) fn publication_stamp(&self, channel: &Channel, position: Position) -> Option<Stamp> {
-        // Only publications that aren't committed are looked for, and these are the last.
+        // Only uncommitted publications are looked up, and their events are the newest.
         let mut latest = self.pending.iter().rev();
         latest
             .find(|(_, stored)| stored.is_publication((channel, position)))
             .map(|(stamp, _)| *stamp)
     }
 
-    /// The entries of `past` that change once the backend has confirmed these events, and how many were dropped.
+    /// The progress entries that change once the backend has acknowledged these events and the number of dropped ones.
     pub(crate) fn progress_after(&self, delivered: &[PendingEvent]) -> Vec<EventWatermark> {
         let mut after = Self { progress: self.progress.clone(), ..Self::default() };
         for Stamp { epoch, index } in delivered.iter().map(|event| event.stamp) {
@@ -160,7 +160,7 @@ impl EventQueue {
         all.filter(changed).collect()
     }
 
-    /// The parts that differ if the events of two nodes do: each stamp, and what was dropped.
+    /// Stamps that differ whenever two nodes' queues differ: one per pending event, and the drop counts.
     pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
         let dropped =
             self.progress.values().filter(|progress| progress.dropped > progress.reported);
@@ -169,12 +169,12 @@ impl EventQueue {
         self.pending.keys().copied().chain(dropped)
     }
 
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.progress.len() * size_of::<(Epoch, EventWatermark)>() / 2 * 3
     }
 
-    /// Copies for another node, in pieces of about so many bytes.
+    /// Returns a snapshot for another node, in chunks of about `bytes` bytes.
     pub(super) fn snapshot_chunks(&self, bytes: usize, now: Millis) -> Vec<EventsSnapshot> {
         let progress = self.progress.values().copied().collect();
         let mut chunks = vec![EventsSnapshot { pending: vec![], watermarks: progress }];
@@ -196,7 +196,7 @@ impl EventQueue {
 }
 
 impl SlotData {
-    /// Keeps the event that a change of a record makes.
+    /// Queues the event for a record change.
     pub fn record_event(
         &mut self,
         subject: &Channel,
@@ -216,7 +216,7 @@ impl SlotData {
         self.events.add(PendingEvent { stamp, subject, is_present: joined, ago_ms, detail }, now);
     }
 
-    /// Keeps the event about a publication.
+    /// Queues the event for a publication.
     pub fn record_publication_event(
         &mut self,
         channel: &Channel,
@@ -231,13 +231,13 @@ impl SlotData {
         self.events.add(PendingEvent { stamp, subject, is_present: joined, ago_ms, detail }, now);
     }
 
-    /// Notes that the backend has confirmed events.
+    /// Records that the backend has acknowledged events.
     pub fn acknowledge_events(&mut self, progress: &[EventWatermark]) {
         self.invalidate_digest();
         self.events.advance(progress);
     }
 
-    /// The events that the backend hasn't confirmed.
+    /// The events that the backend hasn't acknowledged.
     pub(crate) fn events(&self) -> &EventQueue {
         &self.events
     }
@@ -247,7 +247,7 @@ impl SlotData {
         snapshot.pending.into_iter().for_each(|event| self.events.add(event, now));
     }
 
-    /// Forgets the events, because the nodes that are to hold the slot have them.
+    /// Discards the events, because the slot's designated replicas have them.
     pub fn clear_events(&mut self) {
         if !self.events.is_unallocated() {
             self.invalidate_digest();
@@ -285,7 +285,7 @@ mod tests {
             (EVENTS_MAX, 5)
         );
         record(&mut slot_data, OLD, 3);
-        assert_eq!(slot_data.events.unreported_drops(), 5, "it was dropped before");
+        assert_eq!(slot_data.events.unreported_drops(), 5, "it was already dropped");
         let delivered: Vec<PendingEvent> = slot_data.events.pending(NOW).take(2).collect();
         let progress = slot_data.events.progress_after(&delivered);
         slot_data.acknowledge_events(&progress);

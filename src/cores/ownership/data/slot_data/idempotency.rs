@@ -1,8 +1,8 @@
-//! Idempotency keys of a slot. Publications with the same key are one message. A key stands for one
-//! operation, or for several if nodes took the same publication without knowing of each other.
+//! The idempotency keys of a slot. Publications with the same key are one message. A key maps to one operation, or to
+//! several if nodes accepted the same publication independently.
 //!
-//! The [version](crate::protocol::version) of a publication is a key, too. It also stands for all later versions, so a
-//! publication that comes late is taken for a repetition of the newer one.
+//! The [version](crate::protocol::version) of a publication is a key, too. A lookup also matches all later versions, so
+//! a late publication is treated as a duplicate of the newer one.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -17,55 +17,55 @@ use crate::protocol::message::OperationId;
 use crate::protocol::time::Millis;
 use crate::protocol::version::{epoch_prefix, is_version, max_equivalent_key};
 
-/// Idempotency keys remembered for a slot. Above it, publications with a new key are refused for now.
+/// Maximum number of idempotency keys per slot. Above it, publications with a new key are temporarily refused.
 pub const IDEMPOTENCY_KEYS_MAX: usize = 131_072;
-/// Idempotency keys remembered for a slot after copies are merged: two parts of a split may each have
-/// remembered [`IDEMPOTENCY_KEYS_MAX`]. Above it, the keys that expire first are forgotten.
+/// Maximum number of idempotency keys per slot after snapshots are merged: two sides of a partition may each have
+/// stored [`IDEMPOTENCY_KEYS_MAX`]. Above it, the keys that expire first are evicted.
 pub(super) const KEYS_AFTER_MERGE_MAX: usize = 2 * IDEMPOTENCY_KEYS_MAX;
-/// How long an idempotency key is remembered.
+/// The TTL of an idempotency key.
 pub const IDEMPOTENCY_TTL_MS: u64 = 300_000;
-/// Fewer keys of a slot aren't searched for versions that can be forgotten.
+/// A slot with fewer keys isn't scanned for superseded versions.
 const PRUNE_KEYS_MIN: usize = 64;
-/// Versions remembered for a channel after later ones have overtaken them, so that several such channels fit into a
-/// slot. A part of a split that has published more could show earlier ones again after it.
+/// Maximum number of superseded versions per channel, so that several such channels fit in a slot. If one side of a
+/// partition has published more, earlier versions could be delivered again after the partition heals.
 const SUPERSEDED_MAX: usize = 4_096;
-/// Stands for the place of a publication that was shown and never kept. No stream has it.
+/// Placeholder position of a publication that was delivered but never stored. It occurs in no stream.
 const NOT_STORED: Position = Position { epoch: StreamEpoch::NONE, offset: 0 };
-/// Most operations remembered for one key.
+/// Maximum number of operations tracked for one key.
 const OPERATIONS_MAX: usize = 8;
 
-/// An operation that used a key.
+/// One use of a key by an operation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct KeyUse {
     pub(super) operation: OperationId,
-    /// Where its publication is, or was before the stream dropped it, or [`NOT_STORED`].
+    /// The position of its publication, even if the stream has dropped it since, or [`NOT_STORED`].
     pub(super) position: Option<Position>,
-    /// When the key is forgotten.
+    /// When the key expires.
     pub(super) expires_at: Millis,
 }
 
 /// The operations that used one key, sorted.
 type KeyUses = SmallVec<[KeyUse; 1]>;
 
-/// Bytes of a key with one operation, without its text: its entries in both maps (a third of a map's nodes is
-/// empty), and the allocations for the key and for the channel's name.
+/// Size of a key with one operation, excluding its strings: its entries in both maps (B-tree nodes are one third
+/// empty), and the allocations for the key and the channel name.
 const KEY_OVERHEAD_BYTES: usize =
     (size_of::<((Channel, Arc<str>), KeyUses)>() + size_of::<(OperationId, Arc<str>)>()) / 2 * 3
         + 2 * ALLOC_OVERHEAD;
 
-/// A slot's keys are looked at again after one millisecond for each so many of them. So the share of time that this
-/// takes doesn't grow with their number.
+/// The interval between expiry sweeps is one millisecond for every this many keys. So the share of time spent on sweeps
+/// doesn't grow with the number of keys.
 const SWEEP_KEYS_PER_MS: usize = 16;
 
-/// See the module. Those with the same keys are equal.
+/// The idempotency keys of one slot. Two sets with the same keys are equal.
 #[derive(Clone, Debug, Default)]
 pub struct IdempotencyKeys {
     uses: BTreeMap<(Channel, Arc<str>), KeyUses>,
     /// The key that each operation used.
     by_operation: BTreeMap<OperationId, Arc<str>>,
-    /// Bytes of the keys and their channels' names.
+    /// Total length of the keys and their channel names.
     string_bytes: usize,
-    /// When to look which of them can be forgotten.
+    /// When the next expiry sweep is due.
     next_sweep: Millis,
 }
 
@@ -89,8 +89,8 @@ fn string_bytes_of((channel, key): &(Channel, Arc<str>)) -> usize {
 }
 
 impl LazyBox<IdempotencyKeys> {
-    /// Notes the key of a publication, if it has one. A version is remembered for as long as the stream may keep
-    /// the publication (`ttl_ms`): until then, it may come onto another line after a later version.
+    /// Records the key of a publication, if it has one. A version is kept for as long as the stream may retain the
+    /// publication (`ttl_ms`): until then, it may be appended to another branch after a later version.
     pub(super) fn record(
         &mut self,
         channel: &Channel,
@@ -108,7 +108,7 @@ impl LazyBox<IdempotencyKeys> {
         }
     }
 
-    /// Forgets keys that have expired, if it is time to look at them. Returns whether it was.
+    /// Removes expired keys if a sweep is due. Returns whether it was.
     pub(super) fn expire(&mut self, now: Millis) -> bool {
         let is_due = !self.is_empty() && now >= self.next_sweep;
         if is_due {
@@ -121,7 +121,7 @@ impl LazyBox<IdempotencyKeys> {
 }
 
 impl IdempotencyKeys {
-    /// Notes that an operation used a key. If nodes differ on when it expires, the later time counts.
+    /// Records that an operation used a key. If nodes disagree on the expiry, the later one wins.
     pub(super) fn insert(&mut self, channel: Channel, key: Arc<str>, key_use: KeyUse) {
         let at = (channel, key.clone());
         let string_bytes = string_bytes_of(&at);
@@ -148,8 +148,7 @@ impl IdempotencyKeys {
         }
     }
 
-    /// Forgets the `count` keys that expire first. It forgets many at once, because it must look at all to
-    /// find them.
+    /// Evicts the `count` keys that expire first. Eviction is batched, because it has to scan all keys.
     fn evict_earliest(&mut self, mut count: usize) {
         let expiry =
             |operations: &KeyUses| operations.iter().map(|key_use| key_use.expires_at).max();
@@ -167,17 +166,17 @@ impl IdempotencyKeys {
         });
     }
 
-    /// Whether an operation has shown its publication and has kept only the key.
+    /// Whether an operation's publication was delivered without being stored, so that only its key remains.
     pub(crate) fn is_key_only(&self, channel: &Channel, operation: OperationId) -> bool {
         self.position(channel, operation) == Some(NOT_STORED)
     }
 
-    /// Whether there is room for one more key.
+    /// Whether one more key fits.
     pub(crate) fn has_capacity(&self) -> bool {
         self.uses.len() < IDEMPOTENCY_KEYS_MAX
     }
 
-    /// Whether a key of this channel is remembered.
+    /// Whether this channel has any keys.
     pub(crate) fn has_any_for(&self, channel: &Channel) -> bool {
         if self.is_empty() {
             return false;
@@ -186,7 +185,7 @@ impl IdempotencyKeys {
         following.next().is_some_and(|((other, _), _)| other == channel)
     }
 
-    /// The operations that used a key. For a version, also those with later ones; the latest comes first.
+    /// The operations that used a key. For a version, this includes those with later versions, latest first.
     fn operations_for(
         &self,
         channel: &Channel,
@@ -199,7 +198,7 @@ impl IdempotencyKeys {
         known.filter(move |key_use| key_use.expires_at > now).map(|key_use| key_use.operation)
     }
 
-    /// The versions that a later one of the same epoch has overtaken, by channel.
+    /// The versions that a later one of the same epoch has superseded, by channel.
     fn superseded(&self) -> BTreeMap<&Channel, Vec<&Arc<str>>> {
         let versions = self.uses.keys().filter(|(_, key)| is_version(key));
         let following = versions.clone().skip(1);
@@ -219,7 +218,7 @@ impl IdempotencyKeys {
         self.string_bytes -= string_bytes_of(map_key);
     }
 
-    /// Where the publication of an operation with a key is, or was.
+    /// The current or former position of the publication of an operation that used a key.
     fn position(&self, channel: &Channel, operation: OperationId) -> Option<Position> {
         let key = self.find(operation)?;
         let operations = self.uses.get(&(channel.clone(), key.clone()))?;
@@ -231,7 +230,7 @@ impl IdempotencyKeys {
         self.by_operation.get(&operation)
     }
 
-    /// Whether a line with these names has the same message from another operation, which used the same key.
+    /// Whether a branch with these positions has the same message from another operation that used the same key.
     pub(super) fn has_other(
         &self,
         channel: &Channel,
@@ -253,12 +252,12 @@ impl IdempotencyKeys {
         })
     }
 
-    /// Whether the counted bytes of text are right. Slow, since it looks at all keys.
+    /// Whether the tracked string length is correct. Slow: it scans all keys.
     pub(super) fn is_size_consistent(&self) -> bool {
         self.string_bytes == self.uses.keys().map(string_bytes_of).sum::<usize>()
     }
 
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.string_bytes + self.by_operation.len() * KEY_OVERHEAD_BYTES
     }
@@ -286,8 +285,8 @@ impl IdempotencyKeys {
 }
 
 impl SlotData {
-    /// Forgets versions that a later one has overtaken, if their publications are gone. The others are needed to
-    /// find out what is late when lines that have parted are united.
+    /// Prunes superseded versions whose publications were dropped. The others are needed to detect outdated
+    /// publications when diverged branches are merged.
     pub(super) fn prune_superseded_versions(&mut self) {
         if self.keys.uses.len() < PRUNE_KEYS_MIN {
             return;
@@ -312,7 +311,7 @@ impl SlotData {
         obsolete.iter().for_each(|map_key| self.keys.remove(map_key));
     }
 
-    /// The operation that an idempotency key stands for. If there are several, this is one that the line has.
+    /// The operation that an idempotency key maps to. If there are several, prefers one that the stream has.
     pub fn operation_of_key(
         &self,
         channel: &Channel,
@@ -328,14 +327,14 @@ impl SlotData {
         Some(std::iter::once(first).chain(known).find(is_stored).unwrap_or(first))
     }
 
-    /// The position of the publication that an operation made. If it has an idempotency key, the position is
-    /// known even after the stream has dropped it.
+    /// The position of an operation's publication. With an idempotency key, the position is known even after the stream
+    /// has dropped the publication.
     pub fn position_of(&self, channel: &Channel, operation: OperationId) -> Option<Position> {
         let stored = self.stream(channel).and_then(|stream| stream.find(operation));
         stored.or_else(|| self.keys.position(channel, operation))
     }
 
-    /// Notes the idempotency key of a publication that was shown and isn't kept.
+    /// Records the idempotency key of a publication that was delivered but isn't stored.
     pub fn record_key_only(
         &mut self,
         channel: &Channel,

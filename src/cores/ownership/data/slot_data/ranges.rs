@@ -1,5 +1,5 @@
-//! Says which changes of attributes, subscriptions and idempotency keys a holding has had: ranges of indexes for each
-//! epoch. Ranges stay when data expires, so they can be compared, and they tell "has deleted" from "never had".
+//! Tracks which changes to attributes, subscriptions and idempotency keys a replica has applied, as index ranges per
+//! epoch. Ranges outlive expired data, so replicas can compare them and distinguish "deleted" from "never received".
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::ownership::data::lazy_box::HasEmpty;
@@ -7,16 +7,16 @@ use crate::protocol::peer::ChangeRange;
 use crate::protocol::time::Millis;
 use crate::protocol::user::StampedChange;
 
-/// Ranges that a slot remembers, usually one for each owner that has made such changes. Above it, the oldest are
-/// forgotten, and a field of such an epoch counts as one that this holding never had.
+/// Maximum number of ranges per slot. There is usually one for each owner that made such changes. Above the limit, the
+/// oldest are evicted, and a field from such an epoch counts as never received.
 pub const RANGES_MAX: usize = 32;
 
-/// The ranges of one holding.
+/// The change ranges of one replica.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ChangeRanges {
-    /// In order. Ranges of one epoch don't touch each other.
+    /// Sorted. Ranges of one epoch neither overlap nor adjoin.
     ranges: Vec<ChangeRange>,
-    /// When this node last owned the slot or was to hold it.
+    /// When this node was last the slot's owner or a designated replica.
     pub(super) touched_at: Millis,
 }
 
@@ -30,7 +30,7 @@ impl PartialEq for ChangeRanges {
     }
 }
 
-/// Whether a holding with these ranges has had a change of a record.
+/// Whether a replica with these ranges has applied a record change.
 pub(super) fn cover(
     ranges: &[ChangeRange],
     StampedChange { stamp, change }: &StampedChange,
@@ -43,12 +43,12 @@ impl ChangeRanges {
         &self.ranges
     }
 
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(self.all())
     }
 
-    /// Adds them to a fingerprint.
+    /// Adds the ranges to a fingerprint.
     pub(super) fn hash_into(&self, hash: &mut Xxh3) {
         let numbers = self.ranges.iter().flat_map(|it| [it.term, it.owner, it.after, it.last]);
         numbers.for_each(|number| hash.update(&number.to_le_bytes()));

@@ -1,5 +1,5 @@
-//! The records of a slot's users, by inbox. The slot's owner decides how they are changed and when they are
-//! forgotten. `user` says what a record is.
+//! The user records of a slot, keyed by inbox. The slot's owner decides how they change and when they are removed.
+//! `data/user.rs` defines the record itself.
 use std::collections::BTreeMap;
 
 use super::{SlotData, ranges};
@@ -13,17 +13,17 @@ use crate::protocol::time::Millis;
 use crate::protocol::user::{Stamp, StampedChange};
 
 impl SlotData {
-    /// The record of the user whose inbox this is.
+    /// The record of the user with this inbox.
     pub fn user(&self, user: &Channel) -> Option<&UserRecord> {
         self.users.get(user)
     }
 
-    /// All records, in the order of the inboxes.
+    /// All records, ordered by inbox.
     pub fn users(&self) -> impl Iterator<Item = (&Channel, &UserRecord)> {
         self.users.iter()
     }
 
-    /// Changes a record; it is kept for `ttl_ms` at least.
+    /// Applies a change to a record, which is then retained for at least `ttl_ms`.
     pub fn update_user(
         &mut self,
         user: &Channel,
@@ -40,7 +40,7 @@ impl SlotData {
         record.apply(stamped, ttl_ms, now);
     }
 
-    /// Notes that the changes in a range are here.
+    /// Records that this replica has applied the changes in a range.
     pub fn record_range(&mut self, range: Option<ChangeRange>, now: Millis) {
         if let Some(range) = range {
             self.invalidate_digest();
@@ -48,7 +48,7 @@ impl SlotData {
         }
     }
 
-    /// Forgets which changes were here. Returns whether any were known.
+    /// Clears the change ranges. Returns whether there were any.
     pub fn drop_ranges(&mut self) -> bool {
         let had_ranges = !self.ranges.take().all().is_empty();
         if had_ranges {
@@ -57,7 +57,8 @@ impl SlotData {
         had_ranges
     }
 
-    /// Merges the records of a copy. A field that one side has had, and lacks now, was deleted, however long ago.
+    /// Merges the records of a snapshot. If one replica has applied a field's change but no longer has the field, the
+    /// field was deleted, however long ago.
     pub(super) fn merge_records(
         &mut self,
         users: Vec<UserSnapshot>,
@@ -86,7 +87,8 @@ impl SlotData {
         theirs.into_iter().for_each(|range| self.ranges.add(range, now));
     }
 
-    /// Drops the fields that another holder lacks, or has an older change of, although its ranges have their changes.
+    /// Drops the fields that another replica is missing, or has an older change for, although its ranges cover their
+    /// changes.
     fn drop_deleted(&mut self, users: &[UserSnapshot], theirs: &[ChangeRange]) {
         let fields = users.iter().flat_map(|snapshot| {
             snapshot
@@ -104,12 +106,12 @@ impl SlotData {
         }
     }
 
-    /// Notes that a change is committed, and returns what subscribers must be told of.
+    /// Marks a change as committed, and returns the notification for subscribers.
     pub fn commit_user(&mut self, user: &Channel, stamped: &StampedChange) -> UserNotification {
         self.users.get_mut(user).map_or(UserNotification::None, |mut record| record.commit(stamped))
     }
 
-    /// Records with tombstones that nobody needs any more, and the stamp up to which that is so.
+    /// The records with tombstones that can be purged, each with the stamp up to which to purge.
     pub fn purgeable_user_tombstones(&self, now: Millis) -> Vec<(Channel, Stamp)> {
         let records = self.users.iter();
         records
@@ -117,7 +119,7 @@ impl SlotData {
             .collect()
     }
 
-    /// Forgets tombstones of a record up to a stamp, and the record if nothing is left.
+    /// Purges a record's tombstones up to a stamp, and removes the record if it is then empty.
     pub fn purge_user_tombstones(&mut self, user: &Channel, upto: Stamp) {
         let Some(mut record) = self.users.get_mut(user) else { return };
         record.purge_tombstones(upto);
@@ -129,15 +131,15 @@ impl SlotData {
         self.invalidate_digest();
     }
 
-    /// Renews the time from which records and values become stale: this node owns the slot or must hold a copy.
+    /// Resets the staleness timer of records and values, because this node is the slot's owner or a designated replica.
     pub fn touch(&mut self, now: Millis) {
         self.values.existing_mut().into_iter().for_each(|values| values.touch(now));
         self.ranges.existing_mut().into_iter().for_each(|ranges| ranges.touched_at = now);
         self.users.for_each_mut(|record| record.touch(now));
     }
 
-    /// Forgets what other nodes may have deleted without a trace while this one was away for so long. The history of
-    /// values is such a trace, and so are the ranges.
+    /// Discards the data that other nodes may have deleted without a trace during this node's absence. Deletions
+    /// covered by the value history or by the change ranges are detectable.
     pub fn discard_after_absence(&mut self, absent_ms: u64) {
         if absent_ms >= STALE_VALUES_MS && !self.values.has_history() {
             self.values.take();
@@ -148,7 +150,7 @@ impl SlotData {
         self.users.retain(|record| !record.is_empty());
     }
 
-    /// Forgets records and values if this node has been neither owner nor follower for long.
+    /// Discards records and values if this node has been neither owner nor follower for a long time.
     pub fn discard_stale(&mut self, now: Millis) {
         if self.values.is_stale(now) {
             self.values.take();
@@ -159,7 +161,7 @@ impl SlotData {
         if has_dropped {
             self.invalidate_digest();
         }
-        // Ranges without their records would say that these were deleted.
+        // Ranges without their records would imply that those records were deleted.
         if has_dropped || now.since(self.ranges.touched_at) >= RECORD_TTL_MIN_MS {
             self.drop_ranges();
         }

@@ -1,5 +1,5 @@
-//! Publications that the server API has removed from the history of a channel. The holding remembers their names
-//! for as long as any node may keep them. So a node that was away and still has them doesn't bring them back.
+//! Tombstones for publications that the server API removed from a channel's history. Their positions are kept for as
+//! long as any node may retain the publications. So a returning node that still has them can't resurrect them.
 use std::collections::BTreeMap;
 
 use super::{ALLOC_OVERHEAD, SlotData};
@@ -11,20 +11,20 @@ use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Removal, RemovalSnapshot};
 use crate::protocol::time::Millis;
 
-/// Most names of one channel: one for each epoch that its stream may know.
+/// Maximum number of positions per channel: one for each epoch that its stream can know.
 pub const REMOVED_POSITIONS_MAX: usize = LINEAGE_LEN_MAX + FORKS_MAX;
-/// Bytes of a name. A third of a map's nodes is empty.
+/// Size of one position entry. B-tree nodes are one third empty.
 const POSITION_BYTES: usize = size_of::<(StreamEpoch, u64)>() / 2 * 3;
-/// Bytes of a channel beside its name and its epochs.
+/// Size of a channel entry, excluding its name and its epochs.
 const CHANNEL_OVERHEAD_BYTES: usize =
     size_of::<(Channel, RemovedOffsets)>() / 2 * 3 + ALLOC_OVERHEAD;
 
 /// The publications that were removed from one channel.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct RemovedOffsets {
-    /// For each epoch, the last offset that was removed.
+    /// The last removed offset of each epoch.
     epochs: BTreeMap<StreamEpoch, u64>,
-    /// From then on no node has them any more.
+    /// After this time, no node has the publications any more.
     expires_at: Millis,
 }
 
@@ -33,13 +33,13 @@ impl RemovedOffsets {
         self.epochs.get(&position.epoch).is_some_and(|upto| position.offset <= *upto)
     }
 
-    /// For each epoch, the last name that was removed.
+    /// The last removed position of each epoch.
     fn positions(&self) -> impl Iterator<Item = Position> {
         self.epochs.iter().map(|(&epoch, &offset)| Position { epoch, offset })
     }
 }
 
-/// See the module. Two of them are merged by union.
+/// The removed publications of a slot, by channel. Two of these merge by set union.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Removals(BTreeMap<Channel, RemovedOffsets>);
 
@@ -48,19 +48,19 @@ impl HasEmpty for Removals {
 }
 
 impl Removals {
-    /// Whether the publication of this name was removed.
+    /// Whether the publication at this position was removed.
     pub(super) fn contains(&self, channel: &Channel, position: Position) -> bool {
         self.0.get(channel).is_some_and(|upto| upto.contains(position))
     }
 
-    /// For each channel and epoch, the last name that was removed.
+    /// The last removed position of each channel and epoch.
     pub(super) fn positions(&self) -> impl Iterator<Item = (&Channel, Position)> {
         self.0.iter().flat_map(|(channel, offsets)| {
             offsets.positions().map(move |position| (channel, position))
         })
     }
 
-    /// Copies for another node, one for each channel.
+    /// Returns snapshots for another node, one per channel.
     pub(super) fn snapshots(&self, now: Millis) -> impl Iterator<Item = RemovalSnapshot> {
         self.0.iter().map(move |(channel, offsets)| {
             let (positions, ttl_ms) =
@@ -84,12 +84,12 @@ impl Removals {
         }
     }
 
-    /// Whether nothing is remembered.
+    /// Whether no removal is recorded.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Roughly the bytes that they take.
+    /// Approximate memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         let channel_bytes = |(channel, offsets): (&Channel, &RemovedOffsets)| {
             CHANNEL_OVERHEAD_BYTES + channel.as_str().len() + offsets.epochs.len() * POSITION_BYTES
@@ -99,20 +99,20 @@ impl Removals {
 }
 
 impl SlotData {
-    /// All publications that a history has now, for [`SlotData::remove`]. Some may not be committed here yet, though a
-    /// follower has already answered their sender. The history keeps publications for `ttl_ms`.
+    /// All publications currently in a channel's history, for [`SlotData::remove`]. Some may be uncommitted here even
+    /// though a follower has already acknowledged them to their sender. `ttl_ms` is the history's TTL.
     pub fn removable(&self, channel: &Channel, ttl_ms: u64) -> Removal {
         let Some(stream) = self.stream(channel) else { return Removal::default() };
         let ttl_ms = ttl_ms.max(stream.options().history_ttl_ms);
         Removal { last_positions: stream.last_positions_by_epoch(), ttl_ms }
     }
 
-    /// Whether the publication of this name was removed.
+    /// Whether the publication at this position was removed.
     pub fn has_removed(&self, channel: &Channel, position: Position) -> bool {
         !self.removed.is_unallocated() && self.removed.contains(channel, position)
     }
 
-    /// Removes publications for an operation.
+    /// Removes publications on behalf of an operation.
     pub fn remove(
         &mut self,
         channel: &Channel,
@@ -125,7 +125,7 @@ impl SlotData {
         self.record_removal(channel, removal, now);
     }
 
-    /// Remembers what was removed, and drops it from the channel's line.
+    /// Records a removal, and drops the publications from the channel's stream.
     pub(super) fn record_removal(&mut self, channel: &Channel, removal: &Removal, now: Millis) {
         if !removal.last_positions.is_empty() {
             self.removed.add(channel, removal, now);
@@ -133,8 +133,9 @@ impl SlotData {
         }
     }
 
-    /// Drops removed publications from a channel's line. `keep_uncommitted`: what isn't committed stays until it is,
-    /// because somebody waits for it. Those without a place stay until they get one, since others may follow them.
+    /// Drops removed publications from a channel's stream. With `keep_uncommitted`, uncommitted ones stay until they
+    /// are committed, because their senders are waiting. Detached ones stay until they are attached, since they may be
+    /// the predecessors of others.
     pub(super) fn drop_removed(&mut self, channel: &Channel, keep_uncommitted: bool) {
         if !self.removed.is_unallocated()
             && let Some(offsets) = self.removed.0.get(channel)
@@ -144,7 +145,7 @@ impl SlotData {
         }
     }
 
-    /// The same for all channels.
+    /// Drops removed publications from all streams.
     pub(super) fn drop_all_removed(&mut self, keep_uncommitted: bool) {
         if !self.removed.is_unallocated() {
             let channels: Vec<Channel> = self.removed.0.keys().cloned().collect();
@@ -152,7 +153,7 @@ impl SlotData {
         }
     }
 
-    /// Forgets what was removed so long ago that no node has it any more.
+    /// Discards removals that are so old that no node still has the publications.
     pub(super) fn expire_removals(&mut self, now: Millis) {
         if self.removed.is_unallocated() {
             return;

@@ -1,27 +1,27 @@
-//! A map by channel that always knows how many bytes it takes. A value can only be changed through a guard,
-//! which weighs it before and after.
+//! A map keyed by channel that tracks its own memory usage. Values can only be mutated through a guard, which measures
+//! their size before and after.
 use std::ops::{Deref, DerefMut};
 
 use crate::protocol::channel::Channel;
 use crate::small_map::{Iter, SmallMap};
 
-/// Bytes that the allocator adds to each allocation: its header, and what it rounds up.
+/// Bytes that the allocator adds to each allocation for its header and for rounding.
 pub(crate) const ALLOC_OVERHEAD: usize = 16;
 
-/// A value that knows how many bytes it takes, itself included.
+/// A value that can report its memory usage, including its own size.
 pub(crate) trait MemorySize {
-    /// The bytes now. This is called at every change, so it must be quick.
+    /// The current size in bytes. This runs on every change, so it must be fast.
     fn memory_size(&self) -> usize;
 }
 
-/// See the module.
+/// A map keyed by channel, with a running total of its memory usage.
 #[derive(Clone, Debug)]
 pub(super) struct SizedMap<V> {
     entries: SmallMap<Channel, V>,
     bytes: usize,
 }
 
-/// A value that is being changed.
+/// Mutable access to a value. Updates the map's total size when dropped.
 pub(crate) struct SizeGuard<'a, V: MemorySize> {
     value: &'a mut V,
     bytes: &'a mut usize,
@@ -55,13 +55,13 @@ impl<V: MemorySize> Drop for SizeGuard<'_, V> {
     }
 }
 
-/// The bytes of an entry beside its value: its channel's name, and its place in the map.
+/// The size of an entry excluding its value: the channel name and the map's own overhead.
 fn entry_overhead(channel: &Channel) -> usize {
     channel.as_str().len() + ALLOC_OVERHEAD + 2 * size_of::<Channel>()
 }
 
 impl<V: MemorySize> SizedMap<V> {
-    /// Bytes that all of it takes.
+    /// Total memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -100,11 +100,11 @@ impl<V: MemorySize> SizedMap<V> {
         SizeGuard::new(value, bytes)
     }
 
-    /// Adds a value for a channel that has none.
+    /// Inserts a value for a channel that has none.
     pub(super) fn insert(&mut self, channel: Channel, value: V) {
         self.bytes += value.memory_size() + entry_overhead(&channel);
         let before = self.entries.insert(channel, value);
-        debug_assert!(before.is_none(), "a value that is replaced must be weighed");
+        debug_assert!(before.is_none(), "replacing a value would corrupt the tracked size");
     }
 
     pub(super) fn remove(&mut self, channel: &Channel) {
@@ -125,14 +125,14 @@ impl<V: MemorySize> SizedMap<V> {
         });
     }
 
-    /// Changes all values.
+    /// Mutates all values.
     pub(super) fn for_each_mut(&mut self, mut change: impl FnMut(&mut V)) {
         for value in self.entries.values_mut() {
             change(&mut SizeGuard::new(value, &mut self.bytes));
         }
     }
 
-    /// Whether the count is right. Slow, since it weighs every value.
+    /// Whether the tracked size is correct. Slow: it measures every value.
     pub(super) fn is_size_consistent(&self) -> bool {
         let entries =
             self.entries.iter().map(|(channel, v)| v.memory_size() + entry_overhead(channel));
@@ -146,7 +146,7 @@ impl<V> Default for SizedMap<V> {
     }
 }
 
-/// Maps with equal entries are equal, however much room the entries take.
+/// Maps with equal entries are equal, regardless of their memory usage.
 impl<V: PartialEq> PartialEq for SizedMap<V> {
     fn eq(&self, other: &Self) -> bool {
         self.entries == other.entries
@@ -173,7 +173,7 @@ mod tests {
         join_leave: false,
     };
 
-    /// A step that changes what one of two nodes holds.
+    /// A step that changes the data of one of two nodes.
     #[derive(Clone, Debug)]
     enum Step {
         Publish { channel: u8, bytes: usize, keyed: bool },
@@ -203,7 +203,7 @@ mod tests {
         Channel::parse(&format!("{kind}{number}")).expect("a name")
     }
 
-    /// Two nodes that each go on by themselves, and may copy from each other.
+    /// Two nodes that change independently and may pull snapshots from each other.
     #[derive(Default)]
     struct Pair {
         replicas: [SlotData; 2],

@@ -1,6 +1,5 @@
-//! Copies of a holding for a node that lacks something of it, and how that node merges them. A copy travels
-//! in parts. The parts are in such an order that a node never counts an operation as applied before it has
-//! what the operation did.
+//! Snapshots of slot data for a node that is missing some of it, and how that node merges them. A snapshot is sent in
+//! parts. They are ordered so that a node never counts an operation as applied before it has the operation's effects.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::SlotData;
@@ -18,15 +17,16 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// Payload bytes in one part of a copy. Parts are small, so that other traffic can go between them.
+/// Payload size of one snapshot part. Parts are small, so that other traffic can interleave with them.
 pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
-/// Bytes counted for an entry in a copy beside its payload.
+/// Size counted for each snapshot entry in addition to its payload.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// Within this time, an owner finds out that an idle stream is still wanted.
+/// Within this time, an owner learns that there is still interest in an idle stream.
 const INTEREST_GRACE_MS: u64 = 10_000;
 
 impl SlotData {
-    /// Copies what a node lacks, in parts of about [`SNAPSHOT_PART_BYTES`]. `known_positions` says where the node's streams end.
+    /// Builds a snapshot of the data that a node is missing, in parts of about [`SNAPSHOT_PART_BYTES`]. `known_positions` lists the last
+    /// positions of that node's streams.
     pub fn snapshot_parts(
         &self,
         slot: Slot,
@@ -36,12 +36,12 @@ impl SlotData {
         let known_positions: BTreeMap<&Channel, Position> =
             known_positions.iter().map(|top| (&top.channel, top.position)).collect();
         let mut builder = SnapshotBuilder::new(slot);
-        // Events go before the records that show them as told.
+        // Events go before the records that would make them look delivered.
         for snapshot in self.events.snapshot_chunks(SNAPSHOT_PART_BYTES, now) {
             builder.part_for(snapshot.size_bytes()).extras_mut().add_events(snapshot);
         }
-        // Records go before everything that shows that an operation was applied: a node that knows an
-        // operation's number must have what it did to a record.
+        // Records go before anything that marks an operation as applied: a node that knows an operation's number must
+        // have its effect on the record.
         for snapshot in
             self.users.iter().flat_map(|(user, record)| record.snapshot_chunks(user, now))
         {
@@ -49,8 +49,8 @@ impl SlotData {
                 snapshot.fields.iter().map(|f| f.stamped.change.len() + ENTRY_OVERHEAD_BYTES).sum();
             builder.part_for(bytes).users.push(snapshot);
         }
-        // Keys go before the publications that used them: after each part, an owner appends what is loose,
-        // and must know its key by then.
+        // Keys go before the publications that used them: after each part, an owner appends detached publications, and
+        // must know their keys by then.
         for (channel, key, key_use) in self.keys.all() {
             let (channel, key, ttl_ms) =
                 (channel.clone(), key.clone(), key_use.expires_at.since(now));
@@ -59,7 +59,7 @@ impl SlotData {
             builder.part_for(snapshot.key.len() + ENTRY_OVERHEAD_BYTES).keys.push(snapshot);
         }
         builder.finish_records(self.ranges.all());
-        // Names of removed publications go before the streams: a node must never show again what is removed.
+        // Removed positions go before the streams: a node must never deliver a removed publication again.
         for snapshot in self.removed.snapshots(now) {
             builder
                 .part_for(snapshot.removal.last_positions.len() * ENTRY_OVERHEAD_BYTES)
@@ -69,7 +69,7 @@ impl SlotData {
         }
         for (channel, stream) in self.streams.iter() {
             let after = match known_positions.get(channel) {
-                // Only what is committed may be new to the node.
+                // Only the commit state can be new to the node.
                 Some(position) if *position == stream.position() => {
                     let snapshot = stream.metadata_snapshot(channel, now);
                     builder.part_for(stream_snapshot_bytes(&snapshot)).streams.push(snapshot);
@@ -93,13 +93,13 @@ impl SlotData {
             }
         }
         builder.add_values(&self.values, now);
-        // Numbers go last: a node that knows an operation's number must have what it published.
+        // Operation numbers go last: a node that knows an operation's number must have its publication.
         builder.part_for(0).applied = self.applied.to_snapshot();
         builder.parts
     }
 
-    /// Adds what a copy has and this holding lacks. `owner`: the copy comes from the slot's owner. Returns
-    /// false if something before the copy is missing here.
+    /// Merges a snapshot part into this data. `owner` is set if it comes from the slot's owner. Returns false if data
+    /// that precedes the part is missing here.
     pub fn merge_from(&mut self, snapshot: SlotSnapshot, from_owner: bool, now: Millis) -> bool {
         self.invalidate_digest();
         let mut is_complete = true;
@@ -143,10 +143,10 @@ impl SlotData {
                 self.values.merge_table(&values, version, now);
             }
             (Some(values), None) => self.values.merge_part(&values, now),
-            // `SnapshotAssembler` joins the parts of a table.
+            // `SnapshotAssembler` reassembles the parts of a table.
             (Some(_), Some(TablePart::More)) | (None, _) => {}
         }
-        // If something is missing, a number may stand for a publication that isn't here.
+        // If data is missing, a number may refer to a publication that isn't here.
         if is_complete {
             self.applied.merge_snapshot(&snapshot.applied);
         }
@@ -159,14 +159,14 @@ impl SlotData {
     fn merge_stream(&mut self, snapshot: StreamSnapshot, from_owner: bool, now: Millis) -> bool {
         let (channel, options) = (snapshot.channel.clone(), snapshot.options);
         let Some(mut ours) = self.streams.get_mut(&channel) else {
-            // A stream that the owner still has is wanted.
+            // A stream that the owner still has is always kept.
             let idle_ms = 2 * options.history_ttl_ms + INTEREST_GRACE_MS;
             let has_no_interest = !from_owner && !self.idempotency_keys().has_any_for(&channel);
             let idle =
                 has_no_interest && snapshot.entries.is_empty() && snapshot.idle_ms >= idle_ms;
             let restored = Stream::from_snapshot(snapshot, now);
             let is_complete = restored.is_some();
-            // A stream in which no position can resume isn't brought back.
+            // A stream in which no position can resume isn't restored.
             if let Some(stream) = restored.filter(|_| !idle) {
                 self.streams.insert(channel.clone(), Box::new(stream));
             }
@@ -188,7 +188,7 @@ impl SlotData {
     }
 }
 
-/// The parts of a copy while it is made.
+/// Collects the parts of a snapshot.
 struct SnapshotBuilder {
     slot: Slot,
     parts: Vec<SlotSnapshot>,
@@ -205,7 +205,7 @@ impl SnapshotBuilder {
         SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }
     }
 
-    /// Marks the parts so far as those with all records and keys of a holding that has had these changes.
+    /// Marks the parts so far as containing all records and keys of a replica with these change ranges.
     fn finish_records(&mut self, ranges: &[ChangeRange]) {
         if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
             earlier
@@ -215,12 +215,13 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Adds the values, and then the replies that rest on them.
+    /// Adds the values, and then the replies that depend on them.
     fn add_values(&mut self, table: &ValueTable, now: Millis) {
         let (epoch, version) = (table.epoch(), table.version());
         let first = self.parts.len() - 1;
         if version.is_none() {
-            // These parts are merged one by one, and no node may run an operation again on values that have its result.
+            // These parts are merged one by one, and no node may rerun an operation on values that already include its
+            // result.
             for snapshot in table
                 .replies()
                 .snapshot_entries(now)
@@ -255,7 +256,7 @@ impl SnapshotBuilder {
         self.part_for(0).extras_mut().table_part = Some(TablePart::Last(version));
     }
 
-    /// A part that has room for so many bytes more.
+    /// Returns a part with capacity for `bytes` more bytes.
     fn part_for(&mut self, bytes: usize) -> &mut SlotSnapshot {
         if self.bytes > 0 && self.bytes + bytes > SNAPSHOT_PART_BYTES {
             self.parts.push(Self::empty(self.slot));
@@ -267,7 +268,7 @@ impl SnapshotBuilder {
     }
 }
 
-/// Roughly the bytes of a copy.
+/// Approximate size of a snapshot part in bytes.
 pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
     let SlotSnapshot { applied, streams, detached, keys, users, extras, .. } = snapshot;
     let values = extras.as_ref().and_then(|extras| extras.values.as_ref());
@@ -294,14 +295,14 @@ fn stream_snapshot_bytes(snapshot: &StreamSnapshot) -> usize {
         + metadata_entries * ENTRY_OVERHEAD_BYTES
 }
 
-/// Cuts a stream's copy into pieces of about [`SNAPSHOT_PART_BYTES`], each of which continues the one before.
+/// Splits a stream snapshot into consecutive chunks of about [`SNAPSHOT_PART_BYTES`].
 fn split_into_chunks(mut snapshot: StreamSnapshot) -> Vec<StreamSnapshot> {
     let (mut chunks, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
     for entry in std::mem::take(&mut snapshot.entries) {
         let entry_bytes = entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES;
         if bytes > 0 && bytes + entry_bytes > SNAPSHOT_PART_BYTES {
             let entries = std::mem::take(&mut chunk);
-            // Only the first piece has the sides.
+            // Only the first chunk carries the forks.
             let forks = std::mem::take(&mut snapshot.forks);
             chunks.push(StreamSnapshot { entries, has_more: true, forks, ..snapshot.clone() });
             bytes = 0;

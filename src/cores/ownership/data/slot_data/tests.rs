@@ -1,4 +1,4 @@
-//! Copies of what is held, in parts, between nodes that hold more, less or something else.
+//! Tests of multipart snapshots between replicas that are ahead, behind or diverged.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ const OPTIONS: ChannelOptions = ChannelOptions {
 };
 
 impl SlotData {
-    /// Takes over a copy that doesn't come from the slot's owner.
+    /// Merges a snapshot that doesn't come from the slot's owner.
     fn merge(&mut self, snapshot: SlotSnapshot, now: Millis) -> bool {
         self.merge_from(snapshot, false, now)
     }
@@ -51,7 +51,7 @@ fn a_multipart_snapshot_yields_equal_slot_data() {
     assert!(parts.len() > 5, "{} parts", parts.len());
     let (mut theirs, mut assembler) = (SlotData::default(), SnapshotAssembler::default());
     for part in parts {
-        let part = assembler.push(part).expect("parts that continue each other");
+        let part = assembler.push(part).expect("consecutive parts");
         assert!(theirs.merge(part, NOW));
     }
     assert_eq!(theirs, ours);
@@ -89,7 +89,7 @@ fn a_part_that_does_not_continue_the_pending_chunk_is_rejected() {
     let mut assembler = SnapshotAssembler::default();
     assert!(assembler.push(parts.remove(0)).is_some());
     let other = SlotSnapshot { streams: vec![], ..parts[0].clone() };
-    assert!(assembler.push(other).is_none(), "nothing of the stream in the next part");
+    assert!(assembler.push(other).is_none(), "the next part doesn't continue the stream");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn long_diverged_branches_converge_on_both_replicas() {
     let merged = |mut one: SlotData, other: &SlotData| {
         let mut assembler = SnapshotAssembler::default();
         for part in other.snapshot_parts(Slot(1), &one.last_positions(), NOW) {
-            let part = assembler.push(part).expect("parts that continue each other");
+            let part = assembler.push(part).expect("consecutive parts");
             assert!(one.merge(part, NOW));
         }
         one
@@ -215,8 +215,8 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     for part in ours.snapshot_parts(Slot(1), &[], NOW) {
         theirs.merge(part, NOW);
     }
-    assert_eq!(theirs.detached_count(), 1, "the other line's publication stands beside");
-    // A follower drops a loose publication if its owner has one with the same key.
+    assert_eq!(theirs.detached_count(), 1, "the other branch's publication is detached");
+    // A follower drops a detached publication if its owner has one with the same key.
     let mut follower = theirs.clone();
     follower.drop_redundant_detached(NOW);
     assert_eq!(follower.detached_count(), 0);
@@ -224,7 +224,7 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     assert_eq!(theirs.operation_of_key(&channel, &"order-7".into(), NOW), Some(operation));
 }
 
-/// A holding in which an owner of this term has published these versions, each by an operation of `gateway`.
+/// Slot data in which an owner of this term has published these versions, each with an operation of `gateway`.
 fn with_versions(
     (term, gateway): (u64, u128),
     history_size: u32,
@@ -255,7 +255,7 @@ fn after_a_partition_no_version_is_appended_after_a_later_one() {
         for part in ours.snapshot_parts(Slot(1), &[], NOW) {
             theirs.merge(part, NOW);
         }
-        assert_eq!(theirs.detached_count(), 5, "the other line's publications stand beside");
+        assert_eq!(theirs.detached_count(), 5, "the other branch's publications are detached");
         let taken = theirs.take_detached(NOW);
         assert_eq!(taken.len(), reappended, "{taken:?}");
     }
@@ -300,7 +300,7 @@ fn an_evicted_publication_is_not_appended_again() {
             second = Some(DetachedPublication { options, follows: previous, entry });
         }
     }
-    // A node that never had the publication before it kept it loose.
+    // A node that never had the predecessor kept this publication detached.
     let detached = vec![DetachedSnapshot { channel, publication: second.expect("the second") }];
     let (applied, streams, keys, users) = (vec![], vec![], vec![], vec![]);
     slot_data.merge(
@@ -391,7 +391,7 @@ fn a_reappended_publication_starts_a_new_epoch() {
     let mut slot_data = SlotData::default();
     append_keyed(&mut slot_data, 7, NOW);
     let current = slot_data.last_positions()[0].position;
-    // Its sender sent it earlier, and another owner took it.
+    // Its sender sent it earlier, and another owner accepted it.
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(9) }, index: 1 };
     let publication = Publication { offset: 1, epoch, message: Arc::default() };
     let operation = OperationId { gateway: Incarnation(2), number: 1 };

@@ -1,4 +1,4 @@
-//! One publication of a stream with its identity, and its copy for other nodes.
+//! A stream entry: one publication with its identity, and its conversion to and from a snapshot.
 use crate::ownership::data::slot_data::ALLOC_OVERHEAD;
 use crate::protocol::message::{Message, OperationId, Publication};
 use crate::protocol::peer::EntrySnapshot;
@@ -9,23 +9,23 @@ use crate::protocol::time::Millis;
 pub struct Entry {
     /// The publication, with its position.
     pub publication: Publication,
-    /// The operation that made it. This is its identity, whatever position it has.
+    /// The operation that created it. This identifies the publication regardless of its position.
     pub operation: OperationId,
-    /// When it expires.
+    /// When the entry expires.
     pub expires_at: Millis,
 }
 
-/// Bytes that a message takes in memory beside its content: the shared value, the allocations, and the count
-/// of references to the payload.
+/// Memory that a message uses in addition to its content: the shared struct, the allocations, and the payload's
+/// reference count.
 const MESSAGE_OVERHEAD_BYTES: usize = size_of::<Message>() + 5 * ALLOC_OVERHEAD;
 
 impl Entry {
-    /// Roughly the bytes of the message.
+    /// Approximate size of the message in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
         self.publication.message.size_bytes() + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// A copy for another node, with the time left until it expires.
+    /// Returns a snapshot for another node, with the remaining TTL.
     pub(crate) fn to_snapshot(&self, now: Millis) -> EntrySnapshot {
         EntrySnapshot {
             publication: self.publication.clone(),

@@ -1,8 +1,7 @@
-//! A *side* is a line that parted from the stream's own. The stream remembers where the epochs of a side
-//! began, and which operations its names stood for. So a client with a position on a side can resume, and
-//! isn't shown again what it saw there. The publications themselves are on the stream's line, or will be
-//! appended to it. If a side had dropped some before the two lines met, that is a gap for all clients that
-//! may not have seen them.
+//! A *fork* is a branch that diverged from the stream's own. The stream remembers where each epoch of a fork started,
+//! and which operation was at each of its positions. So a client with a position on a fork can resume without receiving
+//! duplicates. The publications themselves are on the stream's branch, or will be appended to it. If a fork dropped
+//! publications before the two branches were merged, that is a gap for every client that may not have seen them.
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -15,27 +14,27 @@ use crate::protocol::peer::{
     EpochStart, ForkAlias, ForkEpoch, ForkStart, ForksSnapshot, MergedEpoch, TruncatedFork,
 };
 
-/// Epochs of sides that a stream remembers. The oldest are forgotten first.
+/// Maximum number of fork epochs that a stream tracks. The oldest are evicted first.
 pub const FORKS_MAX: usize = 256;
-/// Names on sides that a stream remembers. The oldest are forgotten first: clients that saw those
-/// publications are shown them twice.
+/// Maximum number of fork positions that a stream tracks. The oldest are evicted first, and clients that saw those
+/// publications receive them twice.
 pub const FORK_POSITIONS_MAX: usize = 4_096;
 
-/// Bytes of an entry in one of the maps. A third of a map's nodes is empty.
+/// Size of an entry in one of the maps. B-tree nodes are one third empty.
 const MAP_ENTRY_BYTES: usize = size_of::<(Position, OperationId)>() / 2 * 3;
 
-/// See the module. Two of them are merged by union, so the order doesn't matter. Only `gone` and `taken`
-/// belong to one line alone.
+/// The forks of a stream. Two of these merge by set union, so the order doesn't matter. Only `ForkTable::gaps` and
+/// `ForkTable::merged` are specific to one branch.
 pub(super) type Forks = LazyBox<ForkTable>;
 
-/// All that a stream remembers of its sides.
+/// Everything that a stream tracks about its forks.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct ForkTable {
     epochs: BTreeMap<StreamEpoch, ForkStart>,
     positions: BTreeMap<Position, OperationId>,
     gaps: Gaps,
-    /// For each epoch, the offset up to which it was *taken in*: its publications are on this line, or were
-    /// announced as gone. If another copy of the side has dropped some of these, that is no new gap.
+    /// For each epoch, the offset up to which it is *merged*: its publications are on this branch, or were announced as
+    /// a gap. If another replica of the fork has dropped some of them, that is not a new gap.
     merged: BTreeMap<StreamEpoch, u64>,
 }
 
@@ -48,12 +47,12 @@ impl HasEmpty for ForkTable {
     };
 }
 
-/// Gaps. The key is the last position that a side had dropped before its publications were known here. The
-/// value is the offset that this line was to give next when it learned of that; 0 = clients needn't be told.
-/// A client before this offset can resume only if it has already passed the dropped publications.
+/// The key is the last position that a fork had dropped before its publications were known here. The value is this
+/// branch's next offset at the time it learned of that, or 0 if clients needn't be notified. A client before that
+/// offset can resume only if it is already past the dropped publications.
 type Gaps = BTreeMap<Position, u64>;
 
-/// The part of `ForkTable` that belongs to one line alone.
+/// The part of `ForkTable` that is specific to one branch.
 #[derive(Default)]
 pub(super) struct BranchState {
     gaps: Gaps,
@@ -68,11 +67,11 @@ impl BranchState {
 
 /// The publications that a client at a position has seen.
 pub(super) struct Seen {
-    /// Everything on the line up to this offset.
+    /// Everything on this branch up to this offset.
     pub(super) upto: u64,
-    /// Also the publications that these operations made, wherever they are on the line.
+    /// Also the publications of these operations, wherever they are on this branch.
     pub(super) operations: HashSet<OperationId>,
-    /// Whether the client may have missed publications that are gone.
+    /// Whether the client may have missed publications that were dropped.
     pub(super) has_gap: bool,
 }
 
@@ -115,8 +114,8 @@ impl Forks {
         }
     }
 
-    /// Positions that differ if two of these differ: the names, where each epoch begins, what is gone, and up
-    /// to where each epoch was taken in.
+    /// Positions that differ whenever two fork tables differ: the tracked positions, the start of each epoch, the gaps,
+    /// and how far each epoch is merged.
     pub(super) fn fingerprint_positions(&self) -> impl Iterator<Item = Position> {
         let starts =
             self.epochs.iter().map(|(&epoch, fork)| Position { epoch, offset: fork.first });
@@ -124,7 +123,7 @@ impl Forks {
         positions.chain(self.gaps.keys().copied()).chain(self.merged_positions())
     }
 
-    /// Roughly its bytes.
+    /// Approximate memory usage in bytes.
     pub(super) fn memory_size(&self) -> usize {
         if self.is_unallocated() {
             return 0;
@@ -133,7 +132,7 @@ impl Forks {
         (epochs.len() + positions.len() + gaps.len() + merged.len()) * MAP_ENTRY_BYTES
     }
 
-    /// Takes out what belongs to one line alone.
+    /// Takes out the part that is specific to one branch.
     pub(super) fn take_branch_state(&mut self) -> BranchState {
         if self.gaps.is_empty() && self.merged.is_empty() {
             return BranchState::default();
@@ -144,7 +143,7 @@ impl Forks {
         }
     }
 
-    /// Adds what a line has taken in.
+    /// Adds the merged offsets of a branch.
     pub(super) fn add_merged(&mut self, branch: &BranchState) {
         if branch.merged.is_empty() {
             return;
@@ -153,32 +152,32 @@ impl Forks {
         self.enforce_limits();
     }
 
-    /// For each epoch of which publications were taken in, the last name of them.
+    /// The last merged position of each epoch.
     pub(super) fn merged_positions(&self) -> impl Iterator<Item = Position> {
         self.merged.iter().map(|(&epoch, &offset)| Position { epoch, offset })
     }
 
-    /// For each gap, the offset of the line after it.
+    /// For each gap, the branch offset just after it.
     pub(super) fn gaps(&self) -> impl Iterator<Item = u64> {
         self.gaps.values().copied()
     }
 
-    /// Whether a side's publications up to this name are on this line, or were announced as gone.
+    /// Whether a fork's publications up to this position are on this branch, or were announced as a gap.
     pub(super) fn has_merged(&self, position: Position) -> bool {
         covers(&self.merged, position)
     }
 
-    /// Whether this name on a side is known.
+    /// Whether this fork position is known.
     pub(super) fn has_position(&self, position: Position) -> bool {
         self.positions.contains_key(&position)
     }
 
-    /// Whether this epoch of a side is known.
+    /// Whether this fork epoch is known.
     pub(super) fn has_epoch(&self, epoch: StreamEpoch) -> bool {
         self.epochs.contains_key(&epoch)
     }
 
-    /// Adds what another one has. In both, `gone` and `taken` must belong to the same line.
+    /// Adds the contents of `other`. The gaps and merged offsets of both must refer to the same branch.
     pub(super) fn union(&mut self, mut other: Self) {
         if other == Self::default() {
             return;
@@ -203,8 +202,8 @@ impl Forks {
         }
     }
 
-    /// For each epoch of a side, the offset at which it parted from the stream's line; `None` if that isn't
-    /// known. `ends` has the last offset of each epoch of the line.
+    /// For each fork epoch, the offset at which it diverged from the stream's branch, or `None` if that is unknown.
+    /// `ends` has the last offset of each epoch of the branch.
     fn divergence_offsets(
         &self,
         ends: &HashMap<StreamEpoch, u64>,
@@ -234,7 +233,7 @@ impl Forks {
         diverged_at
     }
 
-    /// The operations that made an epoch's publications at these offsets, as far as they are known.
+    /// The known operations behind an epoch's publications at these offsets.
     fn operations(
         &self,
         epoch: StreamEpoch,
@@ -248,7 +247,7 @@ impl Forks {
 }
 
 impl Stream {
-    /// The publications that a client at a position has seen; `None` if the position's epoch isn't known.
+    /// Returns the publications that a client at a position has seen, or `None` if the position's epoch is unknown.
     pub(super) fn seen(&self, position: Position) -> Option<Seen> {
         let (mut operations, mut passed) = (HashSet::new(), Vec::new());
         let upto = self.trace_back(position, |epoch, offsets| {
@@ -265,8 +264,8 @@ impl Stream {
         Some(Seen { upto, operations, has_gap })
     }
 
-    /// Follows the line of a position back to where it parted from this one, and returns that offset. Tells
-    /// `visit` which names lie between.
+    /// Traces a position's branch back to where it diverged from this one, and returns that offset. Calls `visit`
+    /// with the positions in between.
     fn trace_back(
         &self,
         mut position: Position,
@@ -275,12 +274,12 @@ impl Stream {
         if without(Rule::EpochInPosition) {
             return Some(position.offset.min(self.last_offset));
         }
-        // A line never goes through an epoch twice. The bound is for faulty peers.
+        // A branch never passes through an epoch twice. The bound protects against faulty peers.
         for _ in 0..=FORKS_MAX {
             let Position { epoch, offset } = position;
             if let Some(index) = self.index_of(epoch) {
-                // After the end of its epoch on this line, the position is on a side. If a name on that side
-                // isn't known, its publication is shown again: better twice than never.
+                // Beyond the end of its epoch on this branch, the position is on a fork. If a position on that fork is
+                // unknown, its publication is delivered again: a duplicate is better than a loss.
                 let upto = offset.min(self.epoch_end(index));
                 visit(epoch, upto + 1..=offset);
                 return Some(upto);
@@ -297,9 +296,9 @@ impl Stream {
         None
     }
 
-    /// Remembers a line that has parted from this one: its epochs, and the names of its entries. Up to the
-    /// offset `dropped`, it had dropped its publications by its limits, so clients of this line can't be
-    /// shown them. That is a gap, unless they would have expired by now and so aren't `within_ttl` to anybody.
+    /// Records a branch that diverged from this one: its epochs and the positions of its entries. That branch had
+    /// dropped its publications up to the offset `dropped` because of its limits, so clients of this branch can't
+    /// receive them. That is a gap if `within_ttl` is set. Otherwise they would have expired by now anyway.
     pub(super) fn record_fork(
         &mut self,
         lineage: &[EpochStart],
@@ -320,7 +319,7 @@ impl Stream {
             }
             let previous = match (start.first.checked_sub(1), index) {
                 (Some(0), 0) => None,
-                // The epochs before it are forgotten.
+                // The earlier epochs were evicted from the lineage.
                 (None, _) | (_, 0) => continue,
                 (Some(previous_offset), _) => position_in(lineage, previous_offset),
             };
@@ -338,17 +337,17 @@ impl Stream {
         let last = position_in(lineage, dropped)
             .filter(|last| within_ttl && !self.forks.has_merged(*last));
         self.forks.union(fork);
-        // The last dropped position is enough: a client that has passed it has seen the earlier ones, or was
-        // told that they are gone.
+        // The last dropped position is enough: a client that is past it has seen the earlier ones, or was notified of
+        // their loss.
         if let Some(last) = last.filter(|last| self.is_on_fork(*last)) {
             self.announce_gap(last);
         }
     }
 
-    /// Updates the gaps when this line stays and another one goes, because they had parted or because this
-    /// one continues the other. Gaps of the staying line remain. A gap that only clients of the other line
-    /// were told of begins here anew. That isn't needed if the other line has `dropped` everything up to the
-    /// gap since: a client that has passed what was dropped was told of the gap, too.
+    /// Updates the gaps when this branch wins over another one, because they had diverged or because this one extends
+    /// the other. The winner's gaps remain. A gap that was announced only to the loser's clients is announced again
+    /// here. That is unnecessary if the loser has since `dropped` everything up to the gap: a client that is past the
+    /// dropped publications was notified of the gap, too.
     pub(super) fn inherit_gaps(
         &mut self,
         winner: &BranchState,
@@ -372,10 +371,10 @@ impl Stream {
         self.enforce_gap_limit();
     }
 
-    /// Updates the gaps after a copy of the same line was merged; before that, this line `last_offset` at an
-    /// offset. A gap that both knew remains. If only one knew it, clients of the other may have passed it
-    /// without being told, so it begins here anew. But if the copy came from the slot's `owner`, its clients
-    /// were told.
+    /// Updates the gaps after a snapshot of the same branch was merged. `ours` includes the last offset before the
+    /// merge. A gap that both replicas knew remains. If only one knew it, clients of the other may have passed it
+    /// without notice, so it is announced again. The exception is a snapshot from the slot's owner, whose clients were
+    /// notified.
     pub(super) fn merge_gaps(&mut self, ours: (&BranchState, u64), theirs: (&BranchState, bool)) {
         let ((ours, last_offset), (theirs, from_owner)) = (ours, theirs);
         let mut unannounced = Vec::new();
@@ -403,8 +402,8 @@ impl Stream {
         self.enforce_gap_limit();
     }
 
-    /// Whether a name is on a line that had parted from this one before it. Also true if that line is
-    /// forgotten.
+    /// Whether a position is on a branch that diverged from this one before that position. Also true if that branch is
+    /// no longer tracked.
     fn is_on_fork(&self, position: Position) -> bool {
         self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at < position.offset)
     }
@@ -418,15 +417,15 @@ impl Stream {
         self.enforce_gap_limit();
     }
 
-    /// Call this before publications with these names on other lines are appended here. The owners of this line didn't
-    /// know them, so they haven't told their clients of the gaps before them either. These gaps begin here anew.
+    /// Call this before appending the publications that have these positions on other branches. The owners of this
+    /// branch didn't know them, so they haven't announced the gaps before them either. This announces those gaps again.
     pub fn announce_gaps_before(&mut self, positions: impl Iterator<Item = Position>) {
         if self.forks.gaps.is_empty() {
             return;
         }
         let last: BTreeMap<StreamEpoch, u64> =
             positions.map(|position| (position.epoch, position.offset)).collect();
-        // These lines themselves may be forgotten.
+        // These branches may no longer be tracked themselves.
         let mut passed = last.clone();
         for (epoch, offset) in last {
             self.trace_back(Position { epoch, offset }, |epoch, offsets| {
@@ -439,7 +438,7 @@ impl Stream {
         unannounced.into_iter().for_each(|last| self.announce_gap(last));
     }
 
-    /// Forgets the oldest gaps above the limit. Then no position before them resumes, whatever its client has
+    /// Evicts the oldest gaps above the limit. No position before them can resume afterwards, whatever its client has
     /// seen.
     fn enforce_gap_limit(&mut self) {
         while self.forks.gaps.len() > FORKS_MAX
@@ -449,9 +448,9 @@ impl Stream {
         }
     }
 
-    /// Forgets sides that parted before the oldest publication that is kept: no position on them resumes. The
-    /// stream still remembers the gaps and which publications it has taken in, so that it announces no gap
-    /// twice. Returns whether anything was forgotten.
+    /// Prunes forks that diverged before the oldest retained publication, since no position on them can resume. The
+    /// stream keeps the gaps and the merged offsets, so that it never announces a gap twice. Returns whether anything
+    /// was pruned.
     pub(super) fn prune_forks(&mut self) -> bool {
         self.forks.free_if_empty();
         let ForkTable { epochs, positions, merged, .. } = &*self.forks;
@@ -485,7 +484,7 @@ impl Stream {
     }
 }
 
-/// Adds numbers to a map. If a key has two, the greater one stays.
+/// Adds entries to a map, keeping the larger value for each key.
 fn merge_max<K: Ord>(map: &mut BTreeMap<K, u64>, entries: impl IntoIterator<Item = (K, u64)>) {
     for (key, number) in entries {
         let known = map.entry(key).or_default();
@@ -493,7 +492,7 @@ fn merge_max<K: Ord>(map: &mut BTreeMap<K, u64>, entries: impl IntoIterator<Item
     }
 }
 
-/// Whether a name is within what was taken in of its epoch.
+/// Whether a position is at or before the offset that the map has for its epoch.
 fn covers(merged: &BTreeMap<StreamEpoch, u64>, position: Position) -> bool {
     merged.get(&position.epoch).is_some_and(|upto| *upto >= position.offset)
 }

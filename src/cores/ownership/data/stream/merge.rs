@@ -1,5 +1,5 @@
-//! Copies of a stream, and how two lines of one channel are merged. Either one continues the other, or they
-//! had parted; then the line of the higher epoch stays.
+//! Stream snapshots, and the merge of two branches of one channel. Either one branch extends the other, or they have
+//! diverged, and the branch with the higher epoch wins.
 use std::collections::VecDeque;
 
 use super::forks::Forks;
@@ -13,20 +13,20 @@ use crate::protocol::time::Millis;
 /// The result of a merge.
 #[derive(Clone, PartialEq, Debug)]
 pub enum MergeOutcome {
-    /// Nothing new.
+    /// The snapshot had nothing new.
     Unchanged,
-    /// The copy's publications were appended.
+    /// The snapshot's publications were appended.
     Extended,
-    /// Nothing was taken: the copy starts after the end of this stream, lacks its own beginning, or
-    /// contradicts itself.
+    /// Nothing was merged: the snapshot starts after the end of this stream, is missing its own beginning, or is
+    /// inconsistent.
     Incomplete,
-    /// The two had parted, and the line of the higher epoch stays. These publications are only on the other
-    /// line; each comes with the position that it follows there.
+    /// The branches had diverged, and the one with the higher epoch won. These publications exist only on the losing
+    /// branch. Each comes with its previous position on that branch.
     Diverged(Vec<(Position, Entry)>),
 }
 
 impl Stream {
-    /// A copy of the stream, with the publications after an offset.
+    /// Returns a snapshot of the stream with the publications after the offset `after`.
     pub fn snapshot(&self, channel: &Channel, after: u64, now: Millis) -> StreamSnapshot {
         let entries = self.entries_after(after).map(|entry| entry.to_snapshot(now));
         StreamSnapshot {
@@ -45,14 +45,15 @@ impl Stream {
         }
     }
 
-    /// A copy for a node that has all publications: only the end of the line, what is committed, and the
-    /// sides.
+    /// Returns a snapshot for a node that already has all publications: only the last position, the committed offset,
+    /// and the forks.
     pub fn metadata_snapshot(&self, channel: &Channel, now: Millis) -> StreamSnapshot {
         let lineage = self.lineage.last().copied().into_iter().collect();
         StreamSnapshot { lineage, entries: vec![], ..self.snapshot(channel, self.last_offset, now) }
     }
 
-    /// Makes a stream of a copy; `None` if the copy begins in the middle of the stream or contradicts itself.
+    /// Builds a stream from a snapshot. Returns `None` if the snapshot starts in the middle of the stream or is
+    /// inconsistent.
     pub fn from_snapshot(snapshot: StreamSnapshot, now: Millis) -> Option<Self> {
         let first = snapshot.entries.first().map(|entry| entry.publication.offset);
         let contiguous = snapshot.entries.windows(2).all(|pair| {
@@ -60,7 +61,7 @@ impl Stream {
         });
         let ends_at_last_offset =
             snapshot.entries.last().is_none_or(|last| last.publication.offset == snapshot.top);
-        // If `after` is above `low`, publications that the sender has are missing at the front.
+        // If the snapshot starts after the last dropped offset, it omits publications that the sender has.
         if snapshot.lineage.is_empty()
             || !contiguous
             || !ends_at_last_offset
@@ -76,7 +77,7 @@ impl Stream {
             entries: VecDeque::new(),
             payload_bytes: 0,
             last_offset: snapshot.top,
-            // Entries that expired on the way are missing at the front of the copy.
+            // Entries that expired in transit are missing from the front of the snapshot.
             dropped_upto: first.map_or(snapshot.top, |first| first.saturating_sub(1)),
             committed: 0,
             touched_at: now,
@@ -92,9 +93,9 @@ impl Stream {
         Some(stream)
     }
 
-    /// Takes over what a copy has and this stream lacks. If the two had parted, the line of the higher epoch
-    /// becomes the stream. `owner`: the copy comes from the slot's owner, which has told its clients of the
-    /// gaps in it.
+    /// Merges a snapshot into this stream. If the branches have diverged, the one with the higher epoch becomes the
+    /// stream. `owner` is set if the snapshot comes from the slot's owner, which has already announced its gaps to its
+    /// clients.
     pub fn merge_from(
         &mut self,
         mut snapshot: StreamSnapshot,
@@ -113,8 +114,8 @@ impl Stream {
         };
         let dropped = if theirs_wins { self.dropped_upto } else { snapshot.low };
         self.forks.union(theirs);
-        // Only the publications that the staying line has taken in count here. That line may lack those that
-        // the other one has taken in.
+        // Only publications merged into the winning branch count here. It may be missing those that were merged into
+        // the losing one.
         self.forks.add_merged(if theirs_wins { &their_state } else { &our_state });
         let both = self.forks.clone();
         let outcome = self.merge_branch(snapshot, now);
@@ -139,8 +140,8 @@ impl Stream {
 
     fn merge_branch(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
         let common = self.lineage.iter().rposition(|start| snapshot.lineage.contains(start));
-        // An empty line goes, and its epochs become a side. In the lineage, they would begin at different
-        // offsets on different nodes, depending on which copies came first.
+        // An empty branch loses, and its epochs become a fork. In the lineage, they would start at different offsets on
+        // different nodes, depending on which snapshots arrived first.
         if common.is_none() && snapshot.top == 0 && self.last_offset > 0 {
             self.record_fork(&snapshot.lineage, &VecDeque::new(), (0, false));
             return MergeOutcome::Unchanged;
@@ -163,7 +164,7 @@ impl Stream {
             (index, end, index + 1 == self.lineage.len())
         });
         match (ours, theirs) {
-            // Their line continues ours, or both end in the same epoch.
+            // Their branch extends ours, or both end in the same epoch.
             (Some((_, our_end, true)), Some((index, their_end)))
                 if our_end <= their_end || index + 1 == snapshot.lineage.len() =>
             {
@@ -173,7 +174,7 @@ impl Stream {
                 self.commit(committed);
                 outcome
             }
-            // Our line continues theirs.
+            // Our branch extends theirs.
             (Some((_, our_end, _)), Some((index, their_end)))
                 if index + 1 == snapshot.lineage.len() && their_end <= our_end =>
             {
@@ -202,7 +203,7 @@ impl Stream {
                 continue;
             }
             if offset != self.last_offset + 1 {
-                // The publications between have expired at the sender.
+                // The publications in between have expired on the sender.
                 self.clear();
                 self.dropped_upto = offset - 1;
                 self.committed = self.committed.max(self.dropped_upto);
@@ -218,8 +219,8 @@ impl Stream {
         MergeOutcome::Extended
     }
 
-    /// The two had parted: makes the line of the higher epoch the stream, and returns the publications that
-    /// only the other line has.
+    /// Makes the diverged branch with the higher epoch the stream, and returns the publications that only the other
+    /// branch has.
     fn resolve_divergence(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
         let mut idle_ms = snapshot.idle_ms;
         let theirs_wins = snapshot.lineage.last().is_some_and(|start| start.epoch > self.epoch());
@@ -238,7 +239,7 @@ impl Stream {
                 snapshot.entries.into_iter().map(|entry| Entry::from_snapshot(entry, now));
             (lineage, dropped_upto, entries.collect::<VecDeque<_>>())
         };
-        // After the time to live, what the other line dropped would have expired anyway: that is no gap.
+        // After the TTL, the publications that the other branch dropped would have expired anyway, so they are no gap.
         let within_ttl = idle_ms < self.options.history_ttl_ms;
         self.record_fork(&theirs, &entries, (dropped_upto, within_ttl));
         let positions = self.positions_by_operation();

@@ -1,5 +1,5 @@
-//! Reading a stream: the publications after a position, or a part of the stream, as much as one answer
-//! carries. Only committed publications are shown.
+//! Reads from a stream: recovery from a position, and history queries, each limited to the size of one response. Only
+//! committed publications are visible.
 use std::ops::Range;
 
 use super::forks::Seen;
@@ -11,45 +11,46 @@ use crate::protocol::message::{
 };
 use crate::protocol::peer::FRAME_BYTES_MAX;
 
-/// Most publications in one answer; Centrifuge servers have the same limit.
+/// Maximum number of publications in one response. Centrifuge servers have the same limit.
 pub const READ_LEN_MAX: usize = 300;
-/// Bytes assumed for a publisher's info. If no info is longer, `READ_LEN_MAX` publications always fit.
+/// Assumed size of a publisher's info. If no info is larger, `READ_LEN_MAX` publications always fit.
 const INFO_BYTES: usize = 4096;
-/// Most bytes of publications in one answer.
+/// Maximum total size of the publications in one response.
 pub const READ_BYTES_MAX: usize = 22 << 20;
 const _: () = assert!(
     READ_LEN_MAX * (DATA_BYTES_MAX + TAG_BYTES_MAX + INFO_BYTES + PUBLICATION_OVERHEAD_BYTES)
         <= READ_BYTES_MAX,
-    "an answer has room for publications of the greatest length"
+    "a response must fit publications of the maximum size"
 );
-const _: () = assert!(READ_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a frame has room for it");
-/// Most publications in the answer to a gateway that catches up. Its clients would have got them one by one,
-/// and a busy channel must survive a change of owner.
+const _: () =
+    assert!(READ_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a response must fit in a frame");
+/// Maximum number of publications in the response to a gateway that is catching up. Its clients would have received
+/// them one by one, and a busy channel must survive an owner change.
 pub const CATCH_UP_LEN_MAX: usize = 10_000;
-/// Most bytes of an answer with more than [`READ_LEN_MAX`] publications. Above it, the gateway asks its
-/// clients to subscribe again.
+/// Maximum size of a response with more than [`READ_LEN_MAX`] publications. Above it, the gateway makes its clients
+/// resubscribe.
 pub const CATCH_UP_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(CATCH_UP_BYTES_MAX <= READ_BYTES_MAX);
 
-/// The answer to a client or gateway that resumes from a position.
+/// The result for a client or gateway that resumes from a position.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Resume {
-    /// All publications after the position that haven't been seen.
+    /// All publications after the position that the client hasn't seen.
     Recovered(Vec<Publication>),
-    /// Some publications after the position are gone, or there are more than an answer carries.
+    /// Some publications after the position were dropped, or there are too many for one response.
     Unrecoverable,
-    /// The client has seen this stream's line up to this position, which isn't known here to be committed yet.
+    /// The client has seen this branch up to this position, which this node doesn't know to be committed yet.
     Ahead(Position),
-    /// The client has seen publications under other names that are on the line up to this position. Some of them
-    /// aren't committed yet. The answer must wait for that. Otherwise they would come behind the answer, and the
-    /// client would see them a second time.
+    /// The client has seen publications on a fork that are on this branch up to this position, and some of them aren't
+    /// committed yet. The response must wait for the commit. Otherwise they would arrive after the response, and the
+    /// client would see them twice.
     AwaitingCommit(Position),
     /// The stream doesn't know the position's epoch.
     UnknownEpoch,
 }
 
 impl Stream {
-    /// The publications after a position, if all of them are kept and there are at most `max`.
+    /// Returns the publications after a position, if all of them are retained and there are at most `max`.
     pub fn resume(&self, from: Position, max: usize) -> Resume {
         let Some(Seen { upto: from, operations: seen, has_gap: gap }) = self.seen(from) else {
             return Resume::UnknownEpoch;
@@ -67,7 +68,7 @@ impl Stream {
             return Resume::AwaitingCommit(last.publication.position());
         }
         if self.committed - from > (max + seen.len()) as u64 {
-            // Too many for an answer, even without those that were seen.
+            // Too many for one response, even without those that the client has seen.
             return Resume::Unrecoverable;
         }
         let after = self.entries_after(from).filter(|entry| !seen.contains(&entry.operation));
@@ -85,8 +86,8 @@ impl Stream {
         Resume::Recovered(missed)
     }
 
-    /// Whether a client at this position has seen publications that aren't known here: the stream knows the
-    /// epoch, but not as far as this offset.
+    /// Whether a client at this position has seen publications that are unknown here: the stream knows the epoch, but
+    /// not up to this offset.
     pub fn lags_behind(&self, position: Position) -> bool {
         let beyond = match self.index_of(position.epoch) {
             Some(index) => self.epoch_end(index) < position.offset,
@@ -95,13 +96,12 @@ impl Stream {
         beyond && !self.forks.has_position(position)
     }
 
-    /// Whether the publication of this position is neither on this line, nor came here from another one.
+    /// Whether the publication at this position is neither on this branch nor merged from another one.
     pub fn is_missing(&self, position: Position) -> bool {
         position.offset > 0 && self.lags_behind(position) && !self.forks.has_merged(position)
     }
 
-    /// Whether a position is on this stream's line. A client there lacks only the publications after the
-    /// position.
+    /// Whether a position is on this stream's branch. A client there is missing only the publications after it.
     pub fn is_on_branch(&self, position: Position) -> bool {
         let index = self.index_of(position.epoch);
         index.is_some_and(|index| {
@@ -109,15 +109,15 @@ impl Stream {
         })
     }
 
-    /// Whether the line had a publication of this name and has dropped it by its limits. A node that still
-    /// holds it then has nothing new.
+    /// Whether the branch had a publication at this position and dropped it because of its limits. A node that still
+    /// stores it has nothing new.
     pub fn has_evicted(&self, position: Position) -> bool {
         position.offset <= self.dropped_upto
             && self.is_on_branch(position)
             && !without(Rule::EvictedStaysEvicted)
     }
 
-    /// Reads a part of the stream: what is asked for, but no more than one answer carries.
+    /// Reads the requested part of the stream, limited to the size of one response.
     pub fn read(&self, history: HistoryQuery) -> Vec<Publication> {
         let max = (history.bytes as usize).min(READ_BYTES_MAX);
         let publications = self.publications_in(self.read_range(history));
@@ -127,8 +127,8 @@ impl Stream {
         }
     }
 
-    /// The offsets that a read looks at: those asked for, and no more than one answer carries. So a read
-    /// costs the same in a long stream and in a short one.
+    /// The offsets that a read scans: the requested ones, limited to the size of one response. So the cost of a read
+    /// doesn't depend on the length of the stream.
     pub(super) fn read_range(&self, history: HistoryQuery) -> Range<u64> {
         let limit = u64::from(history.limit).min(READ_LEN_MAX as u64);
         let (first, end) = (self.first_offset(), self.committed + 1);
@@ -145,13 +145,13 @@ impl Stream {
         }
     }
 
-    /// The last offset of a position's epoch here. Behind it, the position is on another line: nodes that are gone had
-    /// given the same offsets to publications that aren't known here.
+    /// The last offset of a position's epoch on this branch. Beyond it, the position is on another branch: nodes that
+    /// have since failed assigned the same offsets to publications that are unknown here.
     fn divergence_offset(&self, position: Position) -> u64 {
         self.index_of(position.epoch).map_or(self.last_offset, |index| self.epoch_end(index))
     }
 
-    /// The publications of these offsets that are kept, oldest first.
+    /// The retained publications at these offsets, oldest first.
     fn publications_in(
         &self,
         offsets: Range<u64>,
@@ -167,19 +167,19 @@ impl Stream {
         self.last_offset + 1 - self.entries.len() as u64
     }
 
-    /// Whether a position's epoch is known here, on the line or on a side.
+    /// Whether a position's epoch is known, on this branch or on a fork.
     pub fn knows_epoch(&self, position: Position) -> bool {
         self.index_of(position.epoch).is_some() || self.forks.has_epoch(position.epoch)
     }
 
-    /// Whether a read can start at this position. Its epoch must be on the line: offsets on a side say
+    /// Whether a read can start at this position. Its epoch must be on this branch, because offsets on a fork say
     /// nothing about the order here.
     pub fn can_read_from(&self, since: Option<Position>) -> bool {
         since.is_none_or(|position| self.index_of(position.epoch).is_some())
     }
 }
 
-/// The first publications that together have no more than `max` bytes, but at least one.
+/// Takes publications from the front while their total size is within the limit, but always at least one.
 fn take_within_bytes<'a>(
     publications: impl Iterator<Item = &'a Publication>,
     max: usize,

@@ -1,12 +1,11 @@
-//! The part of a stream that the server API can remove. The stream's last position stays, so that its subscribers
-//! can go on.
+//! Removal of a stream's publications through the server API. The stream keeps its last position, so its subscribers
+//! can continue.
 use super::Stream;
 use crate::mutant::{Rule, without};
 use crate::protocol::ids::Position;
 
 impl Stream {
-    /// For each epoch of the line, its last position. For each epoch of a side, the last position that was taken in
-    /// from there.
+    /// The last position of each epoch of the branch, and the last merged position of each fork epoch.
     pub fn last_positions_by_epoch(&self) -> Vec<Position> {
         let last_offset =
             if without(Rule::RemovalCoversLog) { self.committed } else { self.last_offset };
@@ -19,8 +18,8 @@ impl Stream {
         branch.chain(self.forks.merged_positions()).collect()
     }
 
-    /// Drops the oldest publications for as long as `should_drop` says so of their names. `keep_uncommitted`: what isn't
-    /// committed stays, because somebody waits for it.
+    /// Drops the oldest publications while the predicate holds for their positions. With `keep_uncommitted`,
+    /// uncommitted publications stay, because their senders are waiting.
     pub fn drop_while(&mut self, keep_uncommitted: bool, should_drop: impl Fn(Position) -> bool) {
         let last = if keep_uncommitted { self.committed } else { self.last_offset };
         let is_dropped = |position: Position| position.offset <= last && should_drop(position);

@@ -1,4 +1,4 @@
-//! Positions and bounds of one stream, and copies of it.
+//! Tests of a stream's positions, limits and snapshots.
 use bytes::Bytes;
 
 use super::*;
@@ -12,7 +12,7 @@ mod diverged;
 const NOW: Millis = Millis(1_000);
 
 impl Stream {
-    /// Takes over a copy that doesn't come from the slot's owner.
+    /// Merges a snapshot that doesn't come from the slot's owner.
     fn merge(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
         self.merge_from(snapshot, false, now)
     }
@@ -51,7 +51,7 @@ fn stream(size: u32, numbers: std::ops::RangeInclusive<u64>) -> Stream {
 fn offsets(resume: Resume) -> Vec<u64> {
     match resume {
         Resume::Recovered(publications) => publications.iter().map(|p| p.offset).collect(),
-        other => panic!("not continued: {other:?}"),
+        other => panic!("not recovered: {other:?}"),
     }
 }
 
@@ -102,8 +102,12 @@ fn a_response_fits_in_a_frame() {
     let count_within =
         |bytes| stream.read(HistoryQuery { limit: 10, since: None, reverse: false, bytes }).len();
     let all = READ_BYTES_MAX as u32;
-    assert_eq!([0, all / 2, all].map(count_within), [1, 2, 3], "as many as whoever asks can take");
-    // Recovery gives all that was missed, or nothing.
+    assert_eq!(
+        [0, all / 2, all].map(count_within),
+        [1, 2, 3],
+        "limited by the requester's byte budget"
+    );
+    // Recovery returns all missed publications or none.
     assert_eq!(stream.resume(saved, READ_LEN_MAX), Resume::Unrecoverable);
     assert_eq!(offsets(stream.resume(Position { offset: 2, ..saved }, READ_LEN_MAX)), [3, 4]);
 }
@@ -227,7 +231,7 @@ fn history_reads_in_both_directions() {
 #[test]
 fn a_snapshot_and_its_tail_make_an_equal_stream() {
     let mut owner = stream(10, 1..=3);
-    let mut learner = Stream::from_snapshot(snapshot(&owner, 0), NOW).expect("a whole copy");
+    let mut learner = Stream::from_snapshot(snapshot(&owner, 0), NOW).expect("a complete snapshot");
     publish(&mut owner, 2, 4);
     assert_eq!(learner.merge(snapshot(&owner, 3), NOW), MergeOutcome::Extended);
     assert_eq!(learner, owner);
@@ -254,7 +258,7 @@ fn merging_diverged_branches_loses_nothing() {
         MergeOutcome::Diverged(missing) => {
             missing.iter().map(|(_, e): &(Position, Entry)| e.operation.number).collect::<Vec<_>>()
         }
-        other => panic!("not forked: {other:?}"),
+        other => panic!("not diverged: {other:?}"),
     };
     let (left_snapshot, right_snapshot) = (snapshot(&left, 0), snapshot(&right, 0));
     assert_eq!(missing(left.merge(right_snapshot, NOW)), [3]);
@@ -286,7 +290,7 @@ fn a_snapshot_carries_the_committed_offset() {
     let mut ours = stream(10, 1..=3);
     let message = Arc::new(Message::default());
     ours.append(epoch(1), 4, options(10), operation(4), message, NOW);
-    let mut theirs = Stream::from_snapshot(snapshot(&ours, 0), NOW).expect("a whole copy");
+    let mut theirs = Stream::from_snapshot(snapshot(&ours, 0), NOW).expect("a complete snapshot");
     assert_eq!(theirs.committed().offset, 3);
     ours.commit(4);
     assert_eq!(theirs.merge(snapshot(&ours, 4), NOW), MergeOutcome::Unchanged);
@@ -300,8 +304,9 @@ fn a_replicated_entry_is_appended_only_after_its_predecessor() {
     publish(&mut ours, 2, 3);
     publish(&mut ours, 2, 4);
     let (previous, last) = ours.entry(4).expect("the last one");
-    let early =
-        theirs.append_replicated(previous, last.clone(), NOW).expect_err("it follows another");
+    let early = theirs
+        .append_replicated(previous, last.clone(), NOW)
+        .expect_err("its predecessor is missing");
     let (previous, first) = ours.entry(3).expect("the one before");
     assert_eq!(theirs.append_replicated(previous, first.clone(), NOW), Ok(()));
     let previous = theirs.position();

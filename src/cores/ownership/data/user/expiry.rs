@@ -1,22 +1,21 @@
-//! The effects of time on a user's record: revocations end, and fields that nobody needs any more are deleted
-//! and forgotten.
+//! Expiry in a user record: revocations expire, unused fields are deleted, and old tombstones are purged.
 use super::{FieldState, UserRecord};
 use crate::protocol::time::Millis;
 use crate::protocol::user::{Stamp, StampedChange, TokenRevocation, UserChange, is_reserved};
 
 impl UserRecord {
-    /// Notes that this node owns the record, or is to hold it.
+    /// Records that this node is the owner or a designated replica of the record.
     pub fn touch(&mut self, now: Millis) {
         self.touched_at = now;
     }
 
-    /// Whether this node was neither owner nor follower for so long that others may soon forget deletions.
+    /// Whether this node has been neither owner nor follower for so long that other nodes may soon purge tombstones.
     pub fn is_stale(&self, now: Millis) -> bool {
         now.since(self.touched_at) >= self.ttl_ms
     }
 
-    /// Forgets what other nodes may have deleted without a trace while this one was away for so long. Revocations stay:
-    /// only time ends them. So do changes whose deletion would have left a trace (`is_tracked`).
+    /// Discards the fields that other nodes may have deleted without a trace during this node's absence. Revocations
+    /// stay, because only expiry removes them. So do changes whose deletion would be detectable (`is_tracked`).
     pub fn discard_after_absence(
         &mut self,
         absent_ms: u64,
@@ -29,15 +28,15 @@ impl UserRecord {
         }
     }
 
-    /// The stamp up to which tombstones can be forgotten: they were kept for twice the time that a node with
-    /// something older may take to come back.
+    /// The stamp up to which tombstones can be purged: they were kept for twice the time that a node with older data
+    /// may take to come back.
     pub fn purgeable_upto(&self, now: Millis) -> Option<Stamp> {
         let tombstones = self.fields.iter().filter(|state| state.last.change.is_tombstone());
         let is_old = |state: &&FieldState| now.since(state.updated_at) >= 2 * self.ttl_ms;
         let recent = tombstones.clone().filter(|state| !is_old(state));
         let bound = recent.map(|state| state.last.stamp).min();
         let purgeable = tombstones.filter(is_old).map(|state| state.last.stamp);
-        // An uncommitted change and all after it stay: somebody waits.
+        // An uncommitted change and all later ones stay, because their senders are waiting.
         let uncommitted = self.uncommitted().map(|stamped| stamped.stamp).min();
         purgeable
             .filter(|stamp| bound.is_none_or(|bound| *stamp < bound))
@@ -45,17 +44,17 @@ impl UserRecord {
             .max()
     }
 
-    /// Forgets tombstones up to a stamp.
+    /// Purges tombstones up to a stamp.
     pub fn purge_tombstones(&mut self, upto: Stamp) {
         self.retain(|last| !last.change.is_tombstone() || last.stamp > upto);
     }
 
-    /// Keeps only the fields whose last change `keep`.
+    /// Keeps only the fields whose last change satisfies the predicate.
     pub fn retain(&mut self, keep: impl Fn(&StampedChange) -> bool) {
         self.fields.retain(|state| keep(&state.last));
     }
 
-    /// The changes that end revocations whose time is over: by then the tokens have ended, too.
+    /// The changes that delete expired revocations. The revoked tokens have expired by then, too.
     pub fn expired_revocations(&self, now: Millis) -> Vec<UserChange> {
         let expired = self.fields.iter().filter(|state| {
             let revoked = TokenRevocation::from_change(&state.last.change);
@@ -68,8 +67,8 @@ impl UserRecord {
         expired.filter_map(delete).collect()
     }
 
-    /// The changes that delete a user's subscriptions and attributes, once there was no connection and no
-    /// change for `ttl_ms`. Before that, there are none. Revocations stay until their own end.
+    /// The changes that delete a user's subscriptions and attributes after `ttl_ms` without a connection or a change.
+    /// The list is empty before that. Revocations stay until their own expiry.
     pub fn expiry_changes(&self, ttl_ms: u64, now: Millis) -> Vec<UserChange> {
         let idle_ms = self.fields.iter().map(|state| match &state.last.change {
             UserChange::Online => 0,
@@ -86,7 +85,7 @@ impl UserRecord {
             UserChange::Set { key, .. } if !is_reserved(key) => {
                 Some(UserChange::Delete { key: key.clone() })
             }
-            // Left over from the time when the operator's backend was told of connections.
+            // Left over from a time when connection events were enabled for the backend.
             UserChange::Connected(client) => Some(UserChange::Disconnected(*client)),
             _ => None,
         });

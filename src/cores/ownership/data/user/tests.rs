@@ -1,4 +1,4 @@
-//! Which change of a field counts, what is shown, and how records merge.
+//! Tests of user records: which change of a field wins, which one is visible, and how records merge.
 use proptest::prelude::*;
 
 use super::*;
@@ -24,7 +24,7 @@ fn delete(key: &str) -> UserChange {
     UserChange::Delete { key: key.into() }
 }
 
-/// A record after these changes. Each has an index, and all are committed.
+/// Builds a record from these changes, with consecutive indexes, all committed.
 fn record(changes: &[UserChange]) -> UserRecord {
     let mut record = UserRecord::new(NOW);
     for (index, change) in (1..).zip(changes) {
@@ -97,7 +97,7 @@ fn a_tombstone_is_kept_while_older_data_may_come_back() {
     assert_eq!(new.purgeable_upto(late - 1), None);
     let same = merged(new.clone(), &old);
     assert_eq!((same == new, visible_attributes(&same)), (true, vec![]));
-    let upto = new.purgeable_upto(late).expect("it was kept for long enough");
+    let upto = new.purgeable_upto(late).expect("the tombstone is old enough");
     new.purge_tombstones(upto);
     assert!(new.is_empty());
 }
@@ -179,8 +179,8 @@ fn change() -> impl Strategy<Value = UserChange> {
     ]
 }
 
-/// Records as nodes hold them: changes of several owners, some of them committed. Here two changes may have
-/// the same stamp, which no owner does.
+/// Records as nodes store them: changes from several owners, some of them committed. Unlike in a real cluster, two
+/// changes may have the same stamp here.
 fn any_record() -> impl Strategy<Value = UserRecord> {
     let one = (1_u64..4, 1_u64..6, change(), any::<bool>());
     prop::collection::vec(one, 0..12).prop_map(|changes| {

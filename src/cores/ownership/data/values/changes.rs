@@ -1,5 +1,5 @@
-//! The changes of a slot's owner, as it and its followers apply them. A table takes a change only right after the one
-//! before it. So each table is a state that an owner has had, with each transaction whole or not at all.
+//! Applies the changes of a slot's owner, on the owner and on its followers. A table applies a change only directly
+//! after its predecessor. So every table is in a state that an owner has had, and transactions are atomic.
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -9,10 +9,11 @@ use crate::protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
-/// Most bytes of changes that wait for a copy. Above it, the oldest are dropped: the copy most likely has them.
+/// Maximum size of the changes buffered while waiting for a snapshot. Above it, the oldest are dropped: the snapshot
+/// most likely includes them.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
-/// Changes that came before the table that they continue.
+/// Changes that arrived before the table that they apply to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BufferedChanges {
     changes: VecDeque<(Arc<ValuesSnapshot>, u64, ChangeLink)>,
@@ -37,8 +38,8 @@ impl BufferedChanges {
 }
 
 impl ValueTable {
-    /// Lets the owner of `epoch` take over the table, if it is the one that the owner has: that with the fingerprint
-    /// `base`. An owner that has none begins a history, and any table can continue with that.
+    /// Lets the owner of `epoch` take over the table, if it matches the owner's table, whose fingerprint is `base`. An
+    /// owner without a table starts a new history, which any table can continue.
     pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
         let is_taken_over = self.history.is_some() && epoch <= self.epoch;
         if is_taken_over || base != 0 && base != self.fingerprint() {
@@ -61,13 +62,13 @@ impl ValueTable {
         self.history.is_some() && self.epoch == epoch
     }
 
-    /// The link of the change that its owner logs at `index`; `None` if the table has no history.
+    /// The link for the change that the owner logs at `index`, or `None` if the table has no history.
     pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
         Some(ChangeLink { follows: self.history.as_ref()?.last(self.epoch), index })
     }
 
-    /// Applies a change. The gateways of its operations wait for none below `lowest_pending`. A change without a `link` is made
-    /// while the cluster has nodes of version 4, and ends the history.
+    /// Applies a change. The gateways of its operations have no pending operation below `lowest_pending`. A change has no
+    /// `link` while the cluster has nodes of protocol version 4, and such a change drops the history.
     pub fn apply(
         &mut self,
         change: &Arc<ValuesSnapshot>,
@@ -102,22 +103,22 @@ impl ValueTable {
         }
     }
 
-    /// Whether changes have come that don't continue the table.
+    /// Whether changes are buffered because they don't continue the table.
     pub fn has_buffered_changes(&self) -> bool {
         self.buffered.is_some()
     }
 
-    /// The epoch of these changes.
+    /// The epoch of the buffered changes.
     pub fn buffered_epoch(&self) -> Option<Epoch> {
         self.buffered.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
     }
 
-    /// From now on, the table is merged by stamps alone, as nodes of version 4 do it.
+    /// Drops the history. The table is then merged by stamps alone, as on nodes of protocol version 4.
     pub fn drop_history(&mut self) {
         (self.history, self.buffered) = (None, None);
     }
 
-    /// Notes that the changes up to a stamp are committed, if the table has them.
+    /// Marks the changes up to a stamp as committed, if the table has them.
     pub fn commit(&mut self, stamp: Stamp) {
         let is_applied = |last| stamp.epoch == self.epoch && stamp.index <= last;
         if self.history.as_ref().is_none_or(|history| is_applied(history.last(stamp.epoch))) {
@@ -125,7 +126,8 @@ impl ValueTable {
         }
     }
 
-    /// Notes that the owner's log has no uncommitted change. That says nothing about a table that it has only taken over.
+    /// Records that the owner's log has no uncommitted change. That says nothing about a table that the owner has only
+    /// taken over.
     pub fn commit_all(&mut self) {
         let epoch = self.epoch;
         let last = match &self.history {

@@ -1,4 +1,4 @@
-//! The effects of time on values: they end, and tombstones that nobody needs any more are forgotten.
+//! Expiry of values, and purging of tombstones that are no longer needed.
 use bytes::Bytes;
 
 use super::{LastChange, ValueTable};
@@ -7,12 +7,12 @@ use crate::protocol::peer::PurgedKey;
 use crate::protocol::time::Millis;
 use crate::protocol::value::{KeySpace, ValueKey};
 
-/// A node that was neither owner nor follower for so long drops its values, once others have them.
+/// A node that has been neither owner nor follower for this long drops its values, once other nodes have them.
 pub const STALE_VALUES_MS: u64 = RECORD_TTL_MIN_MS;
-/// How long a tombstone is kept. Tables without a history need it for twice as long as a stale copy lasts.
+/// How long a tombstone is kept. Tables without a history need it for twice the lifetime of a stale replica.
 pub const TOMBSTONE_TTL_MS: u64 = 2 * STALE_VALUES_MS;
 
-/// When time next does something to a key.
+/// When a key's value expires, or its tombstone can be purged.
 pub(super) fn deadline(key: &ValueKey, last: &LastChange, is_live: bool) -> Millis {
     match last.expires_at {
         Some(expires_at) if !is_live => expires_at + TOMBSTONE_TTL_MS,
@@ -22,8 +22,8 @@ pub(super) fn deadline(key: &ValueKey, last: &LastChange, is_live: bool) -> Mill
 }
 
 impl ValueTable {
-    /// Turns values that have ended into tombstones, and forgets old replies. A table with a history also forgets old
-    /// tombstones: its fingerprint doesn't depend on them.
+    /// Turns expired values into tombstones, and drops old replies. A table with a history also purges old tombstones,
+    /// because its fingerprint doesn't depend on them.
     pub fn expire(&mut self, now: Millis) {
         self.replies.expire(now);
         if now < self.next_expiry {
@@ -48,12 +48,12 @@ impl ValueTable {
         self.next_expiry = live.chain(tombstones).min().unwrap_or(Millis(u64::MAX));
     }
 
-    /// Keeps all tombstones for their usual time from now on: missing replicas may come back with older values.
+    /// Keeps all tombstones for a full TTL from now, because missing replicas may come back with older values.
     pub fn keep_tombstones(&mut self, now: Millis) {
         self.keep_tombstones_until = now + TOMBSTONE_TTL_MS;
     }
 
-    /// The tombstones that can be forgotten.
+    /// The tombstones that can be purged.
     pub fn purgeable_tombstones(&self, now: Millis) -> Vec<PurgedKey> {
         if now < self.next_expiry.max(self.keep_tombstones_until) {
             return Vec::new();
@@ -62,7 +62,7 @@ impl ValueTable {
         old.map(|(key, last)| PurgedKey { key: key.clone(), stamp: last.stamp }).collect()
     }
 
-    /// Forgets keys of a table without a history, unless they were changed since.
+    /// Purges keys from a table without a history, unless they have changed since.
     pub fn purge(&mut self, keys: &[PurgedKey]) {
         if self.history.is_some() {
             return;
@@ -74,12 +74,12 @@ impl ValueTable {
         }
     }
 
-    /// Notes that this node owns the slot, or is to hold it.
+    /// Records that this node is the slot's owner or a designated replica.
     pub fn touch(&mut self, now: Millis) {
         self.touched_at = now;
     }
 
-    /// Whether this node was neither owner nor follower for so long that others may soon forget deletions.
+    /// Whether this node has been neither owner nor follower for so long that other nodes may soon purge tombstones.
     pub fn is_stale(&self, now: Millis) -> bool {
         now.since(self.touched_at) >= STALE_VALUES_MS
     }

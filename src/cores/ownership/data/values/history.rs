@@ -1,16 +1,16 @@
-//! The history of a table of values says which changes the table has: a version vector with an entry for each epoch. A
-//! key that a table lacks, although its history has the key's change, was deleted. So no tombstone has to wait for a node
-//! that is away.
+//! The history of a value table records which changes the table has applied. It is a version vector with one entry per
+//! epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones don't have to
+//! wait for absent nodes.
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{EpochChanges, HistoryOrigin, ValueHistory};
 use crate::protocol::user::Stamp;
 
-/// Epochs that a history names. Of earlier ones, it claims to have all changes. So if a slot changes its owner more often
-/// in one part of a partition, what the other part has committed in such an epoch is dropped.
+/// Maximum number of epochs in a history. It claims to have all changes of earlier epochs. So if a slot changes owner
+/// more often than this on one side of a partition, changes that the other side committed in such an epoch are dropped.
 pub const HISTORY_EPOCHS_MAX: usize = 16;
-/// Origins that a history names. It gains one when it is merged with a table that began elsewhere.
+/// Maximum number of origins in a history. It gains one when it is merged with a table that was created elsewhere.
 pub const HISTORY_ORIGINS_MAX: usize = 16;
 
 impl EpochChanges {
@@ -20,22 +20,22 @@ impl EpochChanges {
 }
 
 impl HistoryOrigin {
-    /// The origin of a table that an owner begins. The keys that the table has by then are from earlier terms, or
-    /// from earlier changes of this one.
+    /// The origin of a table that an owner creates. Any keys that the table already has are from earlier terms, or from
+    /// earlier changes of this term.
     pub(super) fn of(epoch: Epoch) -> Self {
         let (term, owner) = epoch.compact();
         Self { id: owner ^ term.rotate_left(32), horizon: term }
     }
 
-    /// The origin of keys that came from a table without a history, by that table's fingerprint.
+    /// The origin of keys from a table without a history, identified by that table's fingerprint.
     pub(super) fn unknown(fingerprint: u64) -> Self {
         Self { id: fingerprint, horizon: 0 }
     }
 }
 
-// Reading.
+// Queries.
 impl ValueHistory {
-    /// The index of the last change of an epoch; 0 = none.
+    /// The index of the last change of an epoch, or 0 if there is none.
     pub(super) fn last(&self, epoch: Epoch) -> u64 {
         self.last_of(epoch.compact())
     }
@@ -44,8 +44,8 @@ impl ValueHistory {
         self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
     }
 
-    /// This history has all changes of `other` from before this term. A change may stem from any origin of `other`, and
-    /// terms of different origins say nothing about each other.
+    /// Returns the term before which this history has all changes of `other`. A change may come from any origin of
+    /// `other`, and terms of different origins aren't comparable.
     pub(super) fn horizon_for(&self, other: &Self) -> u64 {
         let horizon = |theirs: &HistoryOrigin| {
             self.origins.iter().find(|ours| ours.id == theirs.id).map_or(0, |ours| ours.horizon)
@@ -57,17 +57,17 @@ impl ValueHistory {
         self.origins.iter().any(|origin| origin.id == id)
     }
 
-    /// Whether it has a change of a table for which it has this `horizon`.
+    /// Whether this history includes a change of another table, given its `horizon` for that table.
     pub(super) fn contains(&self, stamp: Stamp, horizon: u64) -> bool {
         stamp.epoch.term < horizon || stamp.index <= self.last(stamp.epoch)
     }
 
-    /// Whether it has all changes of another history.
+    /// Whether this history includes all changes of another one.
     pub(super) fn covers(&self, other: &Self) -> bool {
         self.covers_each(other, |changes| changes.last)
     }
 
-    /// Whether it has the changes of another history that are committed: those up to a stamp.
+    /// Whether this history includes the committed changes of another one, which are those up to the given stamp.
     pub(super) fn covers_committed(&self, other: &Self, committed: Stamp) -> bool {
         self.covers_each(other, |changes| match changes.epoch() == committed.epoch.compact() {
             true => changes.last.min(committed.index),
@@ -80,14 +80,14 @@ impl ValueHistory {
         let horizon = self.horizon_for(other);
         let is_covered =
             |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
-        // The other history no longer names the changes before its horizon, so they can't be compared one by one.
+        // The other history no longer lists the changes before its horizon, so they can't be compared one by one.
         let term_bound = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
         other.origins.iter().all(|origin| self.has_origin(origin.id))
             && other.horizon_for(other) <= term_bound
             && other.epochs.iter().all(is_covered)
     }
 
-    /// The same on all nodes whose table has this history, and was last taken over in `epoch`.
+    /// The fingerprint is equal on all nodes whose table has this history and was last taken over in `epoch`.
     pub(super) fn fingerprint(&self, epoch: Epoch) -> u64 {
         let mut hash = Xxh3::new();
         let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
@@ -97,13 +97,13 @@ impl ValueHistory {
         hash.digest()
     }
 
-    /// Roughly the bytes of its lists.
+    /// Approximate memory usage of the two lists in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of_val(&self.origins[..]) + size_of_val(&self.epochs[..])
     }
 }
 
-// Changes.
+// Mutations.
 impl ValueHistory {
     /// Adds a change, with all earlier ones of its epoch.
     pub(super) fn add(&mut self, Stamp { epoch, index }: Stamp) {

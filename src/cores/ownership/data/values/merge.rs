@@ -1,7 +1,7 @@
-//! Merges two tables of one slot. Usually one of them wins, and the other one goes, with all that its owner never
-//! committed. Only tables that each have committed changes of their own are merged key by key: both parts of a
-//! partition have served, or the slot began empty while its replicas were missing. If both have run transactions on
-//! a key, those of one table are undone, so that none stays half done.
+//! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
+//! owner never committed. Tables are merged key by key only if each has committed changes of its own: both sides of a
+//! partition have served, or the slot started empty while its replicas were missing. If both ran transactions on a key,
+//! the transactions of one table are rolled back, so that none stays half applied.
 use std::collections::BTreeMap;
 
 use super::{LastChange, ValueTable};
@@ -11,7 +11,7 @@ use crate::protocol::time::Millis;
 use crate::protocol::value::ValueKey;
 
 impl ValueTable {
-    /// Takes in the whole table of another node.
+    /// Merges the complete table of another node.
     pub fn merge_table(&mut self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) {
         let TableVersion { history, committed } = version;
         let mut other = Self { history: Some(history), ..Self::default() };
@@ -30,7 +30,7 @@ impl ValueTable {
         self.apply_buffered(buffered, now);
     }
 
-    /// Takes in a part of a table that has no history: that of a node of version 4, or of its disk.
+    /// Merges a part of a table without a history, from a node of protocol version 4 or from its disk.
     pub fn merge_part(&mut self, snapshot: &ValuesSnapshot, now: Millis) {
         let before = self.keys_fingerprint;
         self.merge_by_stamps(snapshot, 0, now);
@@ -39,22 +39,22 @@ impl ValueTable {
         }
     }
 
-    /// Whether nothing of another table counts beside this one.
+    /// Whether this table makes all of `other` obsolete.
     fn supersedes(&self, other: &Self) -> bool {
         let Some(history) = &self.history else { return false };
         let Some(theirs) = &other.history else { return other.is_empty() };
-        // The owner of a later epoch has gone on without the changes that it didn't find.
+        // The owner of a later epoch has continued without the changes that it didn't find.
         let is_later = self.epoch > other.epoch && !without(Rule::LaterHistoryWins);
         self.epoch >= other.epoch && history.covers(theirs)
             || is_later && history.covers_committed(theirs, other.committed)
     }
 
-    /// Notes what a table that this one replaces knows to be committed.
+    /// Adopts the commit point of a table that this one supersedes.
     fn adopt_commits(&mut self, other: &Self) {
         self.committed = self.committed.max(other.committed);
     }
 
-    /// Merges key by key. Of two changes of a key, the later one stands.
+    /// Merges key by key. The later change of each key wins.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
         if self.history.is_some() {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
@@ -77,7 +77,7 @@ impl ValueTable {
         self.adopt_commits(&other);
     }
 
-    /// Tells whether another table has had a change of this one.
+    /// Returns a predicate for whether `other` has applied a change of this table.
     fn is_known_to<'a>(&self, other: &'a Self) -> impl Fn(&LastChange) -> bool + use<'a> {
         let histories = self.history.as_ref().zip(other.history.as_ref());
         let horizon = histories.map_or(0, |(ours, theirs)| ValueHistory::horizon_for(theirs, ours));
@@ -90,7 +90,7 @@ impl ValueTable {
         self.live.iter().chain(&self.tombstones)
     }
 
-    /// The keys whose last changes another table has had, and has deleted or undone since.
+    /// The keys whose last change `other` has applied, and has since deleted or rolled back.
     fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
         let is_known = self.is_known_to(other);
         let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
@@ -101,12 +101,12 @@ impl ValueTable {
         self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
     }
 
-    /// The keys that go back to the state of another table: both tables have run transactions on a key of their tag,
-    /// each without knowing of the other, and the other table has the latest of these.
+    /// The keys that roll back to their state in `other`: both tables ran concurrent transactions on a key with the
+    /// same hash tag, and `other` has the latest of them.
     fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
         let (is_known, is_known_here) = (self.is_known_to(other), other.is_known_to(self));
         let unshared = || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
-        // For each tag, the latest change in a conflict, and whether it is the other table's.
+        // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
         let mut latest = BTreeMap::new();
         for (key, ours) in unshared() {
             if let Some(theirs) =

@@ -1,8 +1,9 @@
-//! The replies that operations on values got. A gateway sends an operation again until it is answered, also to the next
-//! owner, and must get the first reply: otherwise a counter would count twice, or a caller would find its own lock taken.
+//! The reply cache for operations on values. A gateway retries an operation until it gets a reply, possibly with the
+//! next owner, and must get the original reply. Otherwise a counter would be incremented twice, or a caller would find
+//! its own lock taken.
 //!
-//! Replies are a part of the table. If two tables are merged key by key, only the replies of the later one count. Of the
-//! other operations it is only known that they may have run.
+//! Replies are part of the table. If two tables are merged key by key, only the replies of the later one stay valid.
+//! The other operations are only known to have possibly run.
 use crate::protocol::ids::Epoch;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{ReplySnapshot, ValuesSnapshot};
@@ -10,7 +11,7 @@ use crate::protocol::time::{Millis, PARKED_TIMEOUT_MS};
 use crate::protocol::value::ValueReply;
 use crate::small_map::SmallMap;
 
-/// How long a reply is kept. The operation's sender has given up by then.
+/// How long a reply is cached. The operation's sender has timed out by then.
 pub const REPLY_TTL_MS: u64 = 2 * PARKED_TIMEOUT_MS;
 
 #[derive(Clone, Debug)]
@@ -25,7 +26,7 @@ impl CachedReply {
     }
 }
 
-/// The replies of a table, by operation.
+/// The cached replies of a table, by operation.
 #[derive(Clone, Debug)]
 pub struct ReplyCache {
     by_operation: SmallMap<OperationId, CachedReply>,
@@ -54,12 +55,12 @@ impl ReplyCache {
         self.by_operation.contains_key(&operation)
     }
 
-    /// The reply of an operation that counts.
+    /// The reply of an operation, if it is still valid.
     pub fn get(&self, operation: OperationId) -> Option<&ValueReply> {
         self.by_operation.get(&operation)?.reply.as_ref()
     }
 
-    /// All of them.
+    /// All cached replies, for a snapshot.
     pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ReplySnapshot> {
         self.by_operation.iter().map(move |(operation, cached)| ReplySnapshot {
             operation: *operation,
@@ -68,7 +69,7 @@ impl ReplyCache {
         })
     }
 
-    /// Adds the replies of a change or a copy to those of a table of this `epoch`.
+    /// Merges the replies of a change or a snapshot into those of a table of this `epoch`.
     pub(super) fn merge(
         &mut self,
         snapshot: &ValuesSnapshot,
@@ -92,7 +93,7 @@ impl ReplyCache {
         }
     }
 
-    /// Forgets the earlier operations of a gateway.
+    /// Removes a gateway's earlier operations.
     fn remove_before(&mut self, lowest_pending: OperationId) {
         let lower_bound = OperationId { number: 0, ..lowest_pending };
         loop {

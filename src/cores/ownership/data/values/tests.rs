@@ -1,4 +1,4 @@
-//! Tables of values: what they show, how they merge, and what time does to them.
+//! Tests of value tables: reads, merges and expiry.
 mod histories;
 
 use proptest::collection::vec;

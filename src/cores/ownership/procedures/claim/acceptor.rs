@@ -1,6 +1,5 @@
-//! The answering side of a claim. A node that is asked promises the slots, unless it has promised higher
-//! epochs. It says what it holds of them and what its clients want there, and ends its own part in them. The
-//! answer leaves in parts.
+//! The acceptor's side of a claim. An acceptor promises the slots, unless it has promised higher epochs. It reports its
+//! data and its clients' interest for them, and ends its own role in them. The response is sent in parts.
 use std::collections::BTreeSet;
 
 use crate::mutant::{Rule, without};
@@ -14,29 +13,29 @@ use crate::protocol::peer::{
 };
 use crate::protocol::time::Millis;
 
-/// Slots named in one part of an answer, which keeps parts under some 100 KiB.
+/// The maximum number of slots in one part of a response. That keeps a part under about 100 KiB.
 const SLOTS_PER_PART: usize = 2_048;
 
-/// A [`PeerFrame::Prepare`] as it arrived.
+/// A received [`PeerFrame::Prepare`].
 pub(crate) struct IncomingPrepare<'a> {
     pub(crate) from: Incarnation,
     pub(crate) claim: u64,
     pub(crate) attempt: u32,
     pub(crate) ranges: &'a [RangeTerm],
-    /// The hash of the nodes that the claimant sees, if it takes brief answers.
+    /// The hash of the claimant's live nodes, if it accepts compact responses.
     pub(crate) live_hash: Option<u64>,
 }
 
-/// The stake of this node's own clients in the slots of a claim.
+/// The interest of this node's own clients in the slots of a claim.
 pub(crate) struct LocalInterest<F> {
-    /// Returns what they want of a slot.
+    /// Returns their interest in a slot.
     pub(crate) interest: F,
     /// Whether a request waits for the owner of one of the slots.
     pub(crate) has_waiters: bool,
 }
 
 impl Ownership {
-    /// Answers a claimant: promises slots, and says what is held and wanted of them here.
+    /// Responds to a claimant: promises the slots, and reports this node's data and interest for them.
     pub(crate) fn handle_prepare(
         &mut self,
         IncomingPrepare { from, claim, attempt, ranges, live_hash }: IncomingPrepare<'_>,
@@ -74,7 +73,7 @@ impl Ownership {
                 let interest = interest.into_iter().filter(|(channels, _)| !channels.is_empty());
                 interests.extend(interest.map(|(channels, _)| SlotInterest { slot, channels }));
                 if from != self.node.me {
-                    // Requests may have waited for this node's own claim. Their senders are told of the new
+                    // Requests may have been parked for this node's own claim. Their senders are redirected to the new
                     // claimant.
                     let parked = self.node.parked.take(slot);
                     parked.into_iter().for_each(|it| it.redirect(Some(from), out));
@@ -107,7 +106,7 @@ impl Ownership {
     }
 }
 
-/// Cuts the lists of an answer into parts, at least one.
+/// Splits the lists of a response into one or more parts.
 fn split_response(
     (claim, attempt): (u64, u32),
     rejected: Vec<SlotEpoch>,

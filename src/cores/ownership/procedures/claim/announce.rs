@@ -1,5 +1,6 @@
-//! Owners say which slots they own: after a claim to all nodes that it concerns, to each node that appears, and
-//! regularly to a node to which such a slot belongs by the placement. So two owners of one slot find each other.
+//! Ownership announcements. An owner announces its slots after a claim to all affected nodes, to each node that
+//! appears, and periodically to the preferred owner if that is another node. So two owners of one slot discover each
+//! other.
 use std::collections::BTreeMap;
 
 use super::NO_CLAIM;
@@ -10,11 +11,12 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, RangeTerm};
 use crate::protocol::time::Millis;
 
-/// How often a node says that it owns slots that belong to others, while its view doesn't change.
+/// How often a node announces the slots that it owns without being their preferred owner, while its view doesn't
+/// change.
 const ANNOUNCE_MISPLACED_MS: u64 = 1_000;
 
 impl Ownership {
-    /// The node `from` says that it owns slots. This node promises them to `from`, so its own next claim gets a
+    /// Handles the announcement that `from` owns slots. This node promises them to `from`, so its own next claim gets a
     /// higher epoch.
     pub fn handle_owned(
         &mut self,
@@ -26,7 +28,7 @@ impl Ownership {
         if from == self.node.me {
             return;
         }
-        // The owner can now take in what this node holds of the slots.
+        // The owner can pull this node's data for the slots.
         self.node.pending.orphan_report.schedule_soon(now);
         let mut conflicting = Vec::new();
         for RangeTerm { slots, term } in ranges.iter().copied() {
@@ -36,21 +38,21 @@ impl Ownership {
                     if self.slots.owns(slot) {
                         conflicting.push(slot);
                     } else {
-                        // The higher epoch may belong to a claimant that never won. The owner must hear of
-                        // it, and claim the slot again above it.
+                        // The higher epoch may belong to a claimant that never won. The owner must learn of it, and
+                        // claim the slot again with a higher one.
                         self.node.replies.fence(from, slot, higher);
                     }
                 }
                 let may_reclaim = is_preferred_owner && !without(Rule::ClaimAgain);
                 if may_reclaim && self.claims.backoffs.remove(&slot).is_some() {
-                    // The owner agrees that the slot belongs here, so it won't go to and fro.
+                    // The owner agrees that this node is the preferred owner, so ownership won't flap.
                     self.claims.schedule(now);
                 }
             }
         }
         if !conflicting.is_empty() {
-            // Both nodes own these slots, because they didn't see each other. The other one has the lower
-            // epoch: it steps down when it hears of this, and this node takes over what it has.
+            // Both nodes own these slots, because they didn't see each other. The other node has the lower epoch: it
+            // steps down when it gets this announcement, and this node pulls its data.
             let slots = conflicting.iter().copied();
             self.slots.announce(Lane::Control, &[from], (slots, false), out);
             let slots = conflicting
@@ -61,8 +63,8 @@ impl Ownership {
         }
     }
 
-    /// For slots that this node owns although they belong to others: tells those others so. Either they never
-    /// heard of this node's ownership, or they own the slots too and this node never heard of that.
+    /// Announces to their preferred owners the slots that this node owns instead of them. Either they never learned of
+    /// this node's ownership, or they also own the slots and this node never learned of that.
     pub(crate) fn announce_misplaced(&mut self, now: Millis, out: &mut Output) {
         if now.since(self.claims.announced_at) < ANNOUNCE_MISPLACED_MS {
             return;

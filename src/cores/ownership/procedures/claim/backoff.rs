@@ -1,5 +1,5 @@
-//! After a node has lost a slot, it leaves the slot to others for a while. Otherwise two nodes might take it
-//! from each other again and again.
+//! Claim backoff. After a node has lost a slot, it waits before it claims the slot again. Otherwise two nodes might
+//! take it from each other indefinitely.
 use rand::Rng;
 
 use super::Claims;
@@ -7,12 +7,11 @@ use crate::mutant::{Rule, without};
 use crate::protocol::ids::Slot;
 use crate::protocol::time::Millis;
 
-/// The first pause and the longest one. Each is twice as long as the one before, less a random part of at
-/// most half.
+/// The initial and the maximum backoff. Each step is twice as long as the previous one, minus a jitter of up to half.
 const STEP_MS: u64 = 200;
 const STEP_MS_MAX: u64 = 10_000;
 
-/// A pause in which this node doesn't claim a slot.
+/// A period in which this node doesn't claim a slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backoff {
     pub(super) until: Millis,
@@ -20,17 +19,17 @@ pub(super) struct Backoff {
 }
 
 impl Claims {
-    /// Whether this node leaves a slot to others for now.
+    /// Whether a slot is in backoff.
     pub(crate) fn is_backing_off(&self, slot: Slot, now: Millis) -> bool {
         self.backoffs.get(&slot).is_some_and(|backoff| backoff.until > now)
     }
 
-    /// Begins a pause of random length.
+    /// Starts a backoff with jitter.
     pub(crate) fn back_off(&mut self, slot: Slot, now: Millis) {
         self.back_off_at_least(0, slot, now);
     }
 
-    /// Begins a pause of random length that takes at least `min_ms`.
+    /// Starts a backoff with jitter that lasts at least `min_ms`.
     pub(crate) fn back_off_at_least(&mut self, min_ms: u64, slot: Slot, now: Millis) {
         let last = self.backoffs.get(&slot);
         let step = last.map_or(STEP_MS, |last| (last.step_ms * 2).min(STEP_MS_MAX));

@@ -1,40 +1,44 @@
-//! When the view is quiet. While a cluster starts, or is cut and mended, its view changes many times, and slots change
-//! their place with it. A claim asks all nodes. So a node claims slots of living owners only once its view rests and no
-//! node is about to enter it. Until then, these owners serve. Nobody serves the slots of a dead owner, so they are
-//! claimed at once. If no owner is known, there may be none: such slots only wait until the view rests.
+//! Debounces view changes before a claim. While a cluster starts, or a partition begins or heals, the view changes many
+//! times, and the placement changes with it. A claim is expensive, because it goes to all nodes. A view is *stable*
+//! when it has not changed for a while, and *settled* when, in addition, no node is about to join it.
+//!
+//! - The slots of a live owner are claimed once the view has settled. Until then, that owner serves them.
+//! - The slots of a dead owner are claimed at once, because no node serves them.
+//! - Slots without a known owner may have none, so they wait only until the view is stable.
 use crate::protocol::time::Millis;
 
-/// How long a view must be unchanged for each of its nodes: the more there are, the longer all their changes take.
+/// How long a view must be unchanged, per node in it: the more nodes there are, the longer all their changes take.
 const DELAY_MS_PER_NODE: u64 = 15;
-/// The longest rest that is waited for.
+/// The upper limit of that delay.
 const DELAY_MS_MAX: u64 = 500;
 /// After this time, a node claims even if its view still changes.
 const WAIT_MS_MAX: u64 = 3_000;
 
-/// See the module.
+/// The timer that debounces view changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Debounce {
-    /// When the first change came for which nothing was claimed yet, and the last one.
+    /// The times of the first and the last change since the view last settled.
     changed: Option<(Millis, Millis)>,
     delay_ms: u64,
 }
 
 impl Debounce {
-    /// Notes that the view has changed, and has so many nodes now.
+    /// Records that the view has changed. `nodes` is its new size.
     pub(super) fn record_change(&mut self, nodes: usize, now: Millis) {
         let first = self.changed.map_or(now, |(first, _)| first);
         self.changed = Some((first, now));
         self.delay_ms = DELAY_MS_MAX.min(nodes as u64 * DELAY_MS_PER_NODE);
     }
 
-    /// Returns when the view will have rested, if it hasn't yet.
+    /// Returns when the view will be stable, unless it already is.
     pub(super) fn stable_at(&self, now: Millis) -> Option<Millis> {
         let (first, last) = self.changed?;
         let deadline = (first + WAIT_MS_MAX).min(last + self.delay_ms);
         (now < deadline).then_some(deadline)
     }
 
-    /// Returns when the view will be quiet, at the latest, if it isn't yet. `joining`: whether a node is about to enter it.
+    /// Returns when the view will have settled at the latest, unless it already has. `joining`: whether a node is about
+    /// to join it.
     pub(super) fn settled_at(&mut self, joining: bool, now: Millis) -> Option<Millis> {
         let (first, _) = self.changed?;
         let latest = Some(first + WAIT_MS_MAX).filter(|latest| joining && now < *latest);
@@ -64,12 +68,12 @@ mod tests {
         assert_eq!(
             debounce.settled_at(false, Millis(4_100)),
             Some(Millis(4_130)),
-            "few nodes wait less"
+            "small views wait less"
         );
         assert_eq!(
             debounce.settled_at(true, Millis(4_130)),
             Some(Millis(7_100)),
-            "another one comes"
+            "another node is joining"
         );
         assert_eq!(debounce.settled_at(false, Millis(4_130)), None);
         assert_eq!(debounce.settled_at(true, Millis(4_200)), None, "nothing has changed since");

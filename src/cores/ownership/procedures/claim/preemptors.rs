@@ -1,13 +1,14 @@
-//! Nodes that have just taken slots from this one, although these belong here. At the end of a split many do so, some
-//! before this node sees them. It claims the slots back once no more are taken. Otherwise it would ask all nodes again and
-//! again, and treat a node as dead only because it doesn't see it yet.
+//! *Preemptors*: nodes that have just taken slots from this node, although it is their preferred owner. When a
+//! partition heals, many nodes do so, some before this node sees them. It reclaims the slots once the preemptions have
+//! stopped. Otherwise it would send claim after claim to all nodes, and treat a node as dead only because it doesn't
+//! see it yet.
 use std::collections::BTreeSet;
 
 use super::debounce::Debounce;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::time::Millis;
 
-/// See the module.
+/// The recent preemptors, and the timer until their slots are reclaimed.
 #[derive(Debug, Default)]
 pub(crate) struct Preemptors {
     nodes: BTreeSet<Incarnation>,
@@ -15,19 +16,19 @@ pub(crate) struct Preemptors {
 }
 
 impl Preemptors {
-    /// Notes that a node has taken a slot. The view has so many `nodes`.
+    /// Records that a node has taken a slot. `nodes` is the size of the view.
     pub(crate) fn record(&mut self, preemptor: Incarnation, nodes: usize, now: Millis) {
         self.reclaim_at(now);
         self.nodes.insert(preemptor);
         self.debounce.record_change(nodes, now);
     }
 
-    /// Whether this node still waits before it claims slots back from `node`.
+    /// Whether this node still waits before it reclaims slots from `node`.
     pub(crate) fn defers_to(&self, node: Incarnation, now: Millis) -> bool {
         self.nodes.contains(&node) && self.debounce.stable_at(now).is_some()
     }
 
-    /// Returns when the wait ends. If it has ended, forgets all takers.
+    /// Returns when the wait ends. If it has ended, clears the preemptors.
     pub(super) fn reclaim_at(&mut self, now: Millis) -> Option<Millis> {
         let until = self.debounce.settled_at(false, now);
         if until.is_none() {

@@ -1,16 +1,16 @@
-//! The question of a claim. Every node gets the same one.
+//! The `Prepare` request of a claim.
 use crate::ownership::cluster::state::ClusterState;
 use crate::ownership::slot::output::Output;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{Lane, PeerFrame, RangeTerm};
 
-/// See the module.
+/// The request that every acceptor of a claim gets.
 #[derive(Debug)]
 pub(super) struct PrepareRequest {
     number: u64,
     /// The slots that every node is asked to promise, with their terms.
     slots: Vec<RangeTerm>,
-    /// The live nodes when the claim began. An answer that sees the same ones doesn't name them.
+    /// The live nodes when the claim started. An acceptor that sees the same nodes omits them from its response.
     pub(super) live: Vec<Incarnation>,
     live_hash: u64,
 }
@@ -21,7 +21,7 @@ impl PrepareRequest {
         Self { number, slots, live, live_hash: cluster.live_hash() }
     }
 
-    /// `attempt` counts how often the node was asked before.
+    /// `attempt` is the number of earlier requests to the node.
     pub(super) fn send(&self, node: Incarnation, attempt: u32, out: &mut Output) {
         let live = Some(self.live_hash);
         let (claim, slots) = (self.number, self.slots.clone());

@@ -1,41 +1,39 @@
-//! A claimant's notes on one node that it has asked: how often it asked, which parts of the answer have come,
-//! and which copies are still being pulled from the node. This is only bookkeeping, and sends nothing.
+//! A claimant's state for one acceptor: the number of attempts, the parts of the response that have arrived, and the
+//! pulls that are still open. This is only bookkeeping, and sends nothing.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::time::Millis;
 
-/// Incomplete answers of one node that are kept. Above it, the oldest is given up.
+/// The maximum number of incomplete responses per node. Above it, the oldest is dropped.
 const PARTIAL_RESPONSES_MAX: usize = 8;
 
-/// The parts of an answer that have come, and how many it has.
+/// The parts of a response that have arrived, and their total number.
 #[derive(Clone, Debug, Default)]
 struct PartialResponse {
     received: BTreeSet<u32>,
     total: Option<u32>,
 }
 
-/// A node that was asked, and how far its answer has come.
+/// The progress of one acceptor.
 #[derive(Clone, Debug)]
 pub(super) struct AcceptorProgress {
-    /// When it was first asked.
     pub(super) first_asked_at: Millis,
     pub(super) last_heard_at: Millis,
-    /// How often it was found to be silent since it was last heard.
+    /// How many timeouts it has had since its last frame.
     pub(super) timeouts: u64,
-    /// The number of the last question.
+    /// The number of the last attempt.
     pub(super) attempt: u32,
-    /// Incomplete answers, by the number of their question. Over a slow link, an answer may come after the
-    /// next question was sent.
+    /// Incomplete responses, by attempt. Over a slow link, a response may arrive after the next attempt was sent.
     responses: BTreeMap<u32, PartialResponse>,
     pub(super) promised: bool,
     pub(super) pulls: BTreeSet<u64>,
     pub(super) missing: bool,
-    /// Whether its last answer says that it needn't hear when the slots are won.
+    /// Whether its last response says that it needs no announcement when the slots are won.
     pub(super) skips_announcement: bool,
 }
 
 impl AcceptorProgress {
-    /// A node that is asked for the first time.
+    /// Creates the state of a node that is asked for the first time.
     pub(super) fn new(now: Millis) -> Self {
         Self {
             first_asked_at: now,
@@ -54,14 +52,14 @@ impl AcceptorProgress {
         self.promised && self.pulls.is_empty()
     }
 
-    /// Counts one more question and returns its number. The last question or its answer may be lost.
+    /// Starts another attempt and returns its number. The last request or its response may be lost.
     pub(super) fn next_attempt(&mut self) -> u32 {
         self.attempt += 1;
         self.attempt
     }
 
-    /// Begins anew with the node, because copies that were pulled for its answer may be lost. Forgets all
-    /// parts that have come, counts one more question, and returns its number.
+    /// Starts over, because snapshots that were pulled for the node's response may be lost. Drops all received parts,
+    /// starts another attempt, and returns its number.
     pub(super) fn restart(&mut self) -> u32 {
         self.pulls.clear();
         self.promised = false;
@@ -69,8 +67,8 @@ impl AcceptorProgress {
         self.next_attempt()
     }
 
-    /// Notes a part of an answer. The node has promised once all parts of one answer are here, whichever of
-    /// the questions it answers.
+    /// Records a part of a response. The node has promised once all parts of one response have arrived, for any
+    /// attempt.
     pub(super) fn record_part(&mut self, attempt: u32, part: u32, last: bool) {
         if self.promised || attempt > self.attempt {
             return;
@@ -101,7 +99,7 @@ mod tests {
         assert_eq!(acceptor.next_attempt(), 1);
         acceptor.record_part(1, 0, false);
         acceptor.record_part(2, 1, true);
-        assert!(!acceptor.promised, "nothing was asked for a second time");
+        assert!(!acceptor.promised, "attempt 2 was never sent");
         acceptor.record_part(0, 1, true);
         assert!(acceptor.is_done());
     }
@@ -123,8 +121,8 @@ mod tests {
         acceptor.record_part(0, 0, false);
         acceptor.restart();
         acceptor.record_part(0, 1, true);
-        assert!(!acceptor.promised, "what the first part lacked was pulled, and lost");
+        assert!(!acceptor.promised, "the pull for the first part was lost");
         acceptor.record_part(0, 0, false);
-        assert!(acceptor.promised, "it came twice");
+        assert!(acceptor.promised, "the first part arrived again");
     }
 }

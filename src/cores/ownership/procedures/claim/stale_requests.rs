@@ -1,6 +1,6 @@
-//! Requests that waited for a claim and are older than the interest that their gateway told with its promise. Another
-//! owner may have served them long ago: a subscription would bring a client back that has left, and the end of one would
-//! remove the clients that came since.
+//! Parked requests that are older than the interest that their gateway reported with its promise. Another owner may
+//! have served them long ago. A stale subscribe would restore a client that has left, and a stale unsubscribe would
+//! remove the clients that have joined since.
 use std::collections::BTreeSet;
 
 use super::Claim;
@@ -10,11 +10,11 @@ use crate::ownership::slot::subscribers::Subscribers;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{PeerFrame, Query};
 
-/// Which requests are older than the answers to a claim.
+/// Decides which requests are older than the responses to a claim.
 pub(super) struct StaleRequests {
     /// The gateways that have promised.
     promised: BTreeSet<Incarnation>,
-    /// How many requests had come when the claim began. Later ones may be newer than an answer.
+    /// How many requests had arrived when the claim started. Later ones may be newer than a response.
     requests_received: u64,
 }
 
@@ -27,7 +27,7 @@ impl StaleRequests {
         }
     }
 
-    /// Whether a request has nothing to say any more. `audience` has what the gateways told with their promises.
+    /// Whether a request is stale. `subscribers` has the interest that the gateways reported with their promises.
     pub(super) fn contains(
         &self,
         request: &OwnerRequest,
@@ -47,7 +47,7 @@ impl StaleRequests {
             PeerFrame::Query { channel, query: Query::Resume(_), .. } => (channel, None),
             _ => return false,
         };
-        // A gateway that still waits for the answer has told the client as present.
+        // A gateway that still waits for the response has reported the client as present.
         !subscribers.is_some_and(|subscribers| subscribers.contains(request.from, channel, client))
     }
 }

@@ -1,5 +1,5 @@
-//! The nodes for which a claim waits. A silent node is asked again, and in the end counts as missing. A node
-//! that is gone isn't waited for. A node that is sending copies isn't silent.
+//! Timeouts and retries of claims. An unresponsive acceptor gets retries, and finally counts as missing. A claim
+//! doesn't wait for a node that has departed. A node that is sending snapshots counts as responsive.
 use super::Claims;
 use crate::mutant::{Rule, without};
 use crate::ownership::owner::Ownership;
@@ -8,20 +8,20 @@ use crate::ownership::slot::output::Output;
 use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::time::Millis;
 
-/// A node counts as missing if for this long neither its answer nor a part of its copies has come. The claim
-/// then goes on without it.
+/// A node counts as missing if neither its response nor a part of its snapshots has arrived for this long. The claim
+/// then continues without it.
 pub(crate) const ACCEPTOR_TIMEOUT_MS: u64 = 1_000;
-/// Pause before a silent node is asked again.
+/// The delay before a retry to an unresponsive node.
 const RETRY_MS: u64 = 250;
-/// Pause before a missing node is asked again. If all nodes are slow because they have much to do, asking
-/// adds to that.
+/// The delay before a retry to a missing node. If all nodes are slow because they are overloaded, retries add to the
+/// load.
 const RETRY_MISSING_MS: u64 = 2 * ACCEPTOR_TIMEOUT_MS;
-/// If a node's copies get lost again and again, the claim goes on without the node after so many questions.
+/// If a node's snapshots keep getting lost, the claim continues without the node after this many attempts.
 const ATTEMPTS_MAX: u32 = 16;
 
 impl Claims {
-    /// Notes that a part of a copy has come from a node. The node isn't silent then: it may have to send
-    /// other copies before those for which claims wait.
+    /// Records that a part of a snapshot has arrived from a node. The node then counts as responsive: it may have to
+    /// send other snapshots before those that claims wait for.
     pub(crate) fn record_transfer(&mut self, from: Incarnation, now: Millis) {
         if without(Rule::TransferCountsAsResponse) {
             return;
@@ -34,8 +34,8 @@ impl Claims {
 }
 
 impl Ownership {
-    /// Asks silent nodes again, because the question, the answer or a part of a copy may be lost. Notes which
-    /// nodes are missing.
+    /// Sends retries to unresponsive nodes, because the request, the response or a part of a snapshot may be lost.
+    /// Marks the nodes that have timed out as missing.
     pub(crate) fn check_claim_timeouts(&mut self, now: Millis, out: &mut Output) {
         let numbers: Vec<u64> = self.claims.open.keys().copied().collect();
         for number in numbers {
@@ -45,8 +45,8 @@ impl Ownership {
                 let unresponsive_ms = now.since(acceptor.last_heard_at);
                 if acceptor.promised && acceptor.pulls.iter().any(|pull| !self.pulls.is_open(*pull))
                 {
-                    // A pull has failed: a part of it was lost, or didn't fit. It isn't tried for ever,
-                    // because this node can also pull the copy later, as a stray.
+                    // A pull has failed: one of its parts was lost, or couldn't be applied. The retries are limited,
+                    // because this node can also pull the data later, as an orphaned replica.
                     acceptor.missing |= acceptor.attempt >= ATTEMPTS_MAX;
                     retries.extend((!acceptor.missing).then(|| (*node, acceptor.restart())));
                     continue;
@@ -60,7 +60,7 @@ impl Ownership {
                 }
                 acceptor.timeouts += 1;
                 if unresponsive_ms < ACCEPTOR_TIMEOUT_MS {
-                    // Copies may take long, so only an answer is asked for again.
+                    // Snapshots may take long, so only a missing response is retried.
                     retries.extend((!acceptor.promised).then(|| (*node, acceptor.next_attempt())));
                     continue;
                 }
@@ -75,9 +75,10 @@ impl Ownership {
         }
     }
 
-    /// Adapts the open claims to a new outlook. They stop waiting for nodes that are gone. Until they are won, they
-    /// ask the nodes that are new or back: a former owner may commit with them. A claim with too few promises
-    /// gives up slots that now belong elsewhere: another node may own them by now.
+    /// Adapts the open claims to a new cluster state. They stop waiting for nodes that have departed. Until they are
+    /// won, they also ask nodes that are new or have returned, because a previous owner may commit with these. A claim
+    /// with too few promises abandons the slots that have a new preferred owner, because another node may own them
+    /// already.
     pub(crate) fn update_claims(&mut self, now: Millis, out: &mut Output) {
         let required = self.node.cluster.required_replicas().max(1);
         let numbers: Vec<u64> = self.claims.open.keys().copied().collect();

@@ -1,9 +1,9 @@
-//! Decides for each slot of a claim whether the winner has its latest values. That is so once a replica of the latest
-//! registered set has promised the slot, and the winner has its copy: that replica holds every commit, and allows no
-//! further one. Until then the owner refuses requests about the slot's values, and the claim stays open.
+//! Decides for each slot of a claim whether the winner has its latest values. That is the case once a replica of the
+//! latest registered set has promised the slot, and the winner has pulled its data: that replica has every commit, and
+//! prevents further ones. Until then the owner refuses requests for the slot's values, and the claim stays open.
 //!
-//! With `partition = "majority"`, it stays so until a replica is back, all replicas have restarted, or an operator gives
-//! the slot up. Otherwise the owner goes on after some seconds with what it has.
+//! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
+//! abandons the missing values. Otherwise the owner continues with the values that it has after a few seconds.
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -21,36 +21,36 @@ use crate::protocol::ids::{Incarnation, NodeId, Slot};
 use crate::protocol::peer::{KnownReplicaSet, ReplicaSet};
 use crate::protocol::time::Millis;
 
-/// Missing replicas that a slot remembers: those of its last few failures.
+/// The maximum number of missing replicas that a slot remembers: those of its last few failures.
 const MISSING_MAX: usize = 16;
 
-/// The slots whose latest values are with missing nodes, for status and metrics.
+/// The slots whose latest values are on missing nodes, for status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MissingValues {
-    /// Owned slots for which requests about values are refused.
+    /// Owned slots for which requests for values are refused.
     pub waiting: u32,
-    /// Slots that have gone on without their latest values. They count until a missing replica is back, or an operator
-    /// gives them up.
+    /// Slots that have continued without their latest values. They count until a missing replica returns, or an
+    /// operator abandons the missing values.
     pub abandoned: u32,
-    /// The missing replicas of both kinds of slots, in order. If a slot's replicas aren't known, the absent nodes.
+    /// The missing replicas of both kinds of slots, sorted. If a slot's replicas are unknown, the absent nodes.
     pub nodes: Vec<String>,
 }
 
-/// The evidence in a claim's answers about the values of its slots.
+/// What the responses to a claim reveal about the values of its slots.
 #[derive(Debug, Default)]
 pub(super) struct ValueRecovery {
-    /// The slots for which it is still open whether the claimant has their latest values.
+    /// The slots for which it is still unknown whether the claimant has their latest values.
     pub(super) undecided: BTreeSet<Slot>,
-    /// The nodes that have promised, and whose copies are here.
+    /// The nodes that have promised, and whose data has been pulled.
     responded: BTreeSet<Incarnation>,
-    /// For each slot, the nodes that have a replica set from its owner. Others may have lost one in a restart.
+    /// For each slot, the nodes that got a replica set directly from its owner. Others may have lost one in a restart.
     informed: BTreeMap<Slot, SmallVec<[Incarnation; 4]>>,
-    /// Until when former owners may have leases.
+    /// Until when previous owners may have leases.
     lease_deadlines: BTreeMap<Incarnation, Millis>,
 }
 
 impl ValueRecovery {
-    /// Takes the replica sets in an answer.
+    /// Records the replica sets in a response.
     pub(super) fn record_sets(
         &mut self,
         from: Incarnation,
@@ -71,17 +71,17 @@ impl ValueRecovery {
         }
     }
 
-    /// Whether a replica has answered, or a later start of its node.
+    /// Whether a replica has responded, or a later incarnation of its node.
     fn has_responded(&self, replica: &NodeId, cluster: &ClusterState) -> bool {
         let has_same_name = |node: &Incarnation| cluster.names.get(node) == Some(&replica.name);
         self.responded.contains(&replica.incarnation) || self.responded.iter().any(has_same_name)
     }
 
-    /// Whether no node can have later values of a slot than the claimant.
+    /// Whether no node can have later values for a slot than the claimant.
     fn is_complete(&self, slot: Slot, set: Option<&ReplicaSet>, cluster: &ClusterState) -> bool {
         let is_responder = |node: Incarnation| self.responded.contains(&node);
         let Some(set) = set else {
-            // The slot is new, or all nodes that have answered have forgotten its set.
+            // The slot is new, or all nodes that have responded have lost its set.
             return cluster.memberships.is_none()
                 || cluster.is_unanimous(is_responder)
                 || without(Rule::UnknownSetWaits);
@@ -103,7 +103,7 @@ impl ValueRecovery {
         has_replica && is_latest()
     }
 
-    /// Until when the owner that chose a set may still show values as current.
+    /// Until when the owner that chose a set may still serve reads of values.
     fn leased_until(&self, set: &ReplicaSet, cluster: &ClusterState) -> Millis {
         let owner = set.epoch.owner;
         let lease_is_over = self.responded.contains(&owner) || cluster.dead.contains(&owner);
@@ -114,7 +114,7 @@ impl ValueRecovery {
         leased.copied().unwrap_or_default()
     }
 
-    /// The nodes that may have values which a slot lacks when it goes on.
+    /// The nodes that may have values which a slot is missing when it continues.
     fn abandoned_replicas(
         &self,
         set: Option<&ReplicaSet>,
@@ -141,7 +141,7 @@ impl ValueRecovery {
 }
 
 impl Ownership {
-    /// Lets the slots of a won claim serve their values, as far as its answers allow it. `force`: all of them go on.
+    /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them continue.
     pub(super) fn decide_values(&mut self, number: u64, force: bool, now: Millis) {
         let Some(Claim { values, acceptors, won_at: Some(won_at), .. }) =
             self.claims.open.get_mut(&number)
@@ -157,14 +157,14 @@ impl Ownership {
         let must_continue =
             force || without(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
         for slot in std::mem::take(&mut values.undecided) {
-            // The slot may be lost, or won again by a later claim.
+            // The slot may have been lost, or won again by a later claim.
             let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)
             else {
                 continue;
             };
             let set = registry.get(slot).map(|known| &*known.set);
             let is_complete = values.is_complete(slot, set, cluster);
-            // Without a majority, nodes that vanished a moment ago may have gone on with another set.
+            // Without the majority rule, nodes that disappeared recently may have continued with another set.
             let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
             if (is_early || !is_complete && !is_overdue) && !must_continue {
                 values.undecided.insert(slot);
@@ -187,7 +187,7 @@ impl Ownership {
         }
     }
 
-    /// Lets all slots go on that wait for missing replicas, and stops reporting those that have gone on.
+    /// Makes all slots that wait for missing replicas continue, and stops reporting those that have continued.
     pub fn abandon_missing_values(&mut self, now: Millis) {
         for number in self.claims.open.keys().copied().collect::<Vec<_>>() {
             self.decide_values(number, true, now);
@@ -196,7 +196,7 @@ impl Ownership {
         pending.to_reconcile.extend(std::mem::take(abandoned).into_keys());
     }
 
-    /// The slots whose latest values are with missing nodes.
+    /// The slots whose latest values are on missing nodes.
     pub fn missing_values(&self) -> MissingValues {
         let NodeState { cluster, registry, abandoned, .. } = &self.node;
         let is_reported = |slot: &Slot| registry.is_active() && self.slots.owns(*slot);
@@ -213,7 +213,7 @@ impl Ownership {
             };
             for slot in values.undecided.iter().filter(is_waiting) {
                 let set = registry.get(*slot).map(|known| &*known.set);
-                // Without a set, the default waits for no node.
+                // Without a set, the default partition policy waits for no node.
                 waiting += u32::from(set.is_some() || cluster.memberships.is_some());
                 let mut missing =
                     set.into_iter().flat_map(|it| values.missing(it, cluster)).peekable();

@@ -1,4 +1,4 @@
-//! Winning a claim. Nodes that were missing may still answer later.
+//! Winning a claim. Nodes that were missing may still respond later.
 use super::stale_requests::StaleRequests;
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
@@ -18,9 +18,9 @@ impl Ownership {
         counters.claim_durations.record(now.since(claim.started_at) * 1_000);
         counters.slots_won += slots.len() as u64;
         counters.slots_won_incomplete += if complete { 0 } else { slots.len() as u64 };
-        // A silent node that lives may hold something that was acknowledged with fewer copies: count it as
-        // missing from now on. A node known only from others may be dead: count it as missing from the moment
-        // we first asked it.
+        // An unresponsive live node may have data that was acknowledged with fewer replicas, so it counts as missing
+        // from this moment. A node that is known only from other nodes may be dead, so it counts as missing from the
+        // first request.
         let cluster = self.node.cluster.clone();
         let unresponsive = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.is_done());
         let missing_since =
@@ -32,7 +32,7 @@ impl Ownership {
         let until = missing_since.max().map(|at| at + REJOIN_WINDOW_MS).unwrap_or_default();
         let unreported = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.promised);
         let unreported: Vec<Incarnation> = unreported.map(|(node, _)| *node).collect();
-        // A claim that isn't complete has taken long, so its answers are old.
+        // An incomplete claim has taken long, so its responses are stale.
         let skips_announcement = |node: &Incarnation| {
             complete
                 && claim.acceptors.get(node).is_some_and(|acceptor| acceptor.skips_announcement)
@@ -51,8 +51,8 @@ impl Ownership {
             (until.max(*incomplete_until), until.max(*data_missing_until));
         for slot in &slots {
             let mut interest = self.slots.win(*slot, now, missing);
-            // The interest of a gateway counts even if this node doesn't know the gateway yet, but not if
-            // this node saw it vanish.
+            // A gateway's interest counts even if this node doesn't know the gateway yet, but not if this node saw it
+            // disappear.
             interest.retain(|(gateway, _)| !self.node.departures.has(*gateway));
             if let Some(mut owned) = self.slots.owned(*slot) {
                 owned.state.unreported_gateways.clone_from(&unreported);
@@ -61,7 +61,7 @@ impl Ownership {
         }
         self.decide_values(number, false, now);
         if let Some(claim) = self.claims.open.get_mut(&number) {
-            // Nodes that start meanwhile learn from this owner whom these slots wait for.
+            // Nodes that start in the meantime learn from this owner which replicas these slots wait for.
             claim.values.undecided.iter().for_each(|slot| self.node.registry.publish(*slot));
             self.node.pending.to_reconcile.extend(&claim.values.undecided);
             if complete {

@@ -1,5 +1,5 @@
-//! The holder's side of a pull. It sends copies of slots in parts, and sends more as the asking node
-//! acknowledges them.
+//! The sender's side of a pull. It sends snapshots of slots in parts, and sends more as the requester acknowledges
+//! them.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, IDLE_TIMEOUT_MS};
@@ -10,13 +10,13 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame, SlotSnapshot, SlotTops};
 use crate::protocol::time::Millis;
 
-/// Parts sent to one node and not acknowledged. The byte budget is this times
+/// The maximum number of unacknowledged parts per node. The byte budget is this times
 /// [`SNAPSHOT_PART_BYTES`](crate::ownership::data::data::SNAPSHOT_PART_BYTES).
 pub const PARTS_IN_FLIGHT: u64 = 16;
-/// The limit for copies that no claim waits for: with so many unacknowledged parts, a node gets no more of
-/// them. That leaves room for copies that a claim waits for.
+/// The lower limit for background pulls, which no claim waits for. It leaves capacity for the snapshots that a claim
+/// waits for.
 const BACKGROUND_PARTS_IN_FLIGHT: u64 = 4;
-/// Most pulls served at once. A node whose pull isn't served asks again.
+/// The maximum number of pulls served at once. A node whose pull isn't served retries.
 const PULLS_MAX: usize = 1_024;
 
 /// One pull of another node.
@@ -28,7 +28,7 @@ struct ServedPull {
     parts: VecDeque<SlotSnapshot>,
     sent: u64,
     acknowledged: u64,
-    /// The last part is sent.
+    /// Whether the last part was sent.
     all_sent: bool,
     last_progress_at: Millis,
 }
@@ -43,12 +43,12 @@ impl ServedPull {
     }
 }
 
-/// The pulls of other nodes, by the node and its number.
+/// The pulls of other nodes, by node and pull number.
 #[derive(Debug, Default)]
 pub(crate) struct ServedPulls(BTreeMap<(Incarnation, u64), ServedPull>);
 
 impl ServedPulls {
-    /// Starts to send what a node lacks.
+    /// Starts to send the data that a node is missing.
     pub(crate) fn start(
         &mut self,
         to: Incarnation,
@@ -77,7 +77,7 @@ impl ServedPulls {
         self.send_parts(to, (slot_table, now), out);
     }
 
-    /// Notes which part has arrived, and sends more.
+    /// Records the acknowledgement of a part, and sends more.
     pub(crate) fn acknowledge(
         &mut self,
         to: Incarnation,
@@ -96,7 +96,7 @@ impl ServedPulls {
         } else {
             return;
         }
-        // The node's other pulls had to wait for this one, so their time begins anew.
+        // The node's other pulls were queued behind this one, so their timeouts restart.
         let waiting = self.pulls_of(to).filter(|(_, served)| served.in_flight() == 0);
         waiting.for_each(|(_, served)| served.last_progress_at = now);
         self.send_parts(to, (slot_table, now), out);
@@ -127,7 +127,7 @@ impl ServedPulls {
         }
     }
 
-    /// Sends at most so many parts more of one pull. Returns how many.
+    /// Sends up to `limit` more parts of one pull. Returns how many it sent.
     fn send_parts_of(
         &mut self,
         (to, pull): (Incarnation, u64),
@@ -146,7 +146,7 @@ impl ServedPulls {
                     slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));
                 served.parts.extend(snapshots.into_iter().flatten());
             }
-            // There is no copy if nothing is held any more of the last slots that were asked for.
+            // There is no snapshot if this node has no data left for the last requested slots.
             let snapshots: Vec<SlotSnapshot> = served.parts.pop_front().into_iter().collect();
             served.sent += 1;
             served.all_sent = served.parts.is_empty() && served.remaining_slots.is_empty();
@@ -159,7 +159,7 @@ impl ServedPulls {
         served.sent - before
     }
 
-    /// The slots that are being sent, with the nodes that get them.
+    /// The slots that are being sent, with their receivers.
     pub(crate) fn slots_in_flight(&self, now: Millis) -> BTreeSet<(Incarnation, Slot)> {
         let pulls = self.0.iter().filter(|(_, pull)| pull.is_progressing(now));
         pulls.flat_map(|((to, _), pull)| pull.all_slots.iter().map(|slot| (*to, *slot))).collect()
@@ -172,19 +172,19 @@ impl ServedPulls {
         pulls.any(|(_, pull)| pull.all_slots.contains(&slot))
     }
 
-    /// Ends a node's pulls, because parts on the old link are lost, and tells the node so.
+    /// Aborts a node's pulls, because parts on the old link are lost, and notifies the node.
     pub(super) fn abort_pulls(&mut self, node: Incarnation, out: &mut Output) {
         for pull in self.pulls_of(node).map(|(pull, _)| pull).collect::<Vec<_>>() {
             let Some(ServedPull { claim, sent, .. }) = self.0.remove(&(node, pull)) else {
                 continue;
             };
-            // This number skips one, which shows the node that a part is missing.
+            // This skips a number, so that the node detects a missing part.
             let (number, snapshots, last) = (sent + 2, vec![], true);
             out.send(node, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
         }
     }
 
-    /// Gives up pulls whose parts are no longer acknowledged, and sends parts of others in their place.
+    /// Abandons pulls whose parts aren't acknowledged in time, and sends parts of other pulls instead.
     pub(super) fn expire(&mut self, slot_table: &Slots, now: Millis, out: &mut Output) {
         let mut unblocked = BTreeSet::new();
         self.0.retain(|(node, _), pull| {

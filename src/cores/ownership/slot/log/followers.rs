@@ -1,4 +1,4 @@
-//! The nodes that hold copies of a slot, and how far they hold its changes.
+//! The followers of an owned slot, and the replication progress of each.
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -9,47 +9,47 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::Change;
 use crate::protocol::time::Millis;
 
-/// Changes sent to a follower after the last one that it has acknowledged.
+/// The maximum number of unacknowledged changes in flight to a follower.
 const WINDOW: u64 = 1_024;
-/// Changes sent again at once to a silent follower. The link may have lost them; but if the follower is only
-/// slow, more to read doesn't help it.
+/// The window for retransmissions to an unresponsive follower. The link may have lost the changes. But if the follower
+/// is only slow, more traffic doesn't help it.
 const RETRY_WINDOW: u64 = 64;
 
-/// The owner's notes on a node that holds copies of the slot.
+/// The owner's state for one follower.
 #[derive(Clone, Debug)]
 pub(crate) struct FollowerProgress {
-    /// It holds the changes after this index, up to `acked`. If it is whole, it also holds everything before
-    /// them.
+    /// The follower has the changes after this index, up to `acked`. A full replica also has everything before them.
     pub(crate) from: u64,
     pub(crate) acked: u64,
     pub(crate) sent: u64,
-    /// The number of the copy that it is to have, and of the one that it has. A log uses no number twice: a
-    /// node that was taken for dead and is back may still answer an earlier question.
+    /// The ID of the snapshot that the follower must have, and of the one that it has. A log never reuses an ID: a node
+    /// that was declared dead and has returned may still respond to an earlier request.
     pub(crate) snapshot_id: u64,
     pub(crate) acked_snapshot_id: u64,
-    /// When it was asked for the copy.
+    /// When the follower was asked to pull the snapshot.
     pub(crate) snapshot_requested_at: Option<Millis>,
-    /// The number of the copy for which requests wait.
+    /// The ID of the snapshot that blocks requests.
     pub(crate) urgent_snapshot_id: u64,
-    /// Since when it has acknowledged nothing of what was sent.
+    /// Since when the owner has been waiting for an acknowledgement.
     pub(crate) waiting_since: Millis,
-    /// When the unacknowledged changes were last sent again, and the pause until the next time; 0 = it isn't
-    /// silent.
+    /// When the unacknowledged changes were last retransmitted, and the backoff until the next time; 0 = the follower
+    /// is responsive.
     pub(crate) retried_at: Millis,
     pub(crate) retry_ms: u64,
-    /// Whether it stands in for a silent follower.
+    /// Whether it substitutes for an unresponsive follower.
     pub(crate) is_substitute: bool,
-    /// It has shown its clients the publications after this index, up to `acked`.
+    /// The follower has delivered the publications after this index, up to `acked`, to its clients.
     pub(crate) delivered_after: u64,
 }
 
 impl FollowerProgress {
-    /// Whether it has a whole copy, not only the changes after `from`. It may lack the latest changes.
+    /// Whether the follower has a snapshot, not only the changes after `from`. It may still be missing the latest
+    /// changes.
     pub(crate) fn is_full_replica(&self) -> bool {
         !self.is_substitute && self.acked_snapshot_id == self.snapshot_id
     }
 
-    /// How long it has been silent about what was sent; 0 if it has acknowledged everything.
+    /// How long the follower has not acknowledged what was sent; 0 if it has acknowledged everything.
     pub(crate) fn unresponsive_ms(&self, now: Millis) -> u64 {
         if self.acked < self.sent { now.since(self.waiting_since) } else { 0 }
     }
@@ -60,8 +60,8 @@ impl FollowerProgress {
 }
 
 impl Log {
-    /// Adds a node that is to hold copies. It gets uncommitted changes at once. It must pull everything
-    /// before them, unless it is a `spare`.
+    /// Adds a follower. It gets the uncommitted changes at once. It must pull everything before them, unless it is a
+    /// substitute.
     pub(crate) fn add_follower(&mut self, node: Incarnation, is_substitute: bool, now: Millis) {
         let from = self.committed;
         let snapshot_id = if self.started_empty && from == 0 { 0 } else { self.next_snapshot_id() };
@@ -87,12 +87,12 @@ impl Log {
         self.last_snapshot_id
     }
 
-    /// Whether a node has a whole copy of the slot. It may lack the latest changes.
+    /// Whether a node is a full replica of the slot. It may still be missing the latest changes.
     pub(crate) fn is_full_replica(&self, node: Incarnation) -> bool {
         self.followers.get(&node).is_some_and(FollowerProgress::is_full_replica)
     }
 
-    /// Makes a spare a follower that is to hold a whole copy.
+    /// Promotes a substitute to a regular follower, which must pull a snapshot.
     pub(crate) fn promote(&mut self, node: Incarnation) {
         let snapshot_id = self.next_snapshot_id();
         if let Some(follower) = self.followers.get_mut(&node) {
@@ -101,8 +101,8 @@ impl Log {
         }
     }
 
-    /// Marks the copies that followers lack as urgent. If too few followers answer, a spare becomes one. Returns whether a
-    /// follower must be asked.
+    /// Marks the snapshots that followers still need as urgent. If too few followers respond, promotes a substitute.
+    /// Returns whether a request must be sent to a follower.
     pub(crate) fn prioritize_snapshots(&mut self, required: usize, now: Millis) -> bool {
         let is_responsive = |it: &&FollowerProgress| {
             !it.is_substitute && it.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
@@ -126,8 +126,8 @@ impl Log {
         must_request
     }
 
-    /// The changes that a follower is to be sent now, and the index before them. A follower that is silent
-    /// for long gets few.
+    /// Returns the index of the last change that was sent to a follower, and the changes to send next. An unresponsive
+    /// follower gets only a few.
     pub(crate) fn next_changes(
         &mut self,
         node: Incarnation,
@@ -149,7 +149,7 @@ impl Log {
         (after, self.changes.range(range).cloned().collect())
     }
 
-    /// The index up to which `required` nodes hold everything, this one included.
+    /// The index up to which `required` nodes have all changes, including this node.
     pub(crate) fn committable(&self, required: usize) -> u64 {
         let mut committed = self.committed;
         loop {
@@ -165,18 +165,18 @@ impl Log {
         }
     }
 
-    /// How many nodes hold a change, this one included.
+    /// How many nodes store a change, including this one.
     pub(crate) fn replica_count(&self, index: u64) -> u8 {
         let replicas = self.followers.values().filter(|follower| follower.has_change(index));
         u8::from(self.durable >= Some(index)) + replicas.count().min(254) as u8
     }
 
-    /// Whether a follower has shown its clients the publication with this index.
+    /// Whether a follower has delivered the publication with this index to its clients.
     pub(crate) fn is_delivered_by(&self, node: Incarnation, index: u64) -> bool {
         self.followers.get(&node).is_some_and(|f| f.delivered_after < index && index <= f.acked)
     }
 
-    /// Removes spares, once all other followers hold everything.
+    /// Removes the substitutes, once all other followers have caught up.
     pub(crate) fn remove_substitutes(&mut self) {
         let last = self.last();
         if self
@@ -188,14 +188,14 @@ impl Log {
         }
     }
 
-    /// Whether all followers hold all changes.
+    /// Whether all followers have acknowledged all changes.
     pub(crate) fn is_fully_acked(&self) -> bool {
         let last = self.last();
         self.followers.values().all(|follower| follower.acked == last)
     }
 
-    /// How many nodes hold what is committed, this one included. If that differs from change to change, the
-    /// fewest count: a follower that lags holds the first part, and its spare the last.
+    /// How many nodes store the committed changes, including this one. If the number differs between changes, this is
+    /// the minimum: a lagging follower has the first changes, and its substitute has the last.
     pub(crate) fn committed_replicas(&self) -> usize {
         let boundaries = self.followers.values().flat_map(|f| [f.from + 1, f.acked + 1]);
         let counts = boundaries.chain([0, self.committed]).filter(|index| *index <= self.committed);
@@ -204,26 +204,26 @@ impl Log {
         usize::from(self.durable >= Some(self.committed)) + counts.min().unwrap_or(0)
     }
 
-    /// Whether [`Log::compact`] has left a follower behind since the last call.
+    /// Whether [`Log::compact`] has dropped changes that a follower needed, since the last call.
     pub(crate) fn take_lagging(&mut self) -> bool {
         std::mem::take(&mut self.has_lagging_follower)
     }
 
-    /// Notes that the holding has grown beside the log. All followers need a new copy, also those that come
+    /// Records that data was added outside the log. All followers need a new snapshot, including those that are added
     /// later.
     pub(crate) fn invalidate_snapshots(&mut self) {
         self.durable = self.durable.filter(|stored| *stored == u64::MAX);
         self.renew_snapshot_ids();
     }
 
-    /// Whether a follower has a copy, or was asked to pull one.
+    /// Whether any follower has a snapshot, or was asked to pull one.
     pub(crate) fn has_requested_snapshots(&self) -> bool {
         self.followers.values().any(|it| {
             it.is_full_replica() || it.snapshot_requested_at.is_some() || it.urgent_snapshot_id > 0
         })
     }
 
-    /// Lets no follower count as whole before it has compared its copy again.
+    /// No follower counts as a full replica until it has compared its data with the owner's again.
     pub(crate) fn renew_snapshot_ids(&mut self) {
         self.started_empty = false;
         for follower in self.followers.values_mut() {

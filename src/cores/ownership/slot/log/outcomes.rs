@@ -1,14 +1,14 @@
-//! The operations whose outcome an owner knows: those that it has taken, and those that it has refused.
+//! The *decided* operations, whose outcome an owner knows: those that it has applied, and those that it has refused.
 use super::Log;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::message::OperationId;
 
-/// Refused operations remembered for a slot: as many as one gateway may wait for.
+/// The maximum number of refused operations that are remembered per slot: as many as one gateway may have pending.
 const REFUSED_MAX: usize = 8_192;
 
 impl Log {
-    /// Notes that the outcome of an operation is known. The gateway's next operation can follow.
+    /// Records that the outcome of an operation is known. The gateway's next operation can follow.
     pub(crate) fn mark_decided(&mut self, operation: OperationId) {
         let (first, last) = self.decided.get_or_default(operation.gateway);
         if operation.number > *last + 1 {
@@ -17,19 +17,19 @@ impl Log {
         *last = operation.number.max(*last);
     }
 
-    /// Whether the outcome of an operation is known. If it isn't, an earlier owner may have refused the
-    /// operation, which nobody else knows.
+    /// Whether the outcome of an operation is known. If it isn't, an earlier owner may have refused the operation,
+    /// which no other node knows.
     pub(crate) fn is_decided(&self, operation: OperationId) -> bool {
         let decided = self.decided.get(&operation.gateway);
         decided.is_some_and(|(first, last)| (*first..=*last).contains(&operation.number))
     }
 
-    /// The last of a gateway's operations whose outcome is known here; 0 = none.
+    /// The number of a gateway's last operation whose outcome is known here; 0 = none.
     pub(crate) fn last_decided(&self, gateway: Incarnation) -> u64 {
         self.decided.get(&gateway).map_or(0, |(_, last)| *last)
     }
 
-    /// Notes that an operation is refused for good, and why.
+    /// Records that an operation is refused permanently, and why.
     pub(crate) fn refuse(&mut self, operation: OperationId, code: ErrorCode) {
         self.refused.insert(operation, code);
         if self.refused.len() > REFUSED_MAX
@@ -40,8 +40,8 @@ impl Log {
         }
     }
 
-    /// Why an operation was refused, if it was. Also forgets the gateway's refusals before `lowest`: the
-    /// gateway doesn't wait for those any more.
+    /// Returns why an operation was refused, if it was. Also drops the gateway's refusals below `lowest`, because the
+    /// gateway has stopped waiting for those.
     pub(crate) fn refusal(&mut self, operation: OperationId, lowest: u64) -> Option<ErrorCode> {
         let OperationId { gateway, .. } = operation;
         let id_of = |number| OperationId { gateway, number };
@@ -51,7 +51,7 @@ impl Log {
         self.refused.get(&operation).copied()
     }
 
-    /// Forgets the numbers of gateways that are not `is_live`.
+    /// Drops the state of gateways that aren't live.
     pub(crate) fn retain_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) {
         self.decided.retain(|gateway, _| is_live(*gateway));
         self.refused.retain(|operation, _| is_live(operation.gateway));

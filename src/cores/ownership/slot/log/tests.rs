@@ -1,4 +1,4 @@
-//! Tests of what an owner's log counts and keeps.
+//! Tests of the owner's log: replica counts, compaction and limits.
 use super::uncommitted::WAITERS_MAX;
 use super::*;
 use crate::protocol::channel::{Channel, ChannelOptions};
@@ -10,7 +10,7 @@ use crate::protocol::time::Millis;
 const SLOW: Incarnation = Incarnation(2);
 const SUBSTITUTE: Incarnation = Incarnation(3);
 
-/// A log of so many changes, all committed. A whole follower has the first `acked`.
+/// A log with `changes` committed changes. One full replica has acknowledged the first `acked`.
 fn log(changes: u64, acked: u64) -> Log {
     let mut log = Log::new(true, false);
     log.add_follower(SLOW, false, Millis(0));
@@ -21,13 +21,13 @@ fn log(changes: u64, acked: u64) -> Log {
         log.push(index, Change::DeleteStream { channel, position }, None);
     }
     log.commit(changes);
-    log.followers.get_mut(&SLOW).expect("it follows").acked = acked;
+    log.followers.get_mut(&SLOW).expect("a follower").acked = acked;
     log
 }
 
 fn add_substitute(log: &mut Log, from: u64, acked: u64) {
     log.add_follower(SUBSTITUTE, true, Millis(0));
-    let substitute = log.followers.get_mut(&SUBSTITUTE).expect("it follows");
+    let substitute = log.followers.get_mut(&SUBSTITUTE).expect("a follower");
     (substitute.from, substitute.acked) = (from, acked);
 }
 
@@ -38,7 +38,7 @@ fn a_lagging_follower_and_its_substitute_count_as_one_replica() {
     add_substitute(&mut log, 4, 10);
     assert_eq!(log.committed_replicas(), 2);
     log.followers.remove(&SLOW);
-    assert_eq!(log.committed_replicas(), 1, "nobody else has the first four");
+    assert_eq!(log.committed_replicas(), 1, "no other node has the first four");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn data_added_outside_the_log_requires_a_new_snapshot() {
     log.add_follower(SLOW, false, Millis(0));
     assert!(
         log.followers.get(&SLOW).is_some_and(FollowerProgress::is_full_replica),
-        "it was there from the first change on"
+        "it has followed since the first change"
     );
     log.invalidate_snapshots();
     log.add_follower(SUBSTITUTE, false, Millis(0));
@@ -105,13 +105,13 @@ fn the_number_of_uncommitted_changes_is_limited() {
 fn waiters_are_deduplicated_and_limited() {
     let mut log = log(0, 0);
     log.push(1, publish(1), None);
-    let waiting = log.uncommitted.back_mut().expect("it waits");
+    let waiting = log.uncommitted.back_mut().expect("an uncommitted change");
     for number in 0..WAITERS_MAX as u64 {
         assert!(waiting.add_waiter(SLOW, number) && waiting.add_waiter(SLOW, number));
     }
     assert_eq!(waiting.waiters.len(), WAITERS_MAX);
     assert!(!waiting.add_waiter(SUBSTITUTE, 1));
-    assert!(waiting.add_waiter(SLOW, 0), "it waits already");
+    assert!(waiting.add_waiter(SLOW, 0), "it is already a waiter");
 }
 
 #[test]

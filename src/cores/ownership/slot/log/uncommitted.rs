@@ -1,4 +1,4 @@
-//! The places to show, gateways to answer and requests that wait for a change to be committed.
+//! Uncommitted changes, and the operations and queries that wait for their commit.
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -15,26 +15,26 @@ use crate::protocol::message::{Message, OperationId};
 use crate::protocol::peer::{PeerFrame, Query, SlotSnapshot};
 use crate::protocol::user::{RecordField, StampedChange};
 
-/// Questions that may wait for one change to be committed. Above it, they are refused for now.
+/// The maximum number of queries that wait for one change to be committed. Above it, they are refused temporarily.
 pub(crate) const DEFERRED_MAX: usize = 1_024;
-/// Operations that may wait for one change. There are several if somebody publishes with one key again and
-/// again. Above it, gateways send them again later.
+/// The maximum number of operations that wait for one change. There are several if a publisher repeats an idempotency
+/// key. Above it, gateways retry later.
 pub(crate) const WAITERS_MAX: usize = 1_024;
 
-/// The gateways that are told when a change is committed, each with its number for the operation.
+/// The operations that get their result when a change is committed: each is a gateway and its sequence number.
 pub(crate) type Waiters = SmallVec<[(Incarnation, u64); 1]>;
 
-/// The place of a change: a position in a stream, or a field of a record. It is shown when the change is
+/// What a change modifies, such as a position in a stream or a field of a record. It becomes visible when the change is
 /// committed.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeTarget {
-    /// A publication, or the beginning of a stream.
+    /// A publication, or the creation of a stream.
     Stream(Channel, Position),
-    /// A change of the record of the user whose inbox this is.
+    /// A change of the record of the user with this inbox.
     User(Channel, StampedChange),
-    /// None: the publication isn't kept, only its idempotency key.
+    /// A publication that isn't stored. Only its idempotency key is.
     KeyOnly(Channel, Arc<Message>),
-    /// Values.
+    /// A change of values.
     Values(UncommittedValues),
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum ChangeTarget {
 #[derive(Debug)]
 pub(crate) struct UncommittedChange {
     pub(crate) index: u64,
-    /// The place that is shown when the change is committed; `None` if nothing is shown.
+    /// What becomes visible when the change is committed; `None` if nothing does.
     pub(crate) target: Option<ChangeTarget>,
     pub(crate) waiters: Waiters,
     /// Requests that are served when it is committed.
@@ -50,13 +50,13 @@ pub(crate) struct UncommittedChange {
 }
 
 impl UncommittedChange {
-    /// Whether one more question may wait for the change.
+    /// Whether one more query may wait for the change.
     pub(crate) fn accepts_queries(&self) -> bool {
         self.queries.len() < DEFERRED_MAX
     }
 
-    /// Notes that a gateway is to be told of its operation when the change is committed. It is told once.
-    /// Returns false if too many wait already.
+    /// Registers an operation that gets its result when the change is committed. Duplicates get only one result.
+    /// Returns false if there are too many waiters.
     pub(crate) fn add_waiter(&mut self, gateway: Incarnation, number: u64) -> bool {
         let is_waiting = self.waiters.contains(&(gateway, number));
         if !is_waiting && self.waiters.len() >= WAITERS_MAX {
@@ -70,18 +70,21 @@ impl UncommittedChange {
 }
 
 impl Log {
-    /// Lets a question wait until two things are committed: what its sender sent before, and what a follower may have
-    /// shown already. The answer then includes both. In a channel with history, a publication that skips the history
-    /// waits, too, so that subscribers get it after the earlier ones. An operation doesn't wait here, because it is
-    /// committed after the earlier ones anyway. The interest of a gateway waits only for questions: an earlier end of a
-    /// subscription would otherwise end a newer one. Returns the request if it needn't wait.
+    /// Defers a query until two things are committed: the earlier operations of its sender, and the publications that a
+    /// follower may have delivered already. The response then includes both. Returns the request if it needn't wait.
+    ///
+    /// - In a channel with history, a publication that skips the history also waits, so that subscribers get it after
+    ///   the earlier ones.
+    /// - An operation doesn't wait here, because it is committed after the earlier ones anyway.
+    /// - A gateway's interest waits only behind queries. Otherwise an earlier unsubscribe would cancel a newer
+    ///   subscription.
     pub(crate) fn defer_until_committed(
         &mut self,
         request: OwnerRequest,
         out: &mut Output,
     ) -> Option<OwnerRequest> {
         match &request.frame {
-            // Its answer waits instead; see `values/reads.rs`.
+            // Its response is deferred instead; see `values/reads.rs`.
             PeerFrame::Query { query: Query::Values(_), .. } => return Some(request),
             PeerFrame::Query { query, options, .. }
                 if !query.is_at_most_once() || options.is_stream() => {}
@@ -117,15 +120,15 @@ impl Log {
         None
     }
 
-    /// Notes that the gateway of an operation is to be told when the last change is committed. There is room,
-    /// because nothing else waits for a new change.
+    /// Registers an operation as a waiter of the last change. This can't fail, because a new change has no other
+    /// waiters.
     pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
         if let Some(last) = self.uncommitted.back_mut() {
             last.add_waiter(operation.gateway, operation.number);
         }
     }
 
-    /// For each stream, the first offset that waits to be committed.
+    /// For each stream, the first uncommitted offset.
     pub(crate) fn first_uncommitted_offsets(&self) -> HashMap<&Channel, u64> {
         let mut first = HashMap::new();
         for waiting in &self.uncommitted {
@@ -137,9 +140,9 @@ impl Log {
         first
     }
 
-    /// Leaves it to this log to commit publications that wait here, although a pulled copy says that they are
-    /// committed: a follower may know that before their owner. The owner must commit them in order. Otherwise
-    /// a client that subscribed before them would be told a position after them, and never get them.
+    /// Lowers the committed offsets in a pulled snapshot, so that this log commits its own uncommitted publications. A
+    /// follower may know of a commit before the owner does, but the owner must commit in order. Otherwise a client that
+    /// subscribed before these publications would get a position after them, and never receive them.
     pub(crate) fn limit_committed(&self, snapshot: &mut SlotSnapshot) {
         if self.uncommitted_len() == 0 {
             return;
@@ -152,7 +155,7 @@ impl Log {
         }
     }
 
-    /// Finds a publication that waits to be committed, with the gateways and requests that wait for it.
+    /// Finds an uncommitted publication, with the operations and queries that wait for it.
     pub(crate) fn find_uncommitted(
         &mut self,
         position: Position,
@@ -161,8 +164,8 @@ impl Log {
         self.uncommitted.iter_mut().rev().find(|waiting| at(waiting))
     }
 
-    /// Finds the last uncommitted change of a field of a user's record, with the gateways and requests that
-    /// wait for it.
+    /// Finds the last uncommitted change of a field of a user's record, with the operations and queries that wait for
+    /// it.
     pub(crate) fn find_uncommitted_field(
         &mut self,
         user: &Channel,
@@ -187,7 +190,7 @@ impl Log {
             .map(|it| it.index)
     }
 
-    /// Finds the uncommitted change whose commit the gateway of an operation will be told.
+    /// Finds the uncommitted change that an operation waits for.
     pub(crate) fn find_by_waiter(
         &mut self,
         operation: OperationId,
@@ -196,7 +199,7 @@ impl Log {
         self.uncommitted.iter_mut().rev().find(|waiting| waiting.waiters.contains(&waiter))
     }
 
-    /// Whether a change of a user's record waits to be committed.
+    /// Whether a change of a user's record is in the log and uncommitted.
     pub(crate) fn is_uncommitted(&self, user: &Channel, change: &StampedChange) -> bool {
         let is_match = |w: &UncommittedChange| match &w.target {
             Some(ChangeTarget::User(other, stamped)) => other == user && stamped == change,

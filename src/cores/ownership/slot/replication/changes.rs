@@ -1,4 +1,4 @@
-//! Writes the log of an owned slot: opens it when the slot is won, and adds each change.
+//! Writes the log of an owned slot: opens it when the slot is won, and appends each change.
 use crate::ownership::slot::log::{ChangeTarget, Log};
 use crate::ownership::slot::node_state::{NodeState, SlotContext};
 use crate::ownership::slot::owned::OwnedSlot;
@@ -10,7 +10,8 @@ use crate::protocol::peer::Change;
 use crate::protocol::time::Millis;
 
 impl OwnedSlot<'_> {
-    /// Makes the next change, and logs it. `place` is what is shown when the change is committed. Returns its index.
+    /// Applies the next change to the data, and logs it. `target` is what becomes visible when the change is committed.
+    /// Returns its index.
     pub(crate) fn apply_change(
         &mut self,
         change: Change,
@@ -23,8 +24,8 @@ impl OwnedSlot<'_> {
         index
     }
 
-    /// Logs the next change. `place` is what is shown when the change is committed. The holding must have been changed
-    /// before, under the index that [`OwnedSlot::next_index`] gave.
+    /// Logs the next change. `target` is what becomes visible when the change is committed. The caller must already
+    /// have applied the change, under the index that [`OwnedSlot::next_index`] returned.
     pub(crate) fn log_change(
         &mut self,
         index: u64,
@@ -40,12 +41,12 @@ impl OwnedSlot<'_> {
         cx.node.pending.unacked.insert(slot);
     }
 
-    /// Notes that the gateway of an operation is to be told when the last change is committed.
+    /// Registers an operation that gets its result when the last change is committed.
     pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
         self.log_mut().into_iter().for_each(|log| log.add_waiter_to_last(operation));
     }
 
-    /// The log. It is opened now if nothing was ever held of the slot.
+    /// Returns the log. Opens it first if the slot never had data.
     pub(crate) fn log_or_open(&mut self, cx: &mut SlotContext<'_>) -> Option<&mut Log> {
         if self.state.log.is_none() {
             self.open_log(true, cx.now, cx.node);
@@ -53,16 +54,16 @@ impl OwnedSlot<'_> {
         self.log_mut()
     }
 
-    /// Begins the log. `started_empty`: nothing was ever held of the slot.
+    /// Opens the log. `started_empty`: the slot never had data.
     pub(crate) fn open_log(&mut self, started_empty: bool, now: Millis, node: &mut NodeState) {
-        debug_assert!(self.data().is_some(), "logs are looked for among the slots that are held");
+        debug_assert!(self.data().is_some(), "logs are only looked up in slots with data");
         let unsynced = &mut node.journal.unsynced;
         self.state.log = Some(Box::new(Log::new(started_empty, unsynced.is_enabled())));
         unsynced.add(self.id);
         self.assign_followers(now, node);
     }
 
-    /// Logs everything that is held and isn't known to be committed, as if it were new.
+    /// Logs all data that isn't known to be committed, as if it were new.
     pub(crate) fn relog_uncommitted(&mut self, cx: &mut SlotContext<'_>) {
         let streams = self.data().into_iter().flat_map(|data| data.streams());
         let publications = streams.flat_map(|(channel, stream)| {
@@ -84,7 +85,7 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Logs a publication under the name that it has, unless it is waiting to be committed.
+    /// Logs a publication again under its existing position, unless it is already in the log and uncommitted.
     pub(crate) fn relog_publication(
         &mut self,
         channel: &Channel,
@@ -108,7 +109,7 @@ impl OwnedSlot<'_> {
         self.log_change(index, change, target, cx);
     }
 
-    /// Takes in that the data has grown beside the log. Followers then need new copies.
+    /// Handles data that was added outside the log. The followers then need new snapshots.
     pub(crate) fn handle_merged_data(&mut self, cx: &mut SlotContext<'_>) {
         if let Some(log) = self.state.log.as_deref_mut() {
             log.invalidate_snapshots();

@@ -1,5 +1,5 @@
-//! Chooses the nodes that are to hold an owned slot: followers by the placement, joining nodes, and a spare
-//! that stands in for a silent follower.
+//! Assigns the followers of an owned slot: the next nodes on the ring, joining nodes, and a substitute for an
+//! unresponsive follower.
 use std::collections::BTreeMap;
 
 use crate::ownership::data::slot_data::SlotData;
@@ -10,25 +10,25 @@ use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{FollowAck, FollowRequest, SlotTail, SlotTerm, TailAck};
 use crate::protocol::time::Millis;
 
-/// If a follower acknowledges nothing for this long while a commit waits, another node stands in for it.
+/// If a follower acknowledges nothing for this long while a commit waits, another node substitutes for it.
 pub const FOLLOWER_TIMEOUT_MS: u64 = 250;
-/// If a follower is silent for this long, its spare gets a whole copy.
+/// If a follower is unresponsive for this long, its substitute is promoted and gets a snapshot.
 const PROMOTE_SUBSTITUTE_MS: u64 = 3_000;
-/// Longest pause before changes are sent again to a silent follower.
+/// The maximum backoff for retransmissions to an unresponsive follower.
 const RETRY_MS_MAX: u64 = 2_000;
-/// How often followers that have no whole copy yet are asked again to pull one.
+/// How often followers that still need a snapshot are asked again to pull it.
 const SNAPSHOT_RETRY_MS: u64 = 1_000;
-/// A follower that says that it missed changes gets them again, but not more often than this.
+/// The minimum interval between retransmissions to a follower that reports missing changes.
 const RETRANSMIT_INTERVAL_MS: u64 = 100;
 
 impl OwnedSlot<'_> {
-    /// Chooses the followers. Call this when the outlook has changed, too.
+    /// Assigns the followers. Also call this when the cluster state has changed.
     pub(crate) fn assign_followers(&mut self, now: Millis, node: &mut NodeState) {
         let slot = self.id;
         self.log_mut().into_iter().for_each(|log| log.assign_followers(slot, now, node));
     }
 
-    /// Notes which changes a follower holds.
+    /// Handles a follower's acknowledgement of changes.
     pub(crate) fn handle_ack(&mut self, from: Incarnation, ack: TailAck, cx: &mut SlotContext<'_>) {
         let Some(log) = self.state.log.as_deref_mut() else { return };
         let last = log.last();
@@ -38,14 +38,14 @@ impl OwnedSlot<'_> {
         }
         let was_unresponsive = follower.unresponsive_ms(cx.now) >= FOLLOWER_TIMEOUT_MS;
         if ack.index > follower.acked {
-            // The follower may hold more than what was sent to it again.
+            // The follower may have more than what was retransmitted.
             follower.sent = follower.sent.max(ack.index);
             (follower.acked, follower.waiting_since, follower.retry_ms) = (ack.index, cx.now, 0);
             follower.delivered_after = ack.delivered_after;
             cx.node.pending.unsent.insert(self.id);
         }
         if ack.has_gap && cx.now.since(follower.waiting_since) >= RETRANSMIT_INTERVAL_MS {
-            // Changes were lost on the way. They are sent again, but not for each answer.
+            // Changes were lost in transit. They are retransmitted, but not for every acknowledgement.
             (follower.sent, follower.waiting_since) = (follower.acked, cx.now);
             cx.node.pending.unsent.insert(self.id);
         }
@@ -59,7 +59,7 @@ impl OwnedSlot<'_> {
         self.try_commit(cx);
     }
 
-    /// Notes that a follower has a whole copy.
+    /// Handles a follower's acknowledgement of a snapshot.
     pub(crate) fn handle_snapshot_ack(
         &mut self,
         from: Incarnation,
@@ -78,11 +78,11 @@ impl OwnedSlot<'_> {
 }
 
 impl Log {
-    /// Chooses the followers of the slot. Call this when the outlook has changed, too.
+    /// Assigns the followers of the slot. Also call this when the cluster state has changed.
     pub(crate) fn assign_followers(&mut self, slot: Slot, now: Millis, node: &mut NodeState) {
         let NodeState { me, cluster, pending, registry, .. } = node;
         let targets = cluster.replication_targets(*me, slot);
-        // A dead node holds nothing any more, whatever it has acknowledged.
+        // A dead node stores nothing, whatever it has acknowledged.
         self.followers.retain(|node, _| cluster.is_live(*node));
         for node in &targets {
             match self.followers.get_mut(node) {
@@ -92,8 +92,8 @@ impl Log {
             }
             pending.needs_snapshot.insert(slot);
         }
-        // Nodes that held copies before count until all new followers have whole copies. A replica that stands in for a
-        // silent follower stays until that one answers.
+        // Previous followers count until all new ones are full replicas. A registered replica that substitutes for an
+        // unresponsive follower stays until that follower responds.
         let is_unresponsive = |it: &FollowerProgress| {
             registry.is_active() && it.unresponsive_ms(now) >= FOLLOWER_TIMEOUT_MS
         };
@@ -111,8 +111,8 @@ impl Log {
         pending.unacked.insert(slot);
     }
 
-    /// Sends changes again to silent followers. If a commit waits for one, the next node of the ring stands
-    /// in for it.
+    /// Retransmits changes to unresponsive followers. If one of them blocks a commit, the next node on the ring
+    /// substitutes for it.
     pub(crate) fn check_unresponsive_followers(
         &mut self,
         slot: Slot,
@@ -163,9 +163,11 @@ impl Log {
         }
     }
 
-    /// Adds the followers that have no whole copy and are to be asked now to pull one. `is_sending`: whether a copy is on its
-    /// way to a node. `holding`: the owner's data, whose values it took over at the index `takeover_index`.
-    /// Returns whether all followers have whole copies.
+    /// Adds a request to `requests` for each follower that must be asked to pull a snapshot. Returns whether all
+    /// followers are full replicas.
+    ///
+    /// `is_sending` returns whether a snapshot is in flight to a node. The owner took over the values in its data at
+    /// `takeover_index`.
     pub(crate) fn request_snapshots(
         &mut self,
         (SlotTerm { slot, term }, data, takeover_index): (SlotTerm, &SlotData, u64),
@@ -182,7 +184,7 @@ impl Log {
             all_complete = false;
             let recent =
                 follower.snapshot_requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS);
-            // A follower that has yet to get what this owner took over would pull a copy that it may have.
+            // A follower that has not received the takeover change yet might pull a snapshot that it doesn't need.
             let is_early = follower.acked < takeover_index
                 && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
             if !recent && !is_early && !is_sending(*node) {
@@ -197,7 +199,8 @@ impl Log {
         all_complete
     }
 
-    /// Adds the changes that followers lack. `one_follower_commits`: a change is committed as soon as one follower holds it.
+    /// Collects the changes to send to each follower. `one_follower_commits`: a change is committed as soon as one
+    /// follower stores it.
     pub(crate) fn collect_tails(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
@@ -231,7 +234,7 @@ impl Log {
         }
     }
 
-    /// Adds what followers are told if only a commit is new.
+    /// Collects empty tails that only carry the new commit index.
     pub(crate) fn collect_commits(
         &self,
         SlotTerm { slot, term }: SlotTerm,
@@ -253,7 +256,7 @@ impl Log {
         }
     }
 
-    /// Whether all nodes that are to hold the slot have it up to this change.
+    /// Whether all nodes that must replicate the slot have it up to this change.
     pub(crate) fn is_replicated(&self, slot: Slot, index: u64, node: &NodeState) -> bool {
         let targets = node.cluster.replication_targets(node.me, slot);
         let is_caught_up = |node: &Incarnation| {

@@ -1,6 +1,6 @@
-//! The interest of gateways, as the owner keeps it. A gateway compares it with the owner by fingerprint, and
-//! replaces it span by span if it differs. The owner sends a gateway what it lacks of the streams that it
-//! follows.
+//! The owner's record of each gateway's interest. A gateway compares its interest with the owner's by fingerprint, and
+//! replaces it span by span if they differ. The owner sends a gateway the publications that it has missed in the
+//! streams that it subscribes to.
 use super::delivery_frame;
 use crate::ownership::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
 use crate::ownership::data::user::{combine_user_digests, user_digest};
@@ -17,7 +17,7 @@ use crate::protocol::peer::{
 use crate::protocol::time::Millis;
 
 impl OwnedSlot<'_> {
-    /// Compares a gateway's interest, by its fingerprint, with what is noted here.
+    /// Compares the fingerprint of a gateway's interest with the owner's record of it.
     pub(crate) fn compare_interest(
         &self,
         gateway: Incarnation,
@@ -32,7 +32,7 @@ impl OwnedSlot<'_> {
         let data = self.data();
         let subscribed = || subscribers.into_iter().flat_map(|a| a.channels_of(gateway));
         let positions = subscribed().filter_map(|channel| {
-            // Gateways have no positions in streams that only remember idempotency keys.
+            // Gateways have no positions in streams that only store idempotency keys.
             let stream = data?.stream(channel).filter(|it| it.options().is_stream())?;
             Some((channel, stream.committed()))
         });
@@ -65,7 +65,7 @@ impl OwnedSlot<'_> {
         self.catch_up(gateway, &positions, cx);
     }
 
-    /// Forgets a dead gateway. Tells others which clients have left with it.
+    /// Removes a dead gateway, and broadcasts the leaves of its clients.
     pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
         let Some(subscribers) = self.state.subscribers.as_deref_mut() else { return };
         let tracked = tracked_channels(subscribers, gateway, cx.node);
@@ -76,7 +76,7 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Sends a gateway what it lacks of the streams that it follows.
+    /// Sends a gateway the publications that it has missed in the streams that it subscribes to.
     pub(crate) fn catch_up(
         &mut self,
         gateway: Incarnation,
@@ -92,12 +92,12 @@ impl OwnedSlot<'_> {
             let resume = stream.map(|stream| stream.resume(position, CATCH_UP_LEN_MAX));
             let last_committed = stream.map_or(position, Stream::committed);
             if is_behind && self.state.peers_or_sender_may_be_ahead(gateway, cx) {
-                // Another node may know what this gateway has seen.
+                // Another node may have the publications that this gateway has seen.
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {
-                // The gateway has seen the rest already, under other positions. Only an answer can tell it its new
-                // position, so it must ask.
+                // The gateway has already seen the rest, under other positions. Only a response can carry its new
+                // position, so it must send a query.
                 Resume::Recovered(publications)
                     if publications.last().map_or(position, Publication::position)
                         != last_committed =>
@@ -114,7 +114,8 @@ impl OwnedSlot<'_> {
                     }
                 }
                 Resume::AwaitingCommit(_) => must_query = true,
-                // It has seen all that is committed. If its position has another name here, it must ask for that.
+                // The gateway has seen everything that is committed. If its position is an alias, it must query the
+                // current one.
                 Resume::Ahead(seen) => must_query |= seen != position,
                 Resume::Unrecoverable | Resume::UnknownEpoch => {
                     let channel = channel.clone();
@@ -129,7 +130,7 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// The channels of a gateway of which the owner notes who is there.
+/// The channels of a gateway for which the owner tracks presence.
 fn tracked_channels(
     subscribers: &Subscribers,
     gateway: Incarnation,

@@ -1,5 +1,5 @@
-//! The owner applies operations: each once, in the order of its gateway's numbers. It logs each, and answers
-//! when it is committed. An operation that comes again is answered from the data that is held.
+//! The owner applies each operation once, in the order of its gateway's sequence numbers. It logs the operation, and
+//! responds when it is committed. A duplicate gets its result from the stored data.
 use std::sync::Arc;
 
 use crate::mutant::{Rule, without};
@@ -17,18 +17,18 @@ use crate::protocol::peer::{
 };
 use crate::protocol::user::Stamp;
 
-/// The state of an operation that has come again.
+/// The result of checking whether an operation is a duplicate.
 pub(super) enum DedupResult {
-    /// It has this outcome.
+    /// The operation has this outcome.
     Done(Outcome),
-    /// Its sender is told once it is committed.
+    /// The sender gets the result once the original is committed.
     Pending,
-    /// It wasn't applied: it is applied now.
+    /// The operation was not applied before, and must be applied.
     New,
 }
 
 impl DedupResult {
-    /// Its outcome, if that is known now.
+    /// The outcome, if it is already known.
     pub(super) fn outcome(self) -> Option<Outcome> {
         match self {
             Self::Done(outcome) => Some(outcome),
@@ -36,7 +36,7 @@ impl DedupResult {
         }
     }
 
-    /// Turns the outcome of a change into that of a publication that has no position.
+    /// Converts the outcome of a change into that of a publication without a position.
     pub(super) fn into_published(self) -> Self {
         match self {
             Self::Done(Outcome::Changed { replicas }) => {
@@ -49,11 +49,11 @@ impl DedupResult {
 
 /// Where an appended publication comes from.
 pub(crate) struct PublicationOrigin {
-    /// The operation that made it.
+    /// The operation that published it.
     pub(crate) operation: OperationId,
-    /// The idempotency key that it used.
+    /// Its idempotency key.
     pub(crate) key: Option<Arc<str>>,
-    /// Whether it was never on a stream before. Only then it makes an event.
+    /// Whether it was never in a stream before. Only then does it create a webhook event.
     pub(crate) is_new: bool,
 }
 
@@ -71,7 +71,8 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Applies an operation in its turn. `None`: the sender is told once the change is committed.
+    /// Applies an operation if it is the next in sequence. `None`: the sender gets the result once the change is
+    /// committed.
     fn apply_in_order(
         &mut self,
         gateway: Incarnation,
@@ -128,7 +129,7 @@ impl OwnedSlot<'_> {
                 };
                 self.record_outcome(id, outcome.as_ref(), cx);
                 if is_decided {
-                    // As for a publication that is kept, those behind it needn't be sent again.
+                    // As with a stored publication, the operations after it needn't be resent.
                     self.log_mut().into_iter().for_each(|log| log.mark_decided(id));
                 }
                 return outcome;
@@ -138,8 +139,8 @@ impl OwnedSlot<'_> {
         outcome
     }
 
-    /// Publishes to a channel that keeps publications, or at least their keys. `is_retry`: this operation or a later one of
-    /// its gateway was judged before.
+    /// Publishes to a channel that stores publications, or at least their idempotency keys. `is_retry`: this operation
+    /// or a later one of its gateway was already decided.
     fn publish(
         &mut self,
         (id, is_retry): (OperationId, bool),
@@ -151,22 +152,22 @@ impl OwnedSlot<'_> {
         let data = self.data_or_insert(&mut cx.node.slots_with_data);
         let first_with_key =
             key.as_ref().and_then(|key| data.operation_of_key(&channel, key, cx.now));
-        // A known key also shows that the operation was applied, not refused.
+        // A known key also proves that the operation was applied, not refused.
         let is_applied = first_with_key.is_some()
             || data.applied().contains(id)
             || self.log_mut().is_some_and(|log| log.is_decided(id));
-        // Check the idempotency key first: such a repeat has a number of its own, which no log contains.
+        // Check the idempotency key first: such a duplicate has its own sequence number, which no log contains.
         for first in first_with_key.into_iter().chain(is_retry.then_some(id)) {
             let duplicate = self.deduplicate(&channel, first, id, cx);
             cx.node.counters.duplicate_operations +=
                 u64::from(!matches!(duplicate, DedupResult::New));
             let is_decided = match &duplicate {
-                // An earlier owner may have refused it, and have taken later ones.
+                // An earlier owner may have refused it, and applied later ones.
                 DedupResult::Done(Outcome::Published { position: None, .. }) if !is_applied => {
                     return Some(Outcome::Failed(ErrorCode::Internal));
                 }
                 DedupResult::Done(Outcome::Published { .. }) | DedupResult::Pending => true,
-                // When it comes again, its key answers it. Until then, it needn't hold up those behind it.
+                // The key identifies its retry. Until then, it needn't block the operations after it.
                 DedupResult::Done(Outcome::NotOwner(None)) => first_with_key.is_some(),
                 DedupResult::Done(_) | DedupResult::New => false,
             };
@@ -189,8 +190,8 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(code));
         }
         if is_retry {
-            // Later operations of the gateway were taken before this one: it was refused, and its gateway
-            // taken for dead before it heard so.
+            // Later operations of the gateway were applied before this one: it was refused, and its gateway was
+            // declared dead before it got the refusal.
             let stream = self.data_or_insert(&mut cx.node.slots_with_data).stream_mut(&channel);
             stream.into_iter().for_each(|mut stream| stream.preserve_sender_order(id));
         }
@@ -198,13 +199,13 @@ impl OwnedSlot<'_> {
         let position = self.append(&channel, options, origin, message, cx);
         if let Some(log) = self.log_mut() {
             log.mark_decided(id);
-            // There is room, because nothing else waits for this new change.
+            // This can't fail, because a new change has no other waiters.
             log.find_uncommitted(position).map(|waiting| waiting.add_waiter(id.gateway, id.number));
         }
         None
     }
 
-    /// Notes what has become of an operation that appends nothing to a stream.
+    /// Records the outcome of an operation that appends nothing to a stream.
     fn record_outcome(
         &mut self,
         id: OperationId,
@@ -212,8 +213,8 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         match outcome {
-            // The gateway's next operation isn't taken before the gateway knows of the refusal. Otherwise another
-            // owner would take the refused one for one that was applied.
+            // The gateway's next operation isn't applied until the gateway knows of the refusal. Otherwise another
+            // owner would assume that the refused one was applied.
             Some(Outcome::Failed(code)) => {
                 self.log_or_open(cx).into_iter().for_each(|log| log.refuse(id, *code));
             }
@@ -225,8 +226,8 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// The operation `retry` repeats `first`. Returns the outcome of `first`, as far as it is known here. Success is
-    /// only told while enough nodes hold the publication.
+    /// Returns the outcome of `first`, as far as it is known here, for its duplicate `retry`. Success is reported only
+    /// while enough nodes store the publication.
     pub(super) fn deduplicate(
         &mut self,
         channel: &Channel,
@@ -243,8 +244,8 @@ impl OwnedSlot<'_> {
         let position = stream.and_then(|stream| stream.find(first));
         let committed = stream.map_or(0, |stream| stream.committed().offset);
         let has_evicted = stream.is_some_and(Stream::has_dropped);
-        // A pulled copy may have told that it is committed before this node's log knows it. How many nodes
-        // hold it isn't known then.
+        // A pulled snapshot may have marked it as committed before this node's log does. The number of replicas is then
+        // unknown.
         let is_uncommitted =
             position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
         match position {
@@ -260,8 +261,8 @@ impl OwnedSlot<'_> {
                 DedupResult::Done(Outcome::Failed(ErrorCode::Internal))
             }
             Some(position) => {
-                // It isn't committed, or has lost holders since. It is logged again, if there is room, and
-                // answered once enough nodes hold it.
+                // It is uncommitted, or has lost replicas since. It is logged again if there is capacity, and
+                // acknowledged once enough nodes store it.
                 self.relog_publication(channel, position, cx);
                 let waiting = self.state.find_uncommitted(position);
                 match waiting.is_some_and(|it| it.add_waiter(retry.gateway, retry.number)) {
@@ -269,11 +270,11 @@ impl OwnedSlot<'_> {
                     false => DedupResult::Done(Outcome::NotOwner(None)),
                 }
             }
-            // A position is only told while enough nodes know it. The sender tries again soon.
+            // A position is reported only while enough nodes know it. The sender retries soon.
             None if has_evicted && !has_enough_replicas => {
                 DedupResult::Done(Outcome::NotOwner(None))
             }
-            // It was committed, and the stream has dropped it since by its limits.
+            // It was committed, and the stream has evicted it since.
             None if has_evicted => {
                 let position = self.data().and_then(|data| data.position_of(channel, first));
                 DedupResult::Done(Outcome::Published { position, replicas })

@@ -1,5 +1,5 @@
-//! Answers questions of gateways: subscriptions, reads, presence. Only committed data is shown. A question
-//! about data that isn't committed yet waits for that.
+//! Serves queries from gateways: subscriptions, reads and presence. Only committed data is visible. A query for
+//! uncommitted data waits for the commit.
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::state::ClusterState;
 use crate::ownership::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
@@ -15,10 +15,10 @@ use crate::protocol::ids::{Incarnation, Position, StreamEpoch};
 use crate::protocol::message::{HistoryQuery, Recover};
 use crate::protocol::peer::{Change, Lane, PeerFrame, Query, Response, Subscribed};
 
-/// Longer answers to reads travel on another lane than deliveries, which would have to wait for them.
+/// Larger responses to reads use the bulk lane, so that they don't block deliveries.
 const BULK_THRESHOLD_BYTES: usize = 64 << 10;
 
-/// An answer, or the position that must be committed before there is one.
+/// A response, or the position that must be committed before there is one.
 enum QueryResult {
     Ready(Response),
     AfterCommit(Position),
@@ -31,8 +31,8 @@ impl From<ErrorCode> for QueryResult {
 }
 
 impl OwnerState {
-    /// The gateways that have subscribers of a channel, and those that may have some: they live, and haven't told
-    /// this new owner yet.
+    /// The gateways that have subscribers of a channel, and those that may have some: live nodes that have not reported
+    /// their interest to this new owner yet.
     pub(crate) fn possible_gateways(
         &self,
         channel: &Channel,
@@ -48,7 +48,7 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Answers a question, or keeps it until what it is about is committed.
+    /// Responds to a query, or defers it until its data is committed.
     pub(super) fn handle_query(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         let from = request.from;
         let PeerFrame::Query { number, channel, options, query, .. } = &request.frame else {
@@ -114,7 +114,7 @@ impl OwnedSlot<'_> {
                 _ => Response::Failed(ErrorCode::Internal),
             },
         };
-        // The answer goes first, so that the client sees itself join.
+        // The response goes first, so that the client sees its own join.
         let subscribed = matches!(response, Response::Subscribed(_));
         cx.out.send(from, lane_of(&response), PeerFrame::Response { number, response });
         if subscribed {
@@ -138,7 +138,7 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) -> QueryResult {
         let user = match self.user_state(channel, cx.now) {
-            // An inbox can be subscribed to all the same: its gateway asks for the user's state later.
+            // A subscription to an inbox succeeds anyway: its gateway requests the user's state later.
             Err(code) if channel.inbox_user().is_none() => return code.into(),
             user => user.unwrap_or_default(),
         };
@@ -158,8 +158,7 @@ impl OwnedSlot<'_> {
             Recover::From(position) => existing
                 .filter(|stream| !stream.is_missing(position) || without(Rule::ReportLoss))
                 .map_or(Resume::UnknownEpoch, |stream| stream.resume(position, limit)),
-            // An offset without an epoch comes here only if there is no stream, or if the stream has begun
-            // anew since.
+            // An offset without an epoch gets here only if there is no stream, or if the stream was recreated since.
             Recover::Offset(0) => Resume::Recovered(vec![]),
             Recover::Offset(_) => Resume::UnknownEpoch,
             Recover::No | Recover::Unknown => Resume::Unrecoverable,
@@ -216,8 +215,8 @@ impl OwnedSlot<'_> {
         })
     }
 
-    /// Answers with a stream's last committed position. If there is no stream, it is made now. The answer waits until
-    /// enough nodes know the stream.
+    /// Responds with a stream's last committed position. Creates the stream if there is none. The response waits until
+    /// the creation is committed.
     fn respond_with_position(
         &mut self,
         channel: &Channel,
@@ -245,13 +244,13 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// The place of the change that began a stream, if it isn't committed yet: a `CreateStream`, or the first publication.
+    /// The position of the change that created a stream, if it is uncommitted: a `CreateStream`, or the first publication.
     /// `committed`: the stream's last committed position.
     fn uncommitted_creation(&mut self, committed: Position) -> Option<Position> {
         if committed.offset > 0 {
             return None;
         }
-        // An epoch has the index of the change that began it.
+        // A stream epoch contains the index of the change that started it.
         let candidates = [committed, Position { offset: 1, ..committed }];
         candidates.into_iter().find(|start| {
             let waiting = self.state.find_uncommitted(*start);
@@ -260,7 +259,8 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// The lane of an answer. Deliveries must follow the answer to a subscriber, so that one stays in their lane.
+/// The lane for a response. Deliveries must arrive after the response to a subscription, so that one stays in their
+/// lane.
 fn lane_of(response: &Response) -> Lane {
     let is_read = matches!(response, Response::History { .. } | Response::Presence(_));
     if is_read && response.size_bytes() > BULK_THRESHOLD_BYTES { Lane::Bulk } else { Lane::Data }

@@ -1,4 +1,4 @@
-//! Removes the publications of a channel's history, as the server API asks. The stream's last position stays.
+//! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
 use crate::ownership::slot::node_state::SlotContext;
 use crate::ownership::slot::owned::OwnedSlot;
 use crate::protocol::channel::Channel;
@@ -7,8 +7,8 @@ use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Change, Outcome};
 
 impl OwnedSlot<'_> {
-    /// Removes the publications that a channel's history has now. `is_retry`: this was done before, so only answer.
-    /// The history keeps publications for `ttl_ms`. `None`: the sender is told once the change is committed.
+    /// Removes the publications that are currently in a channel's history. `is_retry`: the removal was already done, so
+    /// only respond. `ttl_ms` is the history's TTL. `None`: the sender gets the result once the change is committed.
     pub(super) fn remove_history(
         &mut self,
         (id, is_retry): (OperationId, bool),
@@ -17,13 +17,13 @@ impl OwnedSlot<'_> {
     ) -> Option<Outcome> {
         if is_retry {
             cx.node.counters.duplicate_operations += 1;
-            // This is right after a change of owner, too: copies bring the number of an operation behind all that it
-            // did.
+            // This is also correct after a change of owner: a snapshot carries an operation's number after all of its
+            // effects.
             let is_applied =
                 self.data_or_insert(&mut cx.node.slots_with_data).applied().contains(id);
             return self.state.previous_outcome((id, is_applied), id, cx.node).outcome();
         }
-        // Only missing nodes may hold the publications that are to go, and nobody here knows their names.
+        // The publications to remove may exist only on missing nodes, and no live node knows their positions.
         if self.state.may_miss_data(cx.now) {
             return Some(Outcome::Failed(ErrorCode::Internal));
         }

@@ -1,7 +1,8 @@
-//! Publications with an idempotency key that skip the history of their channel. The owner logs only the key,
-//! and shows the publication when that is committed: once, and behind all that was published before. If the slot moves
-//! before that, the old owner shows it at once. After a cut of the network, the new owner may not know the key, and then
-//! it comes twice. If the owner dies at that moment, subscribers may miss the publication, as any that isn't kept.
+//! Transient publications: those with an idempotency key that skip their channel's history. The owner logs only the
+//! key, and delivers the publication when the key is committed: once, and after all earlier publications. If the slot
+//! moves before that, the old owner delivers it at once. After a network partition, the new owner may not know the key,
+//! and the publication is then delivered twice. If the owner dies at that moment, subscribers may miss it, like any
+//! ephemeral publication.
 use std::sync::Arc;
 
 use super::operations::DedupResult;
@@ -15,9 +16,8 @@ use crate::protocol::message::{Message, OperationId};
 use crate::protocol::peer::{Change, Outcome};
 
 impl OwnerState {
-    /// The operation `retry` repeats `first`. Returns the outcome of `first`, which has no position in a stream.
-    /// `is_applied`: `first` was applied. If that isn't sure, an earlier owner may have refused it, so the outcome is an
-    /// error.
+    /// Returns the outcome of `first`, which has no position in a stream, for its duplicate `retry`. `is_applied`:
+    /// `first` is known to be applied. Otherwise an earlier owner may have refused it, so the outcome is an error.
     pub(super) fn previous_outcome(
         &mut self,
         (first, is_applied): (OperationId, bool),
@@ -35,7 +35,7 @@ impl OwnerState {
             return DedupResult::Done(Outcome::Failed(ErrorCode::Internal));
         }
         let replicas = self.committed_replicas();
-        // If it has lost holders since, the sender tries again when there are new ones.
+        // If it has lost replicas since, the sender retries until there are new ones.
         DedupResult::Done(match usize::from(replicas) >= node.cluster.required_replicas() {
             true => Outcome::Changed { replicas },
             false => Outcome::NotOwner(None),
@@ -44,8 +44,8 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Shows a publication, for an operation, unless its key was used before. `is_retry`: this operation or a later one of
-    /// its gateway was judged before. `None`: the sender is told once the key is committed.
+    /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its gateway
+    /// was already decided. `None`: the sender gets the result once the key is committed.
     pub(super) fn publish_transient(
         &mut self,
         (id, is_retry): (OperationId, bool),
@@ -79,7 +79,7 @@ impl OwnedSlot<'_> {
         None
     }
 
-    /// The error with which a publication with a new idempotency key is refused; `None` if there is room.
+    /// Returns the error for a publication with a new idempotency key, or `None` if there is capacity.
     pub(super) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
         let full =
             !self.data_or_insert(&mut node.slots_with_data).idempotency_keys().has_capacity();

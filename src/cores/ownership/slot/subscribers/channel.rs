@@ -1,5 +1,5 @@
-//! The audience of one channel: the gateways that want it, and the clients that are present. Clients and
-//! users are counted as they come and go, so their number is known at once, however many there are.
+//! The subscribers of one channel: the gateways, and the clients that are present. Clients and users are counted as
+//! they join and leave, so reading the counts takes constant time.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,42 +9,42 @@ use crate::protocol::ids::{ClientId, Incarnation};
 use crate::protocol::message::ClientInfo;
 use crate::small_map::SmallMap;
 
-/// Most clients of a channel that are counted though presence has no room to show them.
+/// The maximum number of clients per channel that are counted but not listed, because presence is full.
 const UNLISTED_MAX: usize = 1_000_000;
 
-/// Bytes that a client takes in memory beside what it tells of itself.
+/// The memory that a client uses in addition to its client info, in bytes.
 const CLIENT_OVERHEAD_BYTES: usize = 192;
 
-/// See the module.
+/// The gateways and the presence of one channel.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ChannelSubscribers {
     /// Gateways with subscribers, sorted by incarnation.
     pub gateways: Gateways,
-    /// Whether subscribers are told of clients that come and leave.
+    /// Whether subscribers get join and leave events.
     pub join_leave: bool,
     /// `None` if no client is present, as in all inboxes and in channels without presence.
     clients: Option<Box<ChannelClients>>,
 }
 
-// Each idle client has one for its inbox.
+// Keep this type small: each idle client has one for its inbox.
 const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<Gateways>() + 16);
 
 #[derive(Clone, PartialEq, Debug, Default)]
 struct ChannelClients {
     present: SmallMap<ClientId, Box<(Incarnation, ClientInfo)>>,
     present_bytes: usize,
-    /// Clients for which presence had no room, with their gateways and users.
+    /// Clients that didn't fit into presence, with their gateways and users.
     unlisted: BTreeMap<ClientId, (Incarnation, Arc<str>)>,
-    /// How many clients each user has here, shown or not.
+    /// The number of clients of each user, listed or not.
     users: SmallMap<Arc<str>, u32>,
 }
 
-/// How many clients and users are in a channel, with those that presence doesn't show.
+/// How many clients and users are in a channel, including those that presence doesn't list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PresenceStats {
     /// Connections.
     pub clients: u64,
-    /// Different users.
+    /// Distinct users.
     pub users: u64,
 }
 
@@ -71,7 +71,7 @@ impl ChannelClients {
 }
 
 impl ChannelSubscribers {
-    /// Adds a client that isn't here yet. Returns whether presence has room to show it.
+    /// Adds a client that isn't in the channel yet. Returns whether presence has the capacity to list it.
     pub(super) fn add(&mut self, gateway: Incarnation, info: ClientInfo) -> bool {
         let all = self.clients.get_or_insert_default();
         let fits = all.present.len() < PRESENCE_CLIENTS_MAX
@@ -89,49 +89,49 @@ impl ChannelSubscribers {
         fits
     }
 
-    /// Removes a client. Returns it if presence showed it.
+    /// Removes a client. Returns its info if presence listed it.
     pub(super) fn remove(&mut self, client: ClientId) -> Option<ClientInfo> {
         let listed = self.clients.as_mut()?.remove(client);
         self.clients.take_if(|all| all.users.is_empty());
         listed
     }
 
-    /// About the bytes that the clients take in memory.
+    /// The approximate memory usage of the clients, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let Some(all) = &self.clients else { return 0 };
         all.present_bytes + (all.present.len() + all.unlisted.len()) * CLIENT_OVERHEAD_BYTES
     }
 
-    /// How many clients and users are here.
+    /// How many clients and users are in the channel.
     pub fn presence_stats(&self) -> PresenceStats {
         let Some(all) = &self.clients else { return PresenceStats::default() };
         let clients = all.present.len() + all.unlisted.len();
         PresenceStats { clients: clients as u64, users: all.users.len() as u64 }
     }
 
-    /// The users who are here, shown or not. Clients without a user count as one.
+    /// The users in the channel, listed or not. All anonymous clients count as one user.
     pub(super) fn users(&self) -> impl Iterator<Item = &str> {
         self.clients.iter().flat_map(|all| all.users.keys()).map(|user| &**user)
     }
 
-    /// Whether a user has a client here.
+    /// Whether a user has a client in the channel.
     pub(super) fn has_user(&self, user: &str) -> bool {
         self.clients.as_ref().is_some_and(|all| all.users.get(user).is_some())
     }
 
-    /// The clients that presence shows.
+    /// The clients that presence lists.
     pub fn present(&self) -> impl Iterator<Item = &ClientInfo> {
         self.clients.iter().flat_map(|all| all.present.values()).map(|present| &present.1)
     }
 
-    /// Whether presence is so full that it isn't worth it to tell everything again.
+    /// Whether presence is so full that resending the interest isn't worthwhile.
     pub(super) fn is_nearly_full(&self) -> bool {
         let Some(all) = &self.clients else { return false };
         all.present.len() >= PRESENCE_CLIENTS_MAX / 10 * 9
             || all.present_bytes >= PRESENCE_BYTES_MAX / 10 * 9
     }
 
-    /// Whether a client is here through this gateway.
+    /// Whether a client is in the channel through this gateway.
     pub(super) fn has_client(&self, client: ClientId, gateway: Incarnation) -> bool {
         let Some(all) = &self.clients else { return false };
         all.present.get(&client).is_some_and(|present| present.0 == gateway)
@@ -141,20 +141,20 @@ impl ChannelSubscribers {
                 .is_some_and(|(client_gateway, _)| *client_gateway == gateway)
     }
 
-    /// The clients of a gateway that presence shows, in order.
+    /// The clients of a gateway that presence lists, in order.
     pub(super) fn listed_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
         let all = self.clients.iter().flat_map(|all| &all.present);
         all.filter(move |(_, present)| present.0 == gateway).map(|(client, _)| *client)
     }
 
-    /// The clients of a gateway for which presence has no room, in order.
+    /// The clients of a gateway that didn't fit into presence, in order.
     pub(super) fn unlisted_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
         let all = self.clients.iter().flat_map(|all| &all.unlisted);
         all.filter(move |(_, (client_gateway, _))| *client_gateway == gateway)
             .map(|(client, _)| *client)
     }
 
-    /// A client that came or left, and the gateways that are told of it.
+    /// A join or leave of a client, with the gateways to notify.
     pub(super) fn presence_change(&self, channel: &Channel, info: ClientInfo) -> PresenceChange {
         PresenceChange { channel: channel.clone(), gateways: self.gateways.clone(), info }
     }

@@ -1,4 +1,4 @@
-//! The owner counts clients as their gateways tell of them.
+//! Tests of how the owner tracks the clients that gateways report.
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -18,7 +18,7 @@ fn info(client: u128) -> ClientInfo {
     ClientInfo { user: "u".into(), client: ClientId(client), conn_info, chan_info }
 }
 
-/// A client of one of five users; presence has room for three like it.
+/// A client of one of five users. Presence has capacity for three such clients.
 fn large_info(client: u128) -> ClientInfo {
     static LARGE: [u8; PRESENCE_BYTES_MAX / 4] = [b' '; PRESENCE_BYTES_MAX / 4];
     let user = format!("user {}", client % 5).into();
@@ -51,7 +51,7 @@ fn detaching_a_gateway_removes_all_its_clients() {
     let mut subscribers = Subscribers::default();
     subscribers.replace(RIGHT, vec![interest("a", &[9])], &ALL);
     subscribers.replace(LEFT, vec![interest("a", &[1, 2])], &ALL);
-    // The owner was never told that client 2 has left, or not yet.
+    // The owner has not been notified that client 2 has left.
     let left = subscribers.unsubscribe(LEFT, &channel("a"), ClientId(1), true);
     assert_eq!(left.iter().map(|c| c.info.client.0).collect::<Vec<_>>(), [1, 2]);
     assert!(left.iter().all(|change| change.gateways[..] == [RIGHT]));
@@ -146,7 +146,7 @@ fn owner_and_gateway_compute_the_same_digest() {
     assert_ne!(subscribers.digest(LEFT), subscribers.digest(RIGHT));
 }
 
-/// Something that a gateway tells of its clients in a room.
+/// An update from a gateway about its clients in one channel.
 #[derive(Clone, Debug)]
 enum Step {
     Subscribe(Incarnation, u128),

@@ -1,4 +1,4 @@
-//! Runs one request on a slot's values, and collects what it writes. The values themselves stay as they are.
+//! Executes one request on a slot's values, and collects its writes. The table itself isn't modified.
 use smallvec::SmallVec;
 
 use crate::mutant::{Rule, without};
@@ -12,16 +12,16 @@ use crate::protocol::value::{
 };
 use crate::small_map::SmallMap;
 
-/// See the module.
+/// The execution of one request.
 pub(super) struct Execution<'a> {
     table: &'a ValueTable,
-    /// The stamp of what it writes.
+    /// The stamp of its writes.
     stamp: Stamp,
     now: Millis,
-    /// Whether missing replicas may have keys that the table lacks. Deleting such a key leaves a tombstone.
+    /// Whether missing replicas may have keys that aren't in the table. Deleting such a key leaves a tombstone.
     is_partial: bool,
     written: SmallMap<ValueKey, Option<StoredValue>>,
-    /// Whether a step has changed a value that stems from a transaction on several keys.
+    /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Execution<'a> {
         outcome
     }
 
-    /// Deletes a key that has expired, so that no later owner shows it again.
+    /// Deletes an expired key, so that no later owner serves it again.
     pub(super) fn confirm_expiry(&mut self, key: &ValueKey) {
         if self.table.has_expired(key, self.now) {
             self.written.insert(key.clone(), None);

@@ -1,5 +1,5 @@
-//! While the cluster has nodes of version 4, a new owner logs the values that it has taken over from earlier ones. This
-//! module makes these changes.
+//! While the cluster has nodes with protocol version 4, a new owner logs the values that it has inherited from earlier
+//! owners. This module builds these changes.
 use crate::ownership::data::slot_data::SNAPSHOT_PART_BYTES;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::ids::Epoch;
@@ -8,9 +8,10 @@ use crate::protocol::time::Millis;
 
 /// The changes to log, in this order:
 ///
-/// 1. The operations that may have run. A follower may become the next owner, and must not run them again.
-/// 2. The values that aren't known to be committed, under the stamps that they have.
-/// 3. The replies that count, if the owner `trusts_replies` for them.
+/// 1. The operations that may have been executed. A follower may become the next owner, and must not execute them
+///    again.
+/// 2. The values that aren't known to be committed, under their existing stamps.
+/// 3. The replies that are still valid, if the owner `trusts_replies`.
 pub(super) fn inherited_changes(
     table: &ValueTable,
     epoch: Epoch,
@@ -36,16 +37,16 @@ pub(super) fn inherited_changes(
     builder.changes
 }
 
-/// Changes of about [`SNAPSHOT_PART_BYTES`] each, while they are made.
+/// Builds changes of about [`SNAPSHOT_PART_BYTES`] each.
 struct ChangeBuilder {
     epoch: Epoch,
     changes: Vec<ValuesSnapshot>,
-    /// The bytes of the last one.
+    /// The size of the last change.
     bytes: usize,
 }
 
 impl ChangeBuilder {
-    /// A change that has room for so many bytes more.
+    /// Returns a change that has capacity for `bytes` more.
     fn reserve(&mut self, bytes: usize) -> &mut ValuesSnapshot {
         if self.changes.is_empty() || self.bytes + bytes > SNAPSHOT_PART_BYTES {
             self.changes.push(ValuesSnapshot::new(self.epoch));
@@ -86,7 +87,7 @@ mod tests {
             reply: Some(ValueReply::Conflict),
             ttl_ms: 1_000,
         });
-        // In the second case, the owner of term 2 didn't know the reply, so it no longer counts.
+        // In the second case, the owner of term 2 didn't know the reply, so the reply is invalid.
         for (last_term, is_valid) in [(1, true), (2, false)] {
             let (mut owner, mut follower) = (ValueTable::default(), ValueTable::default());
             owner.merge_part(&original, now);

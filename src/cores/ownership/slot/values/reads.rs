@@ -1,5 +1,5 @@
-//! Answers questions about values. An answer shows the values as they are when the question comes. If they aren't committed
-//! yet, the owner holds the answer back until they are. So a key that changes all the time can still be read.
+//! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
+//! the owner defers the response until the commit. So a key that changes constantly can still be read.
 use std::sync::Arc;
 
 use super::OwnedValues;
@@ -19,11 +19,11 @@ use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 use crate::protocol::value::{ValueKey, ValueQuery, ValueResponse, ValueState};
 
-/// An answer for a gateway.
+/// A response for a gateway.
 #[derive(Clone, Debug)]
 pub(crate) struct DeferredResponse {
     pub(crate) to: Incarnation,
-    /// The gateway's number for its question.
+    /// The gateway's number for its query.
     pub(crate) number: u64,
     pub(super) response: Response,
 }
@@ -35,7 +35,7 @@ impl DeferredResponse {
     }
 }
 
-/// A change of values that isn't committed, and the answers that wait for it.
+/// An uncommitted change of values, and the responses that wait for it.
 #[derive(Clone, Debug)]
 pub(crate) struct UncommittedValues {
     change: Arc<ValuesSnapshot>,
@@ -48,14 +48,14 @@ impl UncommittedValues {
         Self { change, index, responses: Vec::new() }
     }
 
-    /// Notes in the data that the change is committed.
+    /// Marks the change as committed in the data.
     pub(crate) fn commit(&self, data: &mut SlotData) {
         if let Some(table) = data.values.existing_mut() {
             table.commit(Stamp { epoch: self.change.epoch, index: self.index });
         }
     }
 
-    /// Sends the answers that have waited, and returns the outcome of the change's operation.
+    /// Sends the deferred responses, and returns the outcome of the change's operation.
     pub(crate) fn release(self, out: &mut Output) -> Outcome {
         self.responses.into_iter().for_each(|response| response.send(out));
         let reply = self.change.replies.first().and_then(|first| first.reply.clone());
@@ -64,7 +64,7 @@ impl UncommittedValues {
 }
 
 impl SlotState {
-    /// A key of an owned slot, if its owner may show it now.
+    /// The state of a key of an owned slot, if the owner may serve it at once.
     pub(crate) fn current_value(
         &self,
         key: &ValueKey,
@@ -80,7 +80,7 @@ impl SlotState {
 }
 
 impl OwnedValues<'_, '_> {
-    /// Whether a question can be answered now. If not, it waits for the slot's replicas, or for a lease.
+    /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a lease.
     pub(in crate::ownership::slot) fn accepts_reads(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let (slot, must_refuse) = (self.0.id, self.0.state.may_miss_values(cx.now));
         if must_refuse || !self.accepts_requests(cx) {
@@ -93,7 +93,7 @@ impl OwnedValues<'_, '_> {
         has_lease
     }
 
-    /// Logs the deletion of a key that has expired, before anybody is told so. Returns false if the log is full.
+    /// Logs the deletion of an expired key, before any client sees it as expired. Returns false if the log is full.
     fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
         let (epoch, index) = self.0.state.peek_index(self.0.epoch);
         let mut execution = Execution::new(self.table(), false, Stamp { epoch, index }, cx.now);
@@ -109,7 +109,7 @@ impl OwnedValues<'_, '_> {
         can_append
     }
 
-    /// Answers the question with this `number` of a gateway, now or later.
+    /// Responds to a gateway's query with this `number`, at once or after a commit.
     pub(in crate::ownership::slot) fn handle_query(
         &mut self,
         to: Incarnation,

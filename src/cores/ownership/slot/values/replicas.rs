@@ -1,11 +1,11 @@
-//! Gets an owned slot ready to serve its values, in this order:
+//! Prepares an owned slot to serve its values, in this order:
 //!
 //! 1. The claim finds the latest values (`procedures/claim/values.rs`).
 //! 2. The owner takes them over under its epoch.
-//! 3. It chooses a replica set among the followers that have a whole copy, and registers it with a majority.
+//! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority.
 //!
-//! From then on, a change of values is committed when all of these replicas hold it. If one fails, requests wait until
-//! another follower has a copy and a new set is registered.
+//! From then on, a change of values is committed when all of these replicas store it. If one fails, requests wait until
+//! another follower has a snapshot and a new set is registered.
 use std::sync::Arc;
 
 use super::OwnedValues;
@@ -19,32 +19,32 @@ use crate::protocol::peer::{Change, ReplicaSet, ValuesSnapshot};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
-/// Where an owner has the slot's values from.
+/// Where an owner got the slot's values from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ValueSource {
-    /// The latest ones may be with missing nodes.
+    /// The latest values may be on missing nodes.
     #[default]
     Missing,
     /// From any nodes, because no replica set is known.
     Unregistered,
-    /// From a replica of the last set. The owner of that set may show its values for a moment longer.
+    /// From a replica of the last set. The owner of that set may serve reads until its lease expires.
     Replica { leased_until: Millis },
 }
 
-/// An owner's notes on the values of a slot.
+/// An owner's state for the values of a slot.
 #[derive(Debug, Default)]
 pub(crate) struct OwnerValueState {
     pub(crate) source: ValueSource,
-    /// The index of the change by which this owner took the values over; 0 = it hasn't.
+    /// The index of the change with which this owner took over the values; 0 = not yet.
     pub(crate) takeover_index: u64,
     /// The set that this owner has chosen last.
     pub(crate) set: Option<Arc<ReplicaSet>>,
-    /// When the last confirmation was asked for that counts for this set.
+    /// When the last confirmed lease request that counts for this set was sent.
     pub(crate) lease_confirmed_at: Option<Millis>,
 }
 
 impl OwnerState {
-    /// Whether missing nodes may hold later values. The owner then refuses all requests about values.
+    /// Whether missing nodes may have later values. The owner then refuses all requests for values.
     pub(crate) fn may_miss_values(&self, now: Millis) -> bool {
         match self.values.source {
             ValueSource::Missing => true,
@@ -55,7 +55,7 @@ impl OwnerState {
         }
     }
 
-    /// Whether requests about values can run now.
+    /// Whether requests for values can be executed.
     pub(crate) fn has_replicas(&self, node: &NodeState) -> bool {
         match node.cluster.has_older_nodes {
             true => self.has_committed_inherited(),
@@ -69,8 +69,8 @@ impl OwnerState {
         has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
     }
 
-    /// The index up to which all replicas hold the log. `None` unless a majority has registered the set, and each
-    /// replica has the values that this owner took over.
+    /// The index up to which all registered replicas have the log. `None` unless a majority has registered the set, and
+    /// each replica has the values that this owner took over.
     pub(crate) fn replicated_index(&self, node: &NodeState) -> Option<u64> {
         let set = self.values.set.as_deref()?;
         let is_registered =
@@ -129,8 +129,8 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Tells all nodes that the slot has no values. With `partition = "majority"`, the next owner would otherwise wait
-    /// for every member.
+    /// Registers an empty replica set, so that all nodes know that the slot has no values. With `partition =
+    /// "majority"`, the next owner would otherwise wait for every member.
     fn register_as_empty(&mut self, cx: &mut SlotContext<'_>) {
         let NodeState { cluster, registry, .. } = &mut *cx.node;
         let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
@@ -139,7 +139,7 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Begins or continues the history of the values under this owner's epoch, unless it has done so.
+    /// Starts or continues the history of the values under this owner's epoch, unless that is already done.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         if self.table().is_taken_over_in(epoch) {
@@ -149,7 +149,7 @@ impl OwnedValues<'_, '_> {
         self.0.data_or_insert(&mut cx.node.slots_with_data);
         self.0.state.values.takeover_index =
             self.0.apply_change(Change::TakeOverValues { epoch, base }, None, cx);
-        // A follower with other values can't continue them. It finds that out when it is asked for a copy.
+        // A follower with different values can't continue them. It detects that when it is asked to pull a snapshot.
         let log = self.0.log_mut().filter(|log| base != 0 && log.has_requested_snapshots());
         if let Some(log) = log {
             log.renew_snapshot_ids();
@@ -157,15 +157,15 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Notes that the values of earlier owners are committed, now that all replicas have them.
+    /// Marks the values of earlier owners as committed. All registered replicas must have them.
     fn commit_inherited(&mut self) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         let table = self.0.data_mut().and_then(|data| data.values.existing_mut());
         table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
     }
 
-    /// Keeps the replica set while all of its nodes can do their part, and otherwise chooses a new one. Returns false if
-    /// there are too few followers for that.
+    /// Keeps the replica set while all of its nodes are eligible, and otherwise chooses a new one. Returns false if
+    /// there are too few eligible followers.
     fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let (state, NodeState { me, cluster, registry, abandoned, .. }) =
             (&*self.0.state, &mut *cx.node);
@@ -212,7 +212,7 @@ impl OwnedValues<'_, '_> {
         true
     }
 
-    /// If requests wait for followers, has these pull their copies of this slot first.
+    /// If requests wait for followers, makes these followers pull their snapshots of this slot first.
     fn prioritize_snapshots(&mut self, cx: &mut SlotContext<'_>) {
         let (slot, required) = (self.0.id, cx.node.cluster.required_replicas());
         let has_changes = self.0.log_mut().is_some_and(|log| log.first_value_change(0).is_some());
@@ -226,14 +226,14 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Nodes of version 4 know neither histories nor replica sets.
+    /// Protocol version 4 has neither value histories nor replica sets.
     fn downgrade_for_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
         let state = &mut self.0.state.values;
         *state =
             OwnerValueState { source: ValueSource::Unregistered, ..OwnerValueState::default() };
         if self.table().has_history() {
             self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
-            // A change without a link has the followers drop theirs, too.
+            // A change without a link makes the followers drop their histories, too.
             self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
             self.log_inherited(cx);
         }

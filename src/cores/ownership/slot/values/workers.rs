@@ -1,6 +1,6 @@
-//! The free workers of a slot's queues, on all nodes, in the order in which they came. Each is an open question of its
-//! gateway, which the owner answers when a job waits. Gateways ask again every few seconds, and ask the next owner, so
-//! nothing of this is copied.
+//! The idle workers of a slot's job queues, on all nodes, in order of arrival. Each is a pending query of its gateway,
+//! and the owner responds when a job is available. Gateways repeat the query every few seconds, also to the next owner,
+//! so none of this is replicated.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{DeferredResponse, OwnedValues};
@@ -12,26 +12,26 @@ use crate::protocol::peer::{Response, ValueSnapshot};
 use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use crate::protocol::value::{QueueName, ValueResponse};
 
-/// Free workers of one slot. Above it, gateways are told to ask again later.
+/// The maximum number of idle workers per slot. Above it, gateways must retry later.
 const WORKERS_MAX: usize = 65_536;
 
-/// The question of a gateway that stands for a worker.
+/// A gateway's pending query on behalf of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct IdleWorker {
     gateway: Incarnation,
     number: u64,
 }
 
-/// See the module.
+/// The idle workers of one slot.
 #[derive(Debug, Default)]
 pub(crate) struct IdleWorkers {
-    /// Each with the time at which it came.
+    /// The workers of each job queue, with their times of arrival.
     queues: BTreeMap<QueueName, VecDeque<(IdleWorker, Millis)>>,
     all: BTreeSet<IdleWorker>,
 }
 
 impl IdleWorkers {
-    /// Puts a worker at the end of a line, unless it stands there. False if there is no room.
+    /// Enqueues a worker, unless it is already queued. Returns false if there is no capacity.
     fn add(&mut self, queue: &QueueName, worker: IdleWorker, now: Millis) -> bool {
         if self.all.len() < WORKERS_MAX && self.all.insert(worker) {
             self.queues.entry(queue.clone()).or_default().push_back((worker, now));
@@ -39,7 +39,7 @@ impl IdleWorkers {
         self.all.contains(&worker)
     }
 
-    /// Takes the first worker out of a line whose gateway still waits.
+    /// Dequeues the first worker whose gateway still waits.
     fn pop(
         &mut self,
         queue: &QueueName,
@@ -55,7 +55,7 @@ impl IdleWorkers {
         }
     }
 
-    /// Forgets the questions that their gateways have given up. Returns whether none is left.
+    /// Drops the queries that have timed out at their gateways. Returns whether none is left.
     pub(crate) fn expire(&mut self, now: Millis) -> bool {
         self.queues.retain(|_, waiting| {
             while let Some((worker, _)) =
@@ -69,13 +69,13 @@ impl IdleWorkers {
     }
 }
 
-/// The queue of a job that a change has added or given back.
+/// The queue of a job that a change has added or released.
 pub(super) fn ready_queue(change: &ValueSnapshot) -> Option<QueueName> {
     change.value.as_ref().filter(|job| job.ttl_ms.is_none()).and_then(|_| change.key.queue())
 }
 
 impl OwnedValues<'_, '_> {
-    /// Puts the worker for which a gateway asks in line.
+    /// Enqueues a gateway's idle worker.
     pub(super) fn reserve(
         &mut self,
         queue: &QueueName,
@@ -85,7 +85,7 @@ impl OwnedValues<'_, '_> {
     ) {
         let workers = self.0.state.workers.get_or_insert_default();
         if workers.add(queue, IdleWorker { gateway, number }, cx.now) {
-            // Time comes only to slots that are held.
+            // Expiry runs only for slots with data.
             self.0.data_or_insert(&mut cx.node.slots_with_data);
             return self.wake_worker(queue, cx);
         }
@@ -93,8 +93,8 @@ impl OwnedValues<'_, '_> {
         DeferredResponse { to: gateway, number, response }.send(cx.out);
     }
 
-    /// Tells the first free worker if a job waits. The job needn't be committed: the worker's taking comes behind it in
-    /// the log.
+    /// Notifies the first idle worker if a job is available. The job needn't be committed: the worker's operation that
+    /// takes it comes later in the log.
     pub(super) fn wake_worker(&mut self, queue: &QueueName, cx: &mut SlotContext<'_>) {
         if self.table().next_job(queue, cx.now).is_some()
             && let Some(workers) = &mut self.0.state.workers

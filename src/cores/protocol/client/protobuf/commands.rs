@@ -1,4 +1,4 @@
-//! Reads commands in Protobuf into the same types as those in JSON.
+//! Decodes Protobuf commands into the same types as JSON commands.
 use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
@@ -13,12 +13,12 @@ use crate::protocol::client::filter::FilterNode;
 use crate::protocol::client::frame::MalformedCommand;
 use crate::protocol::payload::Payload;
 
-/// Levels of a filter below its first node.
+/// Maximum depth of a filter below its root.
 const FILTER_LEVELS_MAX: usize = 32;
-/// The number of a command's id.
+/// The field number of a command's id.
 const ID: u32 = 1;
 
-/// Says how a message takes its fields, by their numbers. Others are skipped.
+/// Implements `Decode` for a message, with one arm for each field number. Other fields are skipped.
 macro_rules! decode {
     ($message:ty, $this:ident, $value:ident: $($number:pat => $take:expr,)+) => {
         impl<'a> Decode<'a> for $message {
@@ -33,7 +33,7 @@ macro_rules! decode {
     };
 }
 
-/// The commands of a frame, each behind its length.
+/// An iterator over the length-prefixed commands of a frame.
 pub(in crate::protocol::client) struct ProtobufCommands<'a> {
     frame: &'a [u8],
     rest: &'a [u8],
@@ -59,7 +59,7 @@ impl<'a> Iterator for ProtobufCommands<'a> {
         let message = match read_bytes(&mut self.rest) {
             Ok(message) => message,
             Err(error) => {
-                // Nobody knows where the next command begins.
+                // The start of the next command is unknown.
                 self.rest = &[];
                 return Some(Err(MalformedCommand { id: 0, reason: error.to_string() }));
             }
@@ -72,7 +72,7 @@ impl<'a> Iterator for ProtobufCommands<'a> {
     }
 }
 
-/// Names a command that can't be read.
+/// Builds the error for a malformed command, with its id if that can be decoded.
 fn malformed(message: &[u8], error: &DecodeError) -> MalformedCommand {
     let ids = Fields(message).map_while(Result::ok).filter_map(|(number, value)| match value {
         WireValue::Number(id) if number == ID => Some(id.try_into().unwrap_or(0)),
@@ -81,18 +81,18 @@ fn malformed(message: &[u8], error: &DecodeError) -> MalformedCommand {
     MalformedCommand { id: ids.last().unwrap_or(0), reason: error.to_string() }
 }
 
-/// The bytes that the first of some messages takes together with its length.
+/// The size of the first message in bytes, including its length prefix.
 pub fn message_len(messages: &[u8]) -> usize {
     let mut rest = messages;
     read_bytes(&mut rest).map_or(messages.len(), |_| messages.len() - rest.len())
 }
 
-/// The first of some messages, without its length.
+/// The first message, without its length prefix.
 pub fn first_message(mut messages: &[u8]) -> &[u8] {
     read_bytes(&mut messages).unwrap_or_default()
 }
 
-/// The fields of a message that hold bytes, with their numbers.
+/// The length-delimited fields of a message, with their field numbers.
 pub fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     Fields(message).map_while(Result::ok).filter_map(|(number, value)| match value {
         WireValue::Bytes(bytes) => Some((number, bytes)),
@@ -100,19 +100,19 @@ pub fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// A request that brings commands for a connection of an emulated transport.
+/// A request with commands for a connection of an emulated transport.
 #[derive(Debug, Default)]
 pub struct EmulationRequest<'a> {
     /// The node that has the connection.
     pub node: Cow<'a, str>,
     /// The `session` of the connect reply.
     pub session: Cow<'a, str>,
-    /// The commands, as a frame has them.
+    /// The commands, encoded as in a frame.
     pub data: &'a [u8],
 }
 
 impl<'a> EmulationRequest<'a> {
-    /// Reads a request; the error says what is wrong with it.
+    /// Decodes a request. The error describes what is wrong with it.
     pub fn decode(request: &'a [u8]) -> Result<Self, String> {
         let mut emulation = Self::default();
         merge_message(request, &mut emulation).map_err(|error| error.to_string())?;
@@ -146,7 +146,7 @@ decode! { Command<'a>, self, value:
 
 decode! { ConnectRequest<'a>, self, value:
     1 => self.token = value.string("token")?,
-    // Other data than JSON means nothing to this server.
+    // This server ignores data that isn't JSON.
     2 => self.data = json(value.bytes("data")?),
     3 => {
         let mut entry = SubscriptionEntry::default();
@@ -185,7 +185,7 @@ decode! { SubscribeRequest<'a>, self, value:
     15 => self.kind = value.uint32("type")?,
 }
 
-/// A node of a filter, with the number of levels that may follow below it.
+/// A node of a filter, with the remaining depth that is allowed below it.
 #[derive(Default)]
 struct FilterDecoder {
     node: FilterNode,
@@ -202,7 +202,7 @@ impl<'a> Decode<'a> for FilterDecoder {
             4 => node.val = value.string("val")?.into_owned(),
             5 => node.vals.push(value.string("vals")?.into_owned()),
             6 => {
-                let too_deep = || DecodeError::in_field("nodes", "they are nested too deeply");
+                let too_deep = || DecodeError::in_field("nodes", "nested too deeply");
                 let depth_left = self.depth_left.checked_sub(1).ok_or_else(too_deep)?;
                 let mut child = Self { depth_left, ..Self::default() };
                 value.message("nodes", &mut child)?;
@@ -229,7 +229,7 @@ decode! { PublishRequest<'a>, self, value:
 
 decode! { HistoryRequest<'a>, self, value:
     1 => self.channel = value.string("channel")?,
-    // Has 32 bits and a sign; a negative number comes with 64.
+    // An `int32`: a negative value is sign-extended to 64 bits on the wire.
     7 => self.limit = Limit((value.number("limit")? as i32).into()),
     8 => value.message("since", self.since.get_or_insert_default())?,
     9 => self.reverse = value.flag("reverse")?,
@@ -249,7 +249,7 @@ decode! { RpcRequest<'a>, self, value:
         let data = value.bytes("data")?;
         self.data = json(data);
         if self.data.is_none() && !data.is_empty() {
-            return Err(DecodeError::in_field("data", "the methods of this server take JSON"));
+            return Err(DecodeError::in_field("data", "the methods of this server expect JSON"));
         }
     },
     2 => self.method = value.string("method")?,

@@ -1,4 +1,4 @@
-//! Frames that no SDK sends, and messages of every length. The golden messages are the usual ones.
+//! Tests of malformed frames, and of messages of every length. The golden messages cover the usual cases.
 use std::sync::Arc;
 
 use crate::protocol::client::{
@@ -10,7 +10,7 @@ use crate::protocol::message::Message;
 use super::length_prefixed;
 use super::wire::{Fields, WireValue};
 
-/// A frame of messages, each behind its length.
+/// A frame of length-prefixed messages.
 fn frame(messages: &[&[u8]]) -> Vec<u8> {
     let mut frame = Vec::new();
     for message in messages {
@@ -24,7 +24,7 @@ fn read(frame: &[u8]) -> Vec<Result<Command<'_>, MalformedCommand>> {
 }
 
 fn refused(message: &[u8]) -> MalformedCommand {
-    read(&frame(&[message])).remove(0).expect_err("it can't be read")
+    read(&frame(&[message])).remove(0).expect_err("a malformed command")
 }
 
 #[test]
@@ -39,18 +39,18 @@ fn an_empty_message_is_a_pong() {
 #[test]
 fn a_malformed_command_is_reported_by_id_and_the_next_one_is_parsed() {
     for (broken, id, reason) in [
-        (&b"\x08\x05\x3a\x03\x0a\x01\xff"[..], 5, "publish.channel: the text isn't UTF-8"),
+        (&b"\x08\x05\x3a\x03\x0a\x01\xff"[..], 5, "publish.channel: the string isn't UTF-8"),
         (b"\x3a\x02\x08\x01\x08\x05", 5, "publish.channel: expected bytes, found a number"),
         (b"\x08\x05\x38\x01", 5, "publish: expected bytes, found a number"),
         (b"\x08\x05\x0a\x00", 5, "id: expected a number, found bytes"),
-        (b"\x08\x05\x3a\x7f\x0a", 5, "127 bytes are announced, but 1 follow"),
-        (b"\x08\x05\x3a\x02\x0a\x7f", 5, "publish: 127 bytes are announced, but 0 follow"),
-        (b"\x08\x05\x38", 5, "a number ends too early"),
+        (b"\x08\x05\x3a\x7f\x0a", 5, "expected 127 bytes, found 1"),
+        (b"\x08\x05\x3a\x02\x0a\x7f", 5, "publish: expected 127 bytes, found 0"),
+        (b"\x08\x05\x38", 5, "a varint is truncated"),
         (b"\x08\x05\x3b", 5, "field 7 has the unknown wire type 3"),
-        (b"\x08\x05\x6a\x03\x0a\x01x", 5, "rpc.data: the methods of this server take JSON"),
+        (b"\x08\x05\x6a\x03\x0a\x01x", 5, "rpc.data: the methods of this server expect JSON"),
         (b"\x08\x80\x80\x80\x80\x10", 0, "id: 4294967296 has more than 32 bits"),
-        (b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", 0, "a number has more than 64 bits"),
-        (b"\xf8\xff\xff\xff\xff\x01\x01", 0, "a field has too high a number"),
+        (b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", 0, "a varint has more than 64 bits"),
+        (b"\xf8\xff\xff\xff\xff\x01\x01", 0, "a field number is out of range"),
     ] {
         let frame = frame(&[b"\x08\x01", broken, b"\x08\x02"]);
         let ids: Vec<_> =
@@ -74,7 +74,7 @@ fn a_message_that_is_longer_than_its_frame_stops_parsing() {
 
 #[test]
 fn unknown_fields_are_skipped_and_the_last_value_wins() {
-    // Numbers of fixed length, a text and a number under numbers that the protocol doesn't have.
+    // Two fixed-size numbers, a string and a varint, with field numbers that the protocol doesn't use.
     let unknown = b"\xf9\x01eight by\xfd\x01four\xfa\x01\x02ab\xf8\x01\x07";
     let twice = b"\x08\x01\x32\x03\x0a\x01a\x32\x03\x0a\x01b\x08\x02";
     let frame = frame(&[&[&unknown[..], twice].concat()]);
@@ -102,7 +102,7 @@ fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
 
 #[test]
 fn every_message_has_the_correct_length_prefix() {
-    // Lengths take one byte more from 2^7, 2^14 and 2^21 on, at each level of the message.
+    // A length prefix grows by one byte at 2^7, 2^14 and 2^21, at each level of the message.
     let around = [7, 14, 21].into_iter().flat_map(|bits| (1 << bits) - 24..(1 << bits) + 2);
     for length in (0..3).chain(around).filter(|length| *length < 1 << 15 || length % 8 == 0) {
         let message = Arc::new(Message { data: vec![b'1'; length].into(), ..Message::default() });
@@ -131,7 +131,7 @@ proptest::proptest! {
         let mut last = 0;
         while let Some(command) = commands.next() {
             let index = commands.byte_offset();
-            proptest::prop_assert!(index > last, "{command:?} took nothing of {frame:?}");
+            proptest::prop_assert!(index > last, "{command:?} consumed nothing of {frame:?}");
             last = index;
         }
         proptest::prop_assert_eq!(commands.byte_offset(), frame.len());

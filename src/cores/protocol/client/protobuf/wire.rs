@@ -1,19 +1,18 @@
-//! Reads the fields of Protobuf messages. It borrows everything, so a length that a client claims allocates
-//! nothing.
+//! Decodes the fields of Protobuf messages. It only borrows, so an untrusted length prefix never causes an allocation.
 use std::borrow::Cow;
 use std::fmt;
 
-/// The wire type of a number.
+/// The wire type of a varint.
 pub(super) const VARINT: u8 = 0;
-/// The wire type of bytes behind their length.
+/// The wire type of length-delimited bytes.
 pub(super) const LENGTH_DELIMITED: u8 = 2;
-/// Eight bytes, and four. No message of the protocol has them, but a field that is unknown here may.
+/// The fixed-size wire types with their sizes. No message of the protocol uses them, but an unknown field may.
 const FIXED: [(u8, usize); 2] = [(1, 8), (5, 4)];
 
-/// A fault of a message.
+/// Why a message can't be decoded.
 #[derive(Debug)]
 pub(super) struct DecodeError {
-    /// The names of the fields around the wrong place, the outer one first. Empty = the message itself.
+    /// The names of the fields that enclose the error, outermost first. Empty = the message itself.
     path: Vec<&'static str>,
     reason: String,
 }
@@ -39,14 +38,14 @@ impl fmt::Display for DecodeError {
     }
 }
 
-/// A message that can be read.
+/// A message that can be decoded.
 pub(super) trait Decode<'a> {
-    /// Takes a field, and skips one that it doesn't know.
+    /// Merges one field into the message. Skips an unknown field.
     fn merge_field(&mut self, number: u32, value: WireValue<'a>) -> Result<(), DecodeError>;
 }
 
-/// Reads a message into one that may have some fields already. As in all Protobuf decoders, the last of several
-/// values counts.
+/// Decodes a message and merges it into one that may have some fields already. As in all Protobuf decoders, the last
+/// value of a field wins.
 pub(super) fn merge_message<'a>(
     bytes: &'a [u8],
     message: &mut impl Decode<'a>,
@@ -57,7 +56,7 @@ pub(super) fn merge_message<'a>(
     })
 }
 
-/// The fields of a message. It ends behind a field that can't be read.
+/// An iterator over the fields of a message. It stops after a malformed field.
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -77,7 +76,7 @@ impl<'a> Iterator for Fields<'a> {
 
 fn read_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, WireValue<'a>), DecodeError> {
     let tag = read_varint(rest)?;
-    let field = u32::try_from(tag >> 3).map_err(|_| "a field has too high a number")?;
+    let field = u32::try_from(tag >> 3).map_err(|_| "a field number is out of range")?;
     let wire_type = (tag & 7) as u8;
     let value = match (wire_type, FIXED.iter().find(|(fixed, _)| *fixed == wire_type)) {
         (VARINT, _) => WireValue::Number(read_varint(rest)?),
@@ -91,7 +90,7 @@ fn read_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, WireValue<'a>), DecodeErr
     Ok((field, value))
 }
 
-/// Takes bytes that stand behind their length.
+/// Consumes length-prefixed bytes.
 pub(super) fn read_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], DecodeError> {
     let length = read_varint(rest)?;
     take_bytes(rest, length)
@@ -100,7 +99,7 @@ pub(super) fn read_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], DecodeErro
 fn take_bytes<'a>(rest: &mut &'a [u8], length: u64) -> Result<&'a [u8], DecodeError> {
     let split = usize::try_from(length).ok().and_then(|length| rest.split_at_checked(length));
     let (bytes, after) =
-        split.ok_or_else(|| format!("{length} bytes are announced, but {} follow", rest.len()))?;
+        split.ok_or_else(|| format!("expected {length} bytes, found {}", rest.len()))?;
     *rest = after;
     Ok(bytes)
 }
@@ -108,14 +107,14 @@ fn take_bytes<'a>(rest: &mut &'a [u8], length: u64) -> Result<&'a [u8], DecodeEr
 fn read_varint(rest: &mut &[u8]) -> Result<u64, DecodeError> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, after) = rest.split_first().ok_or("a number ends too early")?;
+        let (byte, after) = rest.split_first().ok_or("a varint is truncated")?;
         *rest = after;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Ok(value);
         }
     }
-    Err("a number has more than 64 bits".into())
+    Err("a varint has more than 64 bits".into())
 }
 
 /// The value of a field.
@@ -154,10 +153,10 @@ impl<'a> WireValue<'a> {
 
     pub(super) fn string(self, name: &'static str) -> Result<Cow<'a, str>, DecodeError> {
         let text = std::str::from_utf8(self.bytes(name)?);
-        text.map(Cow::Borrowed).map_err(|_| DecodeError::in_field(name, "the text isn't UTF-8"))
+        text.map(Cow::Borrowed).map_err(|_| DecodeError::in_field(name, "the string isn't UTF-8"))
     }
 
-    /// Reads a message that this field holds.
+    /// Decodes the field as a nested message.
     pub(super) fn message(
         self,
         name: &'static str,
@@ -173,7 +172,7 @@ impl<'a> WireValue<'a> {
         let found = match self {
             Self::Number(_) => "a number",
             Self::Bytes(_) => "bytes",
-            Self::Fixed => "a number of fixed length",
+            Self::Fixed => "a fixed-size number",
         };
         DecodeError::in_field(name, format!("expected {expected}, found {found}"))
     }

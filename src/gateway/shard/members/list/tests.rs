@@ -1,4 +1,4 @@
-//! Lists of members: each user comes and leaves once, however many connections they have.
+//! Tests that each user joins and leaves a member list once, however many connections they have.
 use super::*;
 
 fn client(user: &str, id: u128) -> ClientInfo {
@@ -6,7 +6,7 @@ fn client(user: &str, id: u128) -> ClientInfo {
     ClientInfo { user: user.into(), client: ClientId(id), conn_info, chan_info }
 }
 
-/// The names of users who came, and those of users who left.
+/// The names of the users who joined, and of those who left.
 fn names(changes: &[MemberChange]) -> [Vec<&str>; 2] {
     [true, false].map(|is_join| {
         let matching = changes.iter().filter(|change| change.is_join == is_join);
@@ -29,11 +29,11 @@ fn changes_during_a_pending_query_are_applied() {
     let mut list = MemberList { pending_query: Some(1), ..MemberList::default() };
     assert!(
         !list.record_change(&client("cleo", 3), true),
-        "nobody is told before the list is there"
+        "no notification before the list is loaded"
     );
     assert!(!list.record_change(&client("ann", 1), false));
     let missed = list.sync(&[client("ann", 1), client("bo", 2)]);
-    assert!(missed.is_empty(), "new subscribers get the whole list");
+    assert!(missed.is_empty(), "new subscribers get the full list");
     assert_eq!(list.users.keys().map(|user| &**user).collect::<Vec<_>>(), ["bo", "cleo"]);
 }
 

@@ -1,4 +1,4 @@
-//! Lines that parted and meet again: positions on both, and gaps.
+//! Tests of merging diverged branches: positions on both branches, and gaps.
 use std::collections::HashSet;
 
 use proptest::prelude::*;
@@ -8,11 +8,11 @@ use super::*;
 fn numbers(stream: &Stream, position: Position) -> Vec<u64> {
     match stream.resume(position, READ_LEN_MAX) {
         Resume::Recovered(all) => all.iter().map(|p| p.message.time_ms).collect(),
-        other => panic!("not continued: {other:?}"),
+        other => panic!("not recovered: {other:?}"),
     }
 }
 
-/// Two lines that have three publications in common.
+/// Two branches that share three publications.
 fn diverged(size: u32) -> (Stream, Stream) {
     let mut ours = stream(size, 1..=3);
     let mut theirs = ours.clone();
@@ -36,7 +36,7 @@ fn a_position_on_a_diverged_branch_resumes_exactly() {
     assert_eq!(numbers(&ours, common), [6, 7, 4, 5]);
     assert_eq!(numbers(&ours, four), [6, 7, 5]);
     assert_eq!(numbers(&ours, five), [6, 7]);
-    // A position beyond what is known of that line resumes from the last that is known.
+    // A position beyond the known part of that branch resumes from the last known one.
     let beyond = Position { offset: 9, ..five };
     assert_eq!(numbers(&ours, beyond), [6, 7]);
     assert!(ours.lags_behind(beyond) && !ours.lags_behind(five));
@@ -71,7 +71,7 @@ fn a_fork_of_a_fork_resumes_too() {
     publish(&mut theirs, 6, 9);
     theirs.merge(snapshot(&third, 0), NOW);
     ours.merge(snapshot(&theirs, 0), NOW);
-    // The line of the highest epoch is theirs: 1 to 5, 9.
+    // Their branch has the highest epoch: 1 to 5, 9.
     for (term, number) in [(7, 8), (7, 6), (7, 7)] {
         publish(&mut ours, term, number);
     }
@@ -99,7 +99,11 @@ fn a_client_of_an_empty_branch_resumes_on_its_replacement() {
         (first..=3).for_each(|number| _ = publish(&mut branch, 2, number + 5));
         assert_eq!(numbers(&branch, saved), [6, 7, 8]);
         publish(&mut branch, 2, 9);
-        assert_eq!(branch.resume(saved, READ_LEN_MAX), Resume::Unrecoverable, "the first is gone");
+        assert_eq!(
+            branch.resume(saved, READ_LEN_MAX),
+            Resume::Unrecoverable,
+            "the first one was dropped"
+        );
         branch.expire(NOW, false);
         assert!(!branch.knows_epoch(saved));
     }
@@ -110,7 +114,7 @@ fn a_fork_is_pruned_when_its_divergence_point_is_dropped() {
     let (mut ours, theirs) = diverged(4);
     let (fork_position, end, options) = (theirs.position_at(4), theirs.position(), ours.options());
     ours.merge(snapshot(&theirs, 0), NOW);
-    let reason = "two names, where they begin, and where they end";
+    let reason = "two positions, the fork's start, and its merged offset";
     assert!(ours.knows_epoch(fork_position) && ours.fork_positions().count() == 4, "{reason}");
     for number in 8..=12 {
         let (id, message) = (operation(number), Arc::default());
@@ -118,7 +122,7 @@ fn a_fork_is_pruned_when_its_divergence_point_is_dropped() {
         ours.commit(position.offset);
     }
     assert!(ours.expire(NOW, false) && !ours.knows_epoch(fork_position));
-    assert_eq!(ours.fork_positions().collect::<Vec<_>>(), [end], "up to where it was taken in");
+    assert_eq!(ours.fork_positions().collect::<Vec<_>>(), [end], "only the merged offset remains");
     assert_eq!(ours.resume(fork_position, READ_LEN_MAX), Resume::UnknownEpoch);
 }
 
@@ -143,9 +147,9 @@ fn publications_dropped_by_another_branch_are_announced_as_a_gap() {
     {
         assert_eq!(ours.resume(position, READ_LEN_MAX), Resume::Unrecoverable);
     }
-    // A client that has passed the dropped publications has no gap.
+    // A client that is past the dropped publications has no gap.
     assert_eq!(numbers(&ours, theirs.position()), [6, 7, 21, 22]);
-    // The same copy again announces nothing new, not even if it has dropped more since.
+    // Merging the same replica again announces nothing new, even if it has dropped more since.
     let gaps = |stream: &Stream| (stream.gaps().max(), stream.position());
     let announced = gaps(&ours);
     ours.merge(snapshot(&theirs, 0), NOW);
@@ -155,18 +159,18 @@ fn publications_dropped_by_another_branch_are_announced_as_a_gap() {
     assert!(expired.dropped_upto > dropped);
     ours.merge(snapshot(&expired, 0), NOW);
     assert_eq!(gaps(&ours), announced);
-    // A follower takes over the gap and begins none of its own.
+    // A follower adopts the gap and announces none of its own.
     let mut follower = third.clone();
     follower.merge(snapshot(&ours, 0), NOW);
     assert_eq!(gaps(&follower), announced);
-    // But a node that went on without knowing of the gap announces it after what it has told by then.
+    // But a node that advanced without knowing of the gap announces it after the publications that it has delivered.
     let (mut informed, mut advanced) = (third.clone(), third.clone());
     informed.merge(snapshot(&theirs, 0), NOW);
     let last_position = [21, 22].map(|number| publish(&mut advanced, 3, number))[1];
     advanced.merge(snapshot(&informed, 0), NOW);
     assert_eq!(advanced.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
     assert_eq!(advanced.previous_for_clients(last_position).epoch, StreamEpoch::NONE);
-    // Another line that takes this one's place knows of the gap, without having met the line that dropped.
+    // A branch that replaces this one learns of the gap without ever merging the branch that dropped publications.
     let mut winner = third;
     publish(&mut winner, 9, 20);
     let last_position = winner.position();
@@ -174,7 +178,7 @@ fn publications_dropped_by_another_branch_are_announced_as_a_gap() {
     assert_eq!(winner.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
 }
 
-/// A line, and a side that has dropped all but two of its eight publications.
+/// A branch, and a fork that has dropped all but two of its eight publications.
 fn branch_and_trimmed_fork() -> (Stream, Stream) {
     let (ours, mut fork) = diverged(100);
     fork.options.history_size = 2;
@@ -187,12 +191,12 @@ fn a_gap_moves_past_the_publications_of_a_replica_that_did_not_know_it() {
     let (branch, fork) = branch_and_trimmed_fork();
     let (mut lagging, mut owner) = (branch.clone(), branch);
     let last_position = [31, 32, 33].map(|number| publish(&mut owner, 3, number))[2];
-    // The claimant has met the side, and then takes over what the last owner went on with.
+    // The claimant merges the fork first, and then the publications that the last owner appended.
     lagging.merge(snapshot(&fork, 0), NOW);
     let mut claimant = lagging.clone();
     assert_eq!(claimant.merge(snapshot(&owner, 0), NOW), MergeOutcome::Extended);
     assert_eq!(claimant.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
-    // The other order gives the same.
+    // The opposite order gives the same result.
     let mut other = owner;
     other.merge(snapshot(&fork, 0), NOW);
     other.merge(snapshot(&lagging, 0), NOW);
@@ -205,25 +209,30 @@ fn a_gap_is_announced_with_the_publications_after_it_even_if_the_branch_has_adva
         let (mut owner, fork) = branch_and_trimmed_fork();
         owner.options.history_size = history_size;
         (21..=25).for_each(|number| _ = publish(&mut owner, 3, number));
-        // A node of the other part learns of the gap before the owner does, and then follows the owner.
+        // A node on the other side of the partition learns of the gap before the owner does, and then follows the
+        // owner.
         let mut follower = fork.clone();
         let outcome = follower.merge(snapshot(&owner, 0), NOW);
-        let MergeOutcome::Diverged(missing) = outcome else { panic!("they parted: {outcome:?}") };
+        let MergeOutcome::Diverged(missing) = outcome else { panic!("not diverged: {outcome:?}") };
         assert_eq!(
             follower.knows_epoch(fork.position()),
             history_size == 100,
-            "only a long line remembers it"
+            "only a long branch tracks the fork"
         );
         for number in 31..=33 {
             let previous = owner.position();
             publish(&mut owner, 3, number);
             let entry = owner.entries().last().cloned().expect("the last one");
-            follower.append_replicated(previous, entry, NOW).expect("it follows");
+            follower.append_replicated(previous, entry, NOW).expect("the next entry");
         }
         let last_position = owner.position();
         follower.commit(last_position.offset);
-        assert_eq!(numbers(&follower, last_position), [0u64; 0], "nothing came behind it yet");
-        // Now it owns the channel, and appends what only the other part has.
+        assert_eq!(
+            numbers(&follower, last_position),
+            [0u64; 0],
+            "nothing was appended after the gap yet"
+        );
+        // The follower becomes the owner, and appends the publications that only the other side has.
         follower
             .announce_gaps_before(missing.iter().map(|(_, entry)| entry.publication.position()));
         assert_eq!(follower.previous_for_clients(last_position).epoch, StreamEpoch::NONE);
@@ -235,12 +244,12 @@ fn a_gap_is_announced_with_the_publications_after_it_even_if_the_branch_has_adva
 fn a_gap_that_a_branch_has_trimmed_past_is_not_announced_again_on_another() {
     let (mut branch, fork) = branch_and_trimmed_fork();
     branch.merge(snapshot(&fork, 0), NOW);
-    let gap = branch.gaps().max().expect("one");
+    let gap = branch.gaps().max().expect("a gap");
     branch.options.history_size = 4;
     (31..=40).for_each(|number| _ = publish(&mut branch, 3, number));
     let (too_old, last_position) = (branch.position_at(branch.dropped_upto - 1), branch.position());
     assert!(branch.dropped_upto > gap);
-    // Another node began the channel anew and knew nothing of this line.
+    // Another node recreated the channel without knowing this branch.
     let mut other = Stream::new(options(100), StreamEpoch { epoch: epoch(9), index: 0 }, NOW);
     (41..=42).for_each(|number| _ = publish(&mut other, 9, number));
     let other_position = other.position();
@@ -251,7 +260,7 @@ fn a_gap_that_a_branch_has_trimmed_past_is_not_announced_again_on_another() {
         assert_eq!(
             one.resume(other_position, READ_LEN_MAX),
             Resume::Unrecoverable,
-            "it was told of neither"
+            "it was notified of neither gap"
         );
     }
 }
@@ -265,7 +274,7 @@ fn a_follower_adopts_a_gap_as_its_owner_announced_it() {
         let position = publish(&mut owner, 4, number);
         follower.merge(snapshot(&owner, position.offset - 1), NOW);
         if number == 31 {
-            // The copy stands for a change in the log, which tells nothing of sides.
+            // The snapshot stands in for a log entry, which carries no fork information.
             follower.forks = Forks::default();
         }
     }
@@ -280,15 +289,15 @@ fn a_follower_adopts_a_gap_as_its_owner_announced_it() {
 
 #[test]
 fn the_merged_offsets_of_a_losing_branch_do_not_apply_to_the_winner() {
-    // A takeover within one part of the cluster parted the line: the old owner had gone on, and its
-    // publications were taken in.
+    // A takeover on one side of a partition made the branch diverge: the old owner had kept appending, and its
+    // publications were merged.
     let (mut branch, common) = (stream(100, 1..=3), stream(100, 1..=3));
     (4..=9).for_each(|number| _ = publish(&mut branch, 2, number));
     let mut before = branch.clone();
     (10..=12).for_each(|number| _ = publish(&mut before, 2, number));
     (13..=15).for_each(|number| _ = publish(&mut branch, 5, number));
     branch.merge(snapshot(&before, 0), NOW);
-    // The line keeps little, and has dropped some publications of the epoch that parted.
+    // The branch has a short history, and has dropped some publications of the epoch that diverged.
     branch.options.history_size = 7;
     let mut other = common;
     (21..=22).for_each(|number| _ = publish(&mut other, 9, number));
@@ -302,7 +311,7 @@ fn the_merged_offsets_of_a_losing_branch_do_not_apply_to_the_winner() {
 }
 
 proptest! {
-    /// I11: merging copies of lines gives the same line and the same sides, in whatever order.
+    /// I11: merging snapshots of branches gives the same branch and the same forks in any order.
     #[test]
     fn branches_converge_in_any_merge_order(
         steps in proptest::collection::vec((0..4_usize, 1..4_u64, 0..4_usize), 4..12),
@@ -312,7 +321,7 @@ proptest! {
         let mut branches = vec![stream(100, 1..=3); 4];
         let (mut term, mut number) = (1, 3);
         for (branch, count, from) in steps {
-            // Another node may copy the line before the line goes on under an epoch of its own.
+            // Another node may replicate the branch before the branch continues under its own epoch.
             if from != branch && branches[from].position() < branches[branch].position() {
                 branches[from] = branches[branch].clone();
             }
@@ -340,8 +349,8 @@ proptest! {
         prop_assert_eq!(&one, &grouped);
     }
 
-    /// I1: a client that resumes gets all that it hasn't seen, or is told that it can't resume. That holds
-    /// wherever the lines parted, whatever each dropped by its size, and in whatever order they are merged.
+    /// I1: a resuming client gets everything that it hasn't seen, or is notified that it can't resume. This holds
+    /// wherever the branches diverged, whatever each dropped for its size limit, and in any merge order.
     #[test]
     fn no_client_skips_dropped_publications_without_notice(
         size in 3..7_u32,

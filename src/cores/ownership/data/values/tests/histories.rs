@@ -1,4 +1,4 @@
-//! Tables with a history: which one wins, and what is left of two that have both gone on.
+//! Tests of tables with a history: which one wins, and what remains when two have diverged.
 use super::*;
 
 const NOW: Millis = Millis(0);
@@ -10,7 +10,7 @@ fn taken_over(table: &ValueTable, term: u64) -> ValueTable {
     table
 }
 
-/// Sets or deletes keys, each by a change of its own, as the table's owner does.
+/// Sets or deletes keys with one change each, as the table's owner does.
 fn write(table: &mut ValueTable, keys: &[(usize, bool)], commits: bool) {
     for (n, exists) in keys {
         let (term, index) =
@@ -38,7 +38,7 @@ fn merge(table: &mut ValueTable, other: &ValueTable) {
     table.merge_table(&snapshot, other.version().expect("a history"), NOW);
 }
 
-/// The keys that are there after two tables have met. It must not matter which one has pulled the other.
+/// The keys that exist after two tables are merged. The result must not depend on which one pulls the other.
 fn keys_after_merging(one: &ValueTable, other: &ValueTable) -> Vec<usize> {
     let [one, other] = [(one, other), (other, one)].map(|(table, pulled)| {
         let mut table = table.clone();
@@ -124,7 +124,7 @@ fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
     assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 4]);
 }
 
-/// Commits one transaction that sets these keys of a tag to the name of its term.
+/// Commits one transaction that sets these keys, which share a hash tag, to the number of its term.
 fn transact(table: &mut ValueTable, names: &[&str]) {
     let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
     let stamp = Stamp { epoch, index };
