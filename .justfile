@@ -21,9 +21,9 @@ sim *options:
 
 # The figures of a three-node cluster
 bench *options:
-    tests/measure {{ options }}
+    tests/bench/measure {{ options }}
 
-# Orbweb, as `.ci/dist` makes it, beside its peers, which tests/benches/peers/setup installs
+# Orbweb, as `.ci/dist` makes it, beside its peers, which tests/bench/peers/setup installs
 peers *options:
     cargo bench --bench peers -- {{ options }}
 

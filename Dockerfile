@@ -3,7 +3,7 @@
 #   docker build -t orbweb .
 #   docker run --rm -p 8000:8000 orbweb
 #
-# docs/compose.yaml starts three of them as one cluster.
+# docs/deploy/compose.yaml starts three of them as one cluster.
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src

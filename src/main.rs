@@ -1,7 +1,7 @@
 //! The entry point of the `orbweb` binary.
 use std::process::ExitCode;
 
-use orbweb::allocator::Allocator;
+use orbweb::node::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

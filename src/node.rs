@@ -1,5 +1,6 @@
 //! The composition root of a node. It binds the sockets, connects the components and shuts them down. It contains no
 //! protocol logic.
+pub mod allocator;
 mod bus;
 mod certificates;
 mod clock;
@@ -10,6 +11,7 @@ mod drain_notice;
 mod environment;
 mod forwarder;
 mod gatewayworker;
+pub mod maintenance;
 mod metrics;
 mod open_files;
 mod outbox;
@@ -38,27 +40,27 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::api::{Api, DrainOutcome, DrainStage, NodeContext};
-use crate::bus::Bus;
-use crate::config::Config;
-use crate::data_dir::DataDirError;
-use crate::delivery::event::{Event, StateMachineStatus};
-use crate::engine::Progress;
-use crate::gateway::Gateway;
-use crate::gateway::socket::Listener;
-use crate::gateway::socket::tls::Certificate;
-use crate::gatewayworker::GatewayWorker;
-use crate::hooks::HookStats;
-use crate::hooks::webhooks::LocalEvents;
-use crate::log;
-use crate::mailbox::EngineSender;
-use crate::membership::{MemberState, Membership};
-use crate::peers::Peers;
-use crate::ports::Ports;
-use crate::protocol::peer::SlotRange;
-use crate::tasks::{self, TaskExit};
+use orbweb_api::{Api, DrainOutcome, DrainStage, NodeContext};
+use orbweb_client::bus::Bus;
+use orbweb_client::mailbox::EngineSender;
+use orbweb_config::Config;
+use orbweb_delivery::event::{Event, StateMachineStatus};
+use orbweb_engine::Progress;
+use orbweb_gateway::Gateway;
+use orbweb_gateway::socket::Listener;
+use orbweb_gateway::socket::tls::Certificate;
+use orbweb_gatewayworker::GatewayWorker;
+use orbweb_hooks::HookStats;
+use orbweb_hooks::webhooks::LocalEvents;
+use orbweb_membership::{MemberState, Membership};
+use orbweb_ports::Ports;
+use orbweb_protocol::peer::SlotRange;
+use orbweb_runtime::log;
+use orbweb_runtime::tasks::{self, TaskExit};
+use orbweb_storage::DataDirError;
+use orbweb_transport::Peers;
 
-pub use crate::maintenance::token_keys::token_verifier;
+pub use crate::node::maintenance::token_keys::token_verifier;
 pub use clock::Clocks;
 pub use environment::{
     Environment, MeshSockets, PreparedEnvironment, thread_mode, worker_thread_count,
@@ -67,9 +69,9 @@ pub use gatewayworker::check_workers_address;
 pub use outbox::outbox_settings;
 pub use reload::{ConfigSource, Reloader};
 
-use crate::maintenance::persistence::{Persistence, member_names};
-use crate::maintenance::service_status::ServiceStatus;
-use crate::maintenance::token_keys::JwksKeys;
+use crate::node::maintenance::persistence::{Persistence, member_names};
+use crate::node::maintenance::service_status::ServiceStatus;
+use crate::node::maintenance::token_keys::JwksKeys;
 use self_check::SelfCheck;
 use signals::{SignalRequest, Signals};
 use systemd::SystemdNotifier;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orbweb::bus::router::BusPacket;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_client::bus::router::BusPacket;
+use orbweb_protocol::ids::Incarnation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;

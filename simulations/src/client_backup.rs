@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use orbweb::gatewayworker::ServingNode;
-use orbweb::gatewayworker::backup::{BackupAction, ClientBackup};
-use orbweb::protocol::ids::Incarnation;
+use orbweb_gatewayworker::ServingNode;
+use orbweb_gatewayworker::backup::{BackupAction, ClientBackup};
+use orbweb_protocol::ids::Incarnation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;

@@ -1,10 +1,10 @@
 //! Simulated clients: what they publish, what is acknowledged to them, and what they receive.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::delivery::event::RequestId;
-use orbweb::protocol::channel::{Channel, ChannelOptions};
-use orbweb::protocol::ids::{ClientId, Epoch, Incarnation, Position};
-use orbweb::protocol::user::UserChange;
+use orbweb_delivery::event::RequestId;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position};
+use orbweb_protocol::user::UserChange;
 
 use crate::checkers::history_removal::RemovalChecker;
 use crate::checkers::jobs::JobChecker;

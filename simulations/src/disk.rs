@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use orbweb::data_dir::LogFiles;
+use orbweb_storage::LogFiles;
 use rand::Rng;
 use rand::rngs::StdRng;
 

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use orbweb::ownership::placement::Placement;
-use orbweb::ownership::serving::{Observation, Serving, ServingGate};
-use orbweb::ownership::state::ClusterState;
-use orbweb::ownership::view::{Member, View};
-use orbweb::protocol::ids::{Incarnation, NodeId, NodeName};
-use orbweb::protocol::time::Millis;
+use orbweb_ownership::placement::Placement;
+use orbweb_ownership::serving::{Observation, Serving, ServingGate};
+use orbweb_ownership::state::ClusterState;
+use orbweb_ownership::view::{Member, View};
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::time::Millis;
 
 /// The lifecycle state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

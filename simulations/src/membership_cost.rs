@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use orbweb::membership::liveness::MemberObservation;
-use orbweb::membership::member_tracker::{Inputs, MemberTracker};
-use orbweb::membership::seeds::Seeds;
-use orbweb::membership::stall::TICK_MS;
-use orbweb::membership::{ClusterStateBuilder, MemberState, MembershipConfig, Snapshot};
-use orbweb::ownership::serving::{DegradedPolicy, ServingGate};
-use orbweb::protocol::ids::{Incarnation, NodeId, SLOTS_DEFAULT};
-use orbweb::protocol::reachability::{PortStatus, ProbeResult};
-use orbweb::protocol::time::Millis;
+use orbweb_membership::liveness::MemberObservation;
+use orbweb_membership::member_tracker::{Inputs, MemberTracker};
+use orbweb_membership::seeds::Seeds;
+use orbweb_membership::stall::TICK_MS;
+use orbweb_membership::{ClusterStateBuilder, MemberState, MembershipConfig, Snapshot};
+use orbweb_ownership::serving::{DegradedPolicy, ServingGate};
+use orbweb_protocol::ids::{Incarnation, NodeId, SLOTS_DEFAULT};
+use orbweb_protocol::reachability::{PortStatus, ProbeResult};
+use orbweb_protocol::time::Millis;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 

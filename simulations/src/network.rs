@@ -7,8 +7,8 @@ use anyhow::Context as _;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{Lane, PeerFrame};
 
 use crate::options::RunConfig;
 

@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use orbweb::ownership::owner::SlotCounters;
+use orbweb_ownership::owner::SlotCounters;
 
 /// The coverage marks that a set of runs must hit. Otherwise it proves nothing about these rare events.
 const REQUIRED_MARKS: [&str; 45] = [

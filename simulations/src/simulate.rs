@@ -23,7 +23,7 @@ use crate::world::{World, scaling};
 pub fn main() -> ExitCode {
     let args = Arguments::parse();
     if args.rules {
-        orbweb::mutant::Rule::ALL.iter().for_each(|(_, name)| println!("{name}"));
+        orbweb_protocol::mutant::Rule::ALL.iter().for_each(|(_, name)| println!("{name}"));
         return ExitCode::SUCCESS;
     }
     let scenarios = match args.scenario {
@@ -118,15 +118,15 @@ pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
 /// Disables the rule with this name.
 fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
-    let rules = orbweb::mutant::Rule::ALL;
+    let rules = orbweb_protocol::mutant::Rule::ALL;
     let names: Vec<&str> = rules.iter().map(|(_, name)| *name).collect();
     let Some((rule, _)) = rules.into_iter().find(|(_, known)| *known == name) else {
         anyhow::bail!("unknown rule {name:?}; expected one of {}", names.join(", "));
     };
     #[cfg(mutants)]
-    orbweb::mutant::switch_off(rule);
+    orbweb_protocol::mutant::switch_off(rule);
     anyhow::ensure!(
-        orbweb::mutant::without(rule),
+        orbweb_protocol::mutant::without(rule),
         "disabling rules needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
     );
     Ok(())
@@ -140,7 +140,7 @@ pub(crate) fn replay_command(args: &str, without: Option<&str>) -> String {
         false => "",
     };
     let rule = without.map(|rule| format!(" --without {rule}")).unwrap_or_default();
-    format!("{wrapper}cargo run --profile sim --bin simulations -- {args}{rule}")
+    format!("{wrapper}cargo run --profile sim --example simulations -- {args}{rule}")
 }
 
 /// The scenario, the seed, and the configuration derived from it.

@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 
 use anyhow::Context as _;
-use orbweb::delivery::event::{Event, TICK_MS};
-use orbweb::delivery::state_machine::{Settings, StateMachine};
-use orbweb::ownership::placement::Placement;
-use orbweb::ownership::presence::SessionTimeouts;
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::channel::{Channel, ChannelOptions};
-use orbweb::protocol::ids::{ClientId, Incarnation, Slot};
+use orbweb_delivery::event::{Event, TICK_MS};
+use orbweb_delivery::state_machine::{Settings, StateMachine};
+use orbweb_ownership::placement::Placement;
+use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -1,15 +1,22 @@
 //! Runs a few fixed seeds of the whole-node simulation; `.ci/sim` runs all scenarios. Each run needs its own process.
 //! Only on Linux is all entropy of that process derived from the seed.
 #![cfg(target_os = "linux")]
+use std::path::PathBuf;
 use std::process::Command;
+
+/// The example `simulations`. Cargo has no variable for the path of an example.
+fn program() -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    test.ancestors().nth(2).expect("a target directory").join("examples/simulations")
+}
 
 /// Runs a small cluster, because this build isn't optimised. Returns the fingerprint of the run.
 fn run(scenario: &str, seed: u64) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_simulations"))
+    let output = Command::new(program())
         .args(["--scenario", scenario, "--seed", &seed.to_string()])
         .args(["--nodes", "3", "--clients", "6"])
         .output()
-        .expect("cargo has built the program");
+        .expect("`cargo test` builds the examples; with `--test`, add `--examples`");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     assert!(output.status.success(), "{stdout}{stderr}");
     let (_, fingerprint) = stdout.rsplit_once("fingerprint ").expect("the result of the run");

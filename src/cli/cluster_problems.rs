@@ -2,8 +2,8 @@
 //! the most severe.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::{MissingSlots, NodeReport, NodeState, ServingState};
-use crate::protocol::ids::NodeName;
+use orbweb_api::{MissingSlots, NodeReport, NodeState, ServingState};
+use orbweb_protocol::ids::NodeName;
 
 /// A disk that lags by this many seconds isn't keeping up.
 pub(super) const DISK_LAG_MAX_S: u64 = 10;

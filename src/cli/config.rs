@@ -13,8 +13,8 @@ use clap::Subcommand;
 
 use super::flags::ServeFlags;
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
-use crate::sanitize::SanitizingWriter;
+use orbweb_config::ProcessEnv;
+use orbweb_runtime::sanitize::SanitizingWriter;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum ConfigCommand {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::cli::CommandResult;
-use crate::data_dir::inspect::describe;
+use orbweb_storage::inspect::describe;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum DataCommand {

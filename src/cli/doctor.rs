@@ -11,10 +11,10 @@ use clap::Args;
 use serde_json::json;
 
 use super::target::TargetFlags;
-use crate::api::{ClosedPorts, ClusterStatus};
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
-use crate::sanitize::single_line;
+use orbweb_api::{ClosedPorts, ClusterStatus};
+use orbweb_config::ProcessEnv;
+use orbweb_runtime::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct DoctorFlags {

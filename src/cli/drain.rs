@@ -8,9 +8,9 @@ use humantime_serde::re::humantime;
 use serde_json::json;
 
 use super::target::{TargetFlags, is_timeout, parse_wait_duration};
-use crate::api::DrainOutcome;
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
+use orbweb_api::DrainOutcome;
+use orbweb_config::ProcessEnv;
 
 /// The node has left, but no other node took over some of its slots.
 const EXIT_SLOTS_LEFT: u8 = 3;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::config::layers::Flag;
-use crate::config::{Config, ConfigError, Layers, Problem, ProcessEnv};
-use crate::sanitize::SanitizingWriter;
+use orbweb_config::layers::Flag;
+use orbweb_config::{Config, ConfigError, Layers, Problem, ProcessEnv};
+use orbweb_runtime::sanitize::SanitizingWriter;
 
 /// The location of the configuration file.
 #[derive(Args, Debug, Clone, Default)]

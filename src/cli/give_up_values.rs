@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::cluster_problems::format_slots;
 use super::target::TargetFlags;
-use crate::api::GiveUpValuesResult;
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
+use orbweb_api::GiveUpValuesResult;
+use orbweb_config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct GiveUpFlags {

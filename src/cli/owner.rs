@@ -6,9 +6,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::target::TargetFlags;
-use crate::api::KeyPlacement;
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
+use orbweb_api::KeyPlacement;
+use orbweb_config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct OwnerFlags {

@@ -9,7 +9,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::target::TargetFlags;
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
+use orbweb_config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct PublishFlags {

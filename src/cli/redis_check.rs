@@ -10,10 +10,10 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
-use crate::redis::is_supported;
-use crate::sanitize::single_line;
 use connection::RedisConnection;
+use orbweb_config::ProcessEnv;
+use orbweb_redis::is_supported;
+use orbweb_runtime::sanitize::single_line;
 
 /// The exit code if unsupported commands are in use.
 const EXIT_UNSUPPORTED: u8 = 3;

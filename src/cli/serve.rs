@@ -9,15 +9,18 @@ use tokio::runtime;
 use super::config::credentials;
 use super::flags::ServeFlags;
 use crate::cli::CommandResult;
-use crate::config::{Config, ProcessEnv};
-use crate::gateway::Threads;
+use crate::node::allocator;
 use crate::node::{ConfigSource, thread_mode, worker_thread_count};
-use crate::{allocator, linger, log, tasks};
+use orbweb_config::{Config, ProcessEnv};
+use orbweb_gateway::Threads;
+use orbweb_runtime::linger;
+use orbweb_runtime::log;
+use orbweb_runtime::tasks;
 
 pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let config = flags.load(env)?.read_secrets()?;
     credentials::check(&config)?; // the running node logs the warnings repeatedly
-    let set_log_level = log::start(&config.log)?;
+    let set_log_level = log::start(config.log.level.as_ref(), config.log.format)?;
     tasks::spawn_optional_thread("allocator", allocator::purge_loop)?;
     if flags.stop_with_stdin {
         tasks::spawn_optional_thread("stdin", stop_with_stdin)?;

@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::cluster_problems;
 use super::target::{ApiClient, TargetFlags, parse_wait_duration};
-use crate::api::{ClusterStatus, NodeReport, Readiness};
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
-use crate::sanitize::single_line;
+use orbweb_api::{ClusterStatus, NodeReport, Readiness};
+use orbweb_config::ProcessEnv;
+use orbweb_runtime::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct StatusFlags {

@@ -8,8 +8,8 @@ use serde_json::value::RawValue;
 
 use super::target::{ApiClient, TargetFlags};
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
-use crate::sanitize::single_line;
+use orbweb_config::ProcessEnv;
+use orbweb_runtime::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct TailFlags {

@@ -14,8 +14,8 @@ use ureq::{Agent, Body};
 
 use super::flags::ConfigFlag;
 use super::tls;
-use crate::api::Readiness;
-use crate::config::ProcessEnv;
+use orbweb_api::Readiness;
+use orbweb_config::ProcessEnv;
 
 /// The timeout for a request. The node may have to query its peers first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +76,7 @@ impl TargetFlags {
         // A user who specifies the node doesn't need a valid configuration.
         let config = match (self.file.load(env), &self.node, &self.file.config) {
             (Ok(config), ..) => config,
-            (Err(_), Some(_), None) => crate::config::Config::default(),
+            (Err(_), Some(_), None) => orbweb_config::Config::default(),
             (Err(error), ..) => return Err(error),
         };
         let local_url = || {

@@ -9,10 +9,10 @@ use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::peers::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
+use orbweb_transport::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
 #[expect(clippy::duplicate_mod, reason = "the tests of `node` also use it to create certificates")]
-#[path = "../peers/tests/ca.rs"]
+#[path = "../cluster/transport/tests/ca.rs"]
 mod ca;
 mod config;
 mod doctor;

@@ -1,8 +1,8 @@
 //! The TLS certificate verification that commands use when they connect to a node.
 use ureq::tls::{RootCerts, TlsConfig};
 
-use crate::root_cas::tls_builder;
-pub(super) use crate::root_cas::{explain_error, system_tls_config};
+use orbweb_runtime::root_cas::tls_builder;
+pub(super) use orbweb_runtime::root_cas::{explain_error, system_tls_config};
 
 /// Accepts any certificate. For the local node, whose certificate is for its public name and not for this address. The
 /// requests don't leave the machine.

@@ -13,10 +13,10 @@ use serde_json::value::RawValue;
 
 use super::flags::ConfigFlag;
 use crate::cli::CommandResult;
-use crate::config::token_key::Algorithm;
-use crate::config::{Config, ConfigError, ProcessEnv, SecretString, TokenKey};
-use crate::gateway::token::SigningKey;
-use crate::reading;
+use orbweb_config::token_key::Algorithm;
+use orbweb_config::{Config, ConfigError, ProcessEnv, SecretString, TokenKey};
+use orbweb_gateway::token::SigningKey;
+use orbweb_runtime::files;
 
 mod admission;
 mod check;
@@ -129,7 +129,7 @@ fn now() -> anyhow::Result<u64> {
 }
 
 fn private_key(file: &Path, algorithm: Option<Algorithm>) -> anyhow::Result<SigningKey> {
-    let read = reading::read(file, KEY_BYTES_MAX).map_err(anyhow::Error::from);
+    let read = files::read(file, KEY_BYTES_MAX).map_err(anyhow::Error::from);
     let text = read.and_then(|bytes| Ok(String::from_utf8(bytes)?));
     let text = text.with_context(|| format!("cannot read {}", file.display()))?;
     let algorithm = algorithm.context("--key-file needs --algorithm")?;

@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::demo::keys::KeyPresses;
 use super::target::{ApiClient, TargetFlags, parse_wait_duration};
-use crate::api::cluster_query::ClusterEvent;
-use crate::api::{ClusterEvents, ClusterStatus, NodeReport, Top};
 use crate::cli::CommandResult;
-use crate::config::ProcessEnv;
+use orbweb_api::cluster_query::ClusterEvent;
+use orbweb_api::{ClusterEvents, ClusterStatus, NodeReport, Top};
+use orbweb_config::ProcessEnv;
 
 mod screen;
 

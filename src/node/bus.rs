@@ -7,17 +7,17 @@ use tokio::sync::watch;
 
 use super::task_set::TaskSet;
 use super::wiring::SharedHandles;
-use crate::api::Api;
-use crate::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
-use crate::delivery::event::ShardId;
-use crate::mailbox::ShardReceiver;
-use crate::membership::{Membership, Snapshot};
-use crate::peers::Peers;
-use crate::protocol::peer::{Lane, PeerFrame};
+use orbweb_api::Api;
+use orbweb_client::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
+use orbweb_client::mailbox::ShardReceiver;
+use orbweb_delivery::event::ShardId;
+use orbweb_membership::{Membership, Snapshot};
+use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_transport::Peers;
 
 /// The protocols whose processes share `processes.shared_namespace` with clients.
 const SHARED_SPACES: &[SharedSpace] =
-    &[SharedSpace::passthrough(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
+    &[SharedSpace::passthrough(BusSpace::Redis, "redis"), orbweb_workerman::SHARED_SPACE];
 
 /// Starts the bridge to `processes.shared_namespace`, if that is set. The bridge acts as the given shard.
 pub(super) fn share_namespace(

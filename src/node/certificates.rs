@@ -9,9 +9,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::credentials::{read, read_certificates};
-use crate::config::LinkTls;
-use crate::peers::Peers;
-use crate::peers::identity::{Renewal, WarningThrottle};
+use orbweb_config::LinkTls;
+use orbweb_transport::Peers;
+use orbweb_transport::identity::{Renewal, WarningThrottle};
 
 pub(super) mod clients;
 

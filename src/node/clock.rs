@@ -1,7 +1,7 @@
 //! The clocks of a node, injected by its caller.
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::protocol::time::{Millis, WallClock, wall_time};
+use orbweb_protocol::time::{Millis, WallClock, wall_time};
 
 /// The clocks that a node reads in addition to the timers of its runtime.
 #[derive(Clone, Copy, Debug)]

@@ -12,21 +12,21 @@ use super::environment::MeshSockets;
 use super::settings::degraded_policy;
 use super::task_set::TaskSet;
 use super::wiring::SharedHandles;
-use crate::config::Config;
-use crate::delivery::event::Event;
-use crate::gateway::socket::Listener;
-use crate::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
-use crate::maintenance::join::go_up;
-use crate::maintenance::persistence::LoadedData;
-use crate::maintenance::rebalance::RebalanceTask;
-use crate::maintenance::recovery::sync_cluster_age;
-use crate::membership::{ClusterStateBuilder, Membership, MembershipConfig};
-use crate::ownership::placement::Placement;
-use crate::ownership::serving::{Serving, ServingGate};
-use crate::ownership::state::ClusterState;
-use crate::ownership::view::{Member, View};
-use crate::peers::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
-use crate::protocol::ids::NodeId;
+use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
+use crate::node::maintenance::join::go_up;
+use crate::node::maintenance::persistence::LoadedData;
+use crate::node::maintenance::rebalance::RebalanceTask;
+use crate::node::maintenance::recovery::sync_cluster_age;
+use orbweb_config::Config;
+use orbweb_delivery::event::Event;
+use orbweb_gateway::socket::Listener;
+use orbweb_membership::{ClusterStateBuilder, Membership, MembershipConfig};
+use orbweb_ownership::placement::Placement;
+use orbweb_ownership::serving::{Serving, ServingGate};
+use orbweb_ownership::state::ClusterState;
+use orbweb_ownership::view::{Member, View};
+use orbweb_protocol::ids::NodeId;
+use orbweb_transport::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
 
 /// The idle timeout of a link in gossip rounds: about when gossip declares a silent node dead. So with a long gossip
 /// interval, as in large clusters, keep-alives are rare too.

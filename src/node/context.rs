@@ -15,24 +15,24 @@ use super::metrics::NodeMetrics;
 use super::query_handler::QueryHandler;
 use super::self_check::SelfCheck;
 use super::wiring::SharedHandles;
-use crate::api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
-use crate::api::{
+use crate::node::maintenance::event_log::EventLog;
+use crate::node::maintenance::readiness;
+use orbweb_api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
+use orbweb_api::{
     DrainState, KeyPlacement, MissingSlots, NodeContext, NodeRef, NodeReport, NodeState,
 };
-use crate::data_dir::cluster_clock::ClusterClock;
-use crate::data_dir::health::DiskHealth;
-use crate::delivery::event::StateMachineStatus;
-use crate::gateway::GatewayStats;
-use crate::maintenance::event_log::EventLog;
-use crate::maintenance::readiness;
-use crate::membership::{MemberState, Snapshot};
-use crate::memory::{Headroom, MemoryBudget};
-use crate::ownership::state::ClusterState;
-use crate::peers::{LinkStatus, Peers};
-use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
-use crate::protocol::peer::{Lane, PeerFrame};
-use crate::tasks::{self, lock};
-use crate::traces::Tracer;
+use orbweb_client::traces::Tracer;
+use orbweb_delivery::event::StateMachineStatus;
+use orbweb_gateway::GatewayStats;
+use orbweb_membership::{MemberState, Snapshot};
+use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_runtime::memory::{Headroom, MemoryBudget};
+use orbweb_runtime::tasks::{self, lock};
+use orbweb_storage::cluster_clock::ClusterClock;
+use orbweb_storage::health::DiskHealth;
+use orbweb_transport::{LinkStatus, Peers};
 
 /// The timeout for the responses of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);

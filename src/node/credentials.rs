@@ -3,9 +3,9 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::config::{Config, LinkTls};
-use crate::peers::{NodeCredentials, OperatorPem, Secret};
-use crate::reading;
+use orbweb_config::{Config, LinkTls};
+use orbweb_runtime::files;
+use orbweb_transport::{NodeCredentials, OperatorPem, Secret};
 
 /// The maximum size of a certificate file in bytes. A system's bundle of root CAs takes about a quarter of it.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -45,5 +45,5 @@ pub(super) fn read_certificates(
 }
 
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    Ok(reading::read(path, FILE_BYTES_MAX)?)
+    Ok(files::read(path, FILE_BYTES_MAX)?)
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::Node;
-use crate::api::DrainStage;
-use crate::data_dir::DataDirError;
-use crate::gateway::socket::Listener;
-use crate::membership::{MemberState, Membership, Snapshot};
+use orbweb_api::DrainStage;
+use orbweb_gateway::socket::Listener;
+use orbweb_membership::{MemberState, Membership, Snapshot};
+use orbweb_storage::DataDirError;
 
 impl<L: Listener> Node<L> {
     /// Reports on `/readyz` that this node is leaving, keeps serving for `notice_period`, and then drains. All of this

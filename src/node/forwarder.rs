@@ -10,14 +10,14 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::bus::Bus;
-use crate::gateway::{CommandForwarder, CommandSink, ForwardedCommands};
-use crate::gatewayworker::{EnvelopeHandler, NodeTransport};
-use crate::ownership::state::ClusterState;
-use crate::peers::{Peers, SendOutcome};
-use crate::protocol::ids::Incarnation;
-use crate::protocol::peer::{Lane, PeerFrame};
-use crate::tasks::lock;
+use orbweb_client::bus::Bus;
+use orbweb_gateway::{CommandForwarder, CommandSink, ForwardedCommands};
+use orbweb_gatewayworker::{EnvelopeHandler, NodeTransport};
+use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_runtime::tasks::lock;
+use orbweb_transport::{Peers, SendOutcome};
 
 /// The timeout for the other node's acknowledgement. That node only has to pass the commands on.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,16 +10,16 @@ use super::environment::listen;
 use super::forwarder::Forwarder;
 use super::shards::ShardMailboxes;
 use super::wiring::SharedHandles;
-use crate::config::{self, Config, HostPort};
-use crate::gateway::socket::Listener;
-use crate::gatewayworker::bridge::{BridgeConfig, BridgeContext};
-use crate::gatewayworker::{
+use orbweb_config::{self as config, Config, HostPort};
+use orbweb_gateway::socket::Listener;
+use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};
+use orbweb_gatewayworker::{
     Cluster, Dependencies, GatewayWorker, GatewayWorkerSettings, Pings, ServingNode, Sockets,
 };
-use crate::membership::snapshot::LiveMember;
-use crate::membership::{MemberState, Snapshot};
-use crate::peers::{DirectLink, DirectLinkConfig};
-use crate::protocol::ids::{Incarnation, NodeName};
+use orbweb_membership::snapshot::LiveMember;
+use orbweb_membership::{MemberState, Snapshot};
+use orbweb_protocol::ids::{Incarnation, NodeName};
+use orbweb_transport::{DirectLink, DirectLinkConfig};
 
 /// The maximum number of new direct links that wait to be picked up.
 const PENDING_DIRECT_LINKS_MAX: usize = 64;
@@ -255,9 +255,9 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gatewayworker::GATEWAYS_MAX;
-    use crate::membership::metadata::encode_gateways;
-    use crate::membership::tests::{live_member, snapshot_of};
+    use orbweb_gatewayworker::GATEWAYS_MAX;
+    use orbweb_membership::fixtures::{live_member, snapshot_of};
+    use orbweb_membership::metadata::encode_gateways;
 
     #[test]
     fn all_gateways_that_may_register_fit_into_gossip() {

@@ -17,17 +17,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 
-use crate::delivery::event::StateMachineStatus;
-use crate::gateway::GatewayStats;
-use crate::latency;
-use crate::log;
-use crate::maintenance::event_log::EventLog;
-use crate::memory::{MemoryBudget, MemoryCategory};
-use crate::ownership::serving::Serving;
-use crate::ownership::state::ClusterState;
-use crate::peers::Peers;
-use crate::protocol::link::PROTOCOL_MAX;
-use crate::traces::LostSpans;
+use crate::node::maintenance::event_log::EventLog;
+use orbweb_client::traces::LostSpans;
+use orbweb_delivery::event::StateMachineStatus;
+use orbweb_gateway::GatewayStats;
+use orbweb_ownership::serving::Serving;
+use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::link::PROTOCOL_MAX;
+use orbweb_runtime::latency;
+use orbweb_runtime::log;
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
+use orbweb_transport::Peers;
 
 /// The prefix of all metric names.
 const PREFIX: &str = "orbweb_";

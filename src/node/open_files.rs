@@ -2,7 +2,7 @@
 //! is usually only 1,024.
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::gateway::ConnectionLimits;
+use orbweb_gateway::ConnectionLimits;
 
 /// The maximum number of files reserved for the node itself: sockets and liveness connections to peers, and the
 /// runtime's pipes. With a small limit, an eighth of it is reserved, but never less than [`RESERVED_MIN`].

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 
-use crate::api::{Api, NodeContext, NodeRef, ServingState};
-use crate::config::Config;
-use crate::outbox_table::batch::{CommandFailure, RowId};
-use crate::outbox_table::{OutboxNode, OutboxSettings, SettingsError};
-use crate::protocol::ids::NodeId;
+use orbweb_api::{Api, NodeContext, NodeRef, ServingState};
+use orbweb_config::Config;
+use orbweb_postgres::batch::{CommandFailure, RowId};
+use orbweb_postgres::{OutboxNode, OutboxSettings, SettingsError};
+use orbweb_protocol::ids::NodeId;
 
 /// Returns the outbox settings, or `None` if no outbox is configured.
 pub fn outbox_settings(config: &Config) -> Result<Option<OutboxSettings>, SettingsError> {

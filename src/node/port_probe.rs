@@ -3,9 +3,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::api::cluster_query::UnreachablePort;
-use crate::membership::Snapshot;
-use crate::peers::Peers;
+use orbweb_api::cluster_query::UnreachablePort;
+use orbweb_membership::Snapshot;
+use orbweb_transport::Peers;
 
 /// Probes the other nodes. Contains `None` for a standalone node.
 pub(super) struct PortProbe(pub(super) Option<(Peers, watch::Receiver<Arc<Snapshot>>)>);

@@ -8,16 +8,16 @@ use prometheus_client::registry::Registry;
 use tokio::time::sleep;
 
 use super::task_set::TaskSet;
-use crate::api::{NodeContext, NodeState, ServingState};
-use crate::bus::Bus;
-use crate::config::{Config, HostPort, PortAddress};
-use crate::membership::snapshot::LiveMember;
-use crate::membership::{MemberState, Membership, Snapshot};
-use crate::memory::MemoryBudget;
-use crate::ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
-use crate::protocol::time::WallClock;
-use crate::store::Store;
-use crate::workerman::{ChannelService, GlobalDataService};
+use orbweb_api::{NodeContext, NodeState, ServingState};
+use orbweb_client::bus::Bus;
+use orbweb_client::store::Store;
+use orbweb_config::{Config, HostPort, PortAddress};
+use orbweb_membership::snapshot::LiveMember;
+use orbweb_membership::{MemberState, Membership, Snapshot};
+use orbweb_ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
+use orbweb_protocol::time::WallClock;
+use orbweb_runtime::memory::MemoryBudget;
+use orbweb_workerman::{ChannelService, GlobalDataService};
 
 /// The interval between readiness checks of a node that isn't ready yet.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);

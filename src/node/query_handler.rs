@@ -5,20 +5,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::port_probe::PortProbe;
-use crate::api::cluster_query::{ClusterQuery, FindResponse, SubscribedClient, UserIncident};
-use crate::api::{DrainStage, DrainState, MissingSlots};
-use crate::delivery::event::Event;
-use crate::engine::EngineHandle;
-use crate::gateway::{GatewayStats, SubscriberLister};
-use crate::mailbox::EngineSender;
-use crate::maintenance::event_log::EventLog;
-use crate::maintenance::missing_values;
-use crate::maintenance::stats_collector::StatsCollector;
-use crate::maintenance::token_keys::JwksKeys;
-use crate::memory::{MemoryBudget, MemoryCategory};
-use crate::ports::{PortProtocol, Ports};
-use crate::protocol::channel::Channel;
-use crate::protocol::ids::NodeName;
+use crate::node::maintenance::event_log::EventLog;
+use crate::node::maintenance::missing_values;
+use crate::node::maintenance::stats_collector::StatsCollector;
+use crate::node::maintenance::token_keys::JwksKeys;
+use orbweb_api::cluster_query::{ClusterQuery, FindResponse, SubscribedClient, UserIncident};
+use orbweb_api::{DrainStage, DrainState, MissingSlots};
+use orbweb_client::mailbox::EngineSender;
+use orbweb_delivery::event::Event;
+use orbweb_engine::EngineHandle;
+use orbweb_gateway::{GatewayStats, SubscriberLister};
+use orbweb_ports::{PortProtocol, Ports};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::NodeName;
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 
 /// The maximum size of a query in bytes: two names in which every character may be escaped.
 const QUERY_BYTES_MAX: usize = 8 * 1024;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 
 use super::ports::PortDependencies;
-use crate::redis::{RedisContext, RedisService};
+use orbweb_redis::{RedisContext, RedisService};
 
 pub(super) fn service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<RedisService> {
     let deps = RedisContext {

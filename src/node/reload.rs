@@ -9,10 +9,10 @@ use self::changes::changes;
 use super::settings::{BackendHandles, reloadable_gateway_config};
 use super::wiring::routes;
 use super::{Node, certificates};
-use crate::config::{Config, HookName, SettingOrigin};
-use crate::gateway::socket::Listener;
-use crate::log::SetLevel;
-use crate::ports::PortSettings;
+use orbweb_config::{Config, HookName, SettingOrigin};
+use orbweb_gateway::socket::Listener;
+use orbweb_ports::PortSettings;
+use orbweb_runtime::log::SetLevel;
 
 pub(super) mod changes;
 

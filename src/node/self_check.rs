@@ -7,12 +7,12 @@ use arc_swap::ArcSwap;
 use ring::hmac;
 
 use super::reload::changes::{changes, compare_namespace};
-use crate::api::{Diagnostics, LinkDiagnostics, NodeReport};
-use crate::config::{Config, Namespace};
-use crate::gateway::ConnectionLimits;
-use crate::gateway::socket::tls::Certificate;
-use crate::peers::{LinkStatus, Peers};
-use crate::protocol::time::WallClock;
+use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
+use orbweb_config::{Config, Namespace};
+use orbweb_gateway::ConnectionLimits;
+use orbweb_gateway::socket::tls::Certificate;
+use orbweb_protocol::time::WallClock;
+use orbweb_transport::{LinkStatus, Peers};
 
 /// The tables and settings that must be equal on all nodes, in addition to the channel options.
 const CLUSTER_WIDE: &[&str] = &[
@@ -156,7 +156,7 @@ fn fingerprints(config: &Config) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::SecretString;
+    use orbweb_config::SecretString;
 
     fn config(secret: &str, token: &str) -> Config {
         let mut config = Config { secret: Some(SecretString::new(secret)), ..Config::default() };

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use super::clock::Clocks;
 use super::open_files::warn_if_too_low;
-use crate::config::web_origin::OriginPattern;
-use crate::config::{self, Config};
-use crate::delivery::state_machine::Settings;
-use crate::gateway::token::KeySet;
-use crate::gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
-use crate::hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint, WebhookFormat};
-use crate::hooks::{HookStats, Hooks};
-use crate::maintenance::token_keys::verifier;
-use crate::ownership::presence::SessionTimeouts;
-use crate::ownership::serving::DegradedPolicy;
-use crate::protocol::ids::{NodeId, NodeName};
-use crate::pusher::{App, Apps, PusherFormat, WebhookKinds};
+use crate::node::maintenance::token_keys::verifier;
+use orbweb_config::web_origin::OriginPattern;
+use orbweb_config::{self as config, Config};
+use orbweb_delivery::state_machine::Settings;
+use orbweb_gateway::token::KeySet;
+use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
+use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint, WebhookFormat};
+use orbweb_hooks::{HookStats, Hooks};
+use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::serving::DegradedPolicy;
+use orbweb_protocol::ids::{NodeId, NodeName};
+use orbweb_pusher::{App, Apps, PusherFormat, WebhookKinds};
 
 pub(super) fn state_machine_settings(config: &Config) -> Settings {
     let sessions = SessionTimeouts {

@@ -1,8 +1,8 @@
 //! The shards of a node. Each shard has a mailbox for replies and deliveries, which the state machines address by shard
 //! id.
-use crate::delivery::event::ShardId;
-use crate::gateway;
-use crate::mailbox::{ShardReceiver, ShardSender};
+use orbweb_client::mailbox::{ShardReceiver, ShardSender};
+use orbweb_delivery::event::ShardId;
+use orbweb_gateway as gateway;
 
 /// The mailbox senders, indexed by shard id.
 pub(super) struct ShardMailboxes(Vec<ShardSender>);

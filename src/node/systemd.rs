@@ -15,8 +15,8 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::net::UnixDatagram;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::delivery::event::StateMachineStatus;
-use crate::maintenance::service_status::ServiceStatus;
+use crate::node::maintenance::service_status::ServiceStatus;
+use orbweb_delivery::event::StateMachineStatus;
 
 /// The send timeout, in case systemd is busy.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);

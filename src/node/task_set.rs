@@ -1,7 +1,7 @@
 //! The tasks of a node, which are aborted when it stops.
 use tokio::task::JoinHandle;
 
-use crate::tasks::Spawner;
+use orbweb_runtime::tasks::Spawner;
 
 /// Spawns tasks and keeps their handles.
 pub(super) struct TaskSet {

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::*;
-use crate::config::{LinkTls, MeshListen, SecretString};
-use crate::gateway::Threads;
-use crate::peers::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 use ca::TestCa;
+use orbweb_config::{LinkTls, MeshListen, SecretString};
+use orbweb_gateway::Threads;
+use orbweb_transport::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
-#[path = "../peers/tests/ca.rs"]
+#[path = "../cluster/transport/tests/ca.rs"]
 mod ca;
 
 /// Longer than anything here takes, even on a busy machine.
@@ -107,5 +107,5 @@ async fn a_node_with_a_stuck_engine_drains_in_time() {
     let started_at = Instant::now();
     let result = timeout(TEST_TIMEOUT, node.drain(TIME_LIMIT)).await.expect("the drain finishes");
     result.expect("it has no disk");
-    crate::timing::assert_within(TIME_LIMIT, started_at.elapsed(), "the drain");
+    orbweb_testing::timing::assert_within(TIME_LIMIT, started_at.elapsed(), "the drain");
 }

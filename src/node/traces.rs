@@ -11,13 +11,13 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::config::Config;
-use crate::config::secret::masked_url;
-use crate::log::LogRateLimiter;
-use crate::protocol::ids::{NodeId, NodeName};
-use crate::protocol::time::WallClock;
-use crate::root_cas::{explain_error, http_agent};
-use crate::traces::{LostSpans, SpanKind, TraceSpan, Tracer};
+use orbweb_client::traces::{LostSpans, SpanKind, TraceSpan, Tracer};
+use orbweb_config::Config;
+use orbweb_config::secret::masked_url;
+use orbweb_protocol::ids::{NodeId, NodeName};
+use orbweb_protocol::time::WallClock;
+use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::root_cas::{explain_error, http_agent};
 
 /// The maximum number of spans per request.
 const BATCH_SPANS_MAX: usize = 512;

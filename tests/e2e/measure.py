@@ -1,4 +1,4 @@
-"""The figures of a three-node cluster on loopback, as a table and as JSON; run by `tests/measure`.
+"""The figures of a three-node cluster on loopback, as a table and as JSON; run by `tests/bench/measure`.
 
 Publisher, owner and subscriber sit on three different nodes. Everything, clients included, shares
 this machine's cores, so what is told is an upper bound."""

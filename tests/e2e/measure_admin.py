@@ -1,5 +1,5 @@
 """Measures the cost of looking at a cluster with many channels: how long nodes take to answer, and how much CPU
-they need for a page that stays open; run by `tests/measure admin`.
+they need for a page that stays open; run by `tests/bench/measure admin`.
 
 Three nodes. Every channel has one subscriber and one publication in its history."""
 

@@ -1,6 +1,6 @@
 """Measures what others notice of trouble that isn't theirs: latencies of a quiet channel alone, beside a hot
 channel, beside one with very many subscribers, beside clients that read slowly or not at all, and beside a
-node with a slow link; run by `tests/measure beside`.
+node with a slow link; run by `tests/bench/measure beside`.
 
 Three nodes in a network of their own. The quiet channel's publisher and subscriber, its owner and the
 other copy are on the first two; the first owns the other channels, too. The nodes and the quiet channel's

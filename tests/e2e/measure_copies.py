@@ -1,5 +1,5 @@
 """Measures the cost of copies: CPU and latency of an acknowledged publication with 1, 2 and 3 of them, on four
-nodes, in turns; run by `tests/measure copies`.
+nodes, in turns; run by `tests/bench/measure copies`.
 
 Publisher, owner and subscriber sit on three different nodes. CPU is that of all four nodes, without
 what they use when nothing happens; the clients share this machine's cores."""

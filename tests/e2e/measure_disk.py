@@ -1,8 +1,8 @@
 """Measures what disks cost: CPU, latency and bytes written for each acknowledged publication without `data_dir`, and with
 `data_sync` of 100 ms and 0 s; then how long a cluster takes to start with many publications on its disks. Run by
-`tests/measure disk`.
+`tests/bench/measure disk`.
 
-With `--nats`, JetStream does the same work in turns with Orbweb. It names a nats-server; `tests/benches/peers/setup`
+With `--nats`, JetStream does the same work in turns with Orbweb. It names a nats-server; `tests/bench/peers/setup`
 installs one. Its streams lie in memory, in files that are synced every 100 ms, and in files that are always synced.
 
 Three nodes. One client publishes through the first, and another receives from the third. Both are written in Python, by

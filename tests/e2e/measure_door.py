@@ -1,5 +1,5 @@
 """Measures a node at its door with the usual soft limit of 1,024 open files: how many clients it takes, and
-how health checks fare meanwhile; run by `tests/measure door`.
+how health checks fare meanwhile; run by `tests/bench/measure door`.
 
 Clients come faster than the node can take them, first to a node that is full of them, then all at once to one
 that has just started. They share this machine's cores."""

@@ -1,5 +1,5 @@
 """Many kills and publications: what was lost, and how long each failover took; run by
-`tests/measure failover`. Tells its progress and a table on standard error, JSON on standard output.
+`tests/bench/measure failover`. Tells its progress and a table on standard error, JSON on standard output.
 Fails if anything was lost that was acknowledged, or if subscribers heard nothing for longer than is
 promised of one failure among three nodes."""
 

@@ -1,6 +1,6 @@
 """Measures how much clients can make nodes hold: one that fills new channels with publications of nearly 64 KiB on a cluster
 of three, and connections that ask a node alone for history and never read the answers; run by
-`tests/measure full`.
+`tests/bench/measure full`.
 
 Memory is resident memory of each process. A run ends when the nodes together take `--most` megabytes, so that
 it can't take the machine down."""

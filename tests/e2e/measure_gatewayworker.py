@@ -1,5 +1,5 @@
 """Measures the servers of an application of GatewayWorker: the CPU of all of them together for a message, and the memory
-of an idle connection; run by `tests/measure gatewayworker`. What the servers use when nothing happens is told apart, and
+of an idle connection; run by `tests/bench/measure gatewayworker`. What the servers use when nothing happens is told apart, and
 isn't a part of what a message costs. "One address" is Orbweb, too: there is a worker beside each node, and it reaches
 only that one, which hands on to the others.
 

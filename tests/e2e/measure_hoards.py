@@ -1,5 +1,5 @@
 """Measures how much memory clients can make a node take, and how long another client waits meanwhile; run by
-`tests/measure hoards`.
+`tests/bench/measure hoards`.
 
 Each kind has a node of its own. Memory is resident memory, without pages of files such as the program itself."""
 

@@ -1,5 +1,5 @@
 """Measures the memory of an idle connection, by the way on which its client receives; run by
-`tests/measure idle`.
+`tests/bench/measure idle`.
 
 Each kind has a node of its own. Memory is what the process has more than before, the system's buffers
 excepted. No client has a channel but its inbox."""

@@ -1,5 +1,5 @@
 """Measures what it costs when very many members of a presence channel come and go: pages that speak Pusher, beside pages
-with a Centrifuge SDK; run by `tests/measure members`.
+with a Centrifuge SDK; run by `tests/bench/measure members`.
 
 Three nodes. The members come one after the other, each hears of all later ones, and then all but one leave at once."""
 

@@ -1,6 +1,6 @@
 """Measures the memory that kept state takes: users with a subscription and an attribute each, and streams of
 some publications each, on three nodes with two copies; and how a node alone that holds as many
-channels answers; run by `tests/measure memory`.
+channels answers; run by `tests/bench/measure memory`.
 
 Memory is what the processes have more than before, all nodes and copies together, freed memory that
 the allocator keeps included."""

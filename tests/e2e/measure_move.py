@@ -1,6 +1,6 @@
 """A planned move of much state: a node joins three that hold it, then one of the three drains, while
 publishers go on; what failed, was lost or came twice, and how long publishes waited for their
-answers; run by `tests/measure move`. Fails if anything failed, was lost or came twice, or if a slot
+answers; run by `tests/bench/measure move`. Fails if anything failed, was lost or came twice, or if a slot
 was parked for longer than is promised.
 
 A publish that comes while its slot changes hands waits: the longest wait is the time for which a

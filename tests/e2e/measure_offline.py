@@ -1,5 +1,5 @@
 """Nodes are killed, one after the other, while users come and go: is each `offline` told, and only if it is true? Run by
-`tests/measure offline`. Tells its progress on standard error.
+`tests/bench/measure offline`. Tells its progress on standard error.
 
 At each kill, every second user of that node stays away until the backend has heard so, and the others connect to
 another node at once. Fails if an `offline` isn't told, or if one is told of a user who is there."""

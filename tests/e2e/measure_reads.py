@@ -1,7 +1,7 @@
 """Measures what others notice of clients that read much: latencies of a quiet channel alone, while all members of a
 large room ask at the same moment who is there, while one client asks again and again how many there are, and
 while one reads again and again what follows the last publication but one of a long history, and while the server API
-searches very many channels again and again. At last one reads that history as a whole, page by page. Run by `tests/measure reads`.
+searches very many channels again and again. At last one reads that history as a whole, page by page. Run by `tests/bench/measure reads`.
 
 Three nodes. The first owns the room, the long history and the quiet channel, whose publisher and subscriber
 are on the other two. The members and the clients share this machine's cores with the nodes."""

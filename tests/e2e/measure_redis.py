@@ -1,5 +1,5 @@
 """Measures GET, SET and PUBLISH with `redis-benchmark`, with and without pipelining, at four systems in turns; run by
-`tests/measure redis`.
+`tests/bench/measure redis`.
 
 One node holds one copy, as one Redis does. Two nodes hold two, as a primary with a replica does that is sent `WAIT 1` after
 each SET or each pipeline of them. `redis-benchmark` can't send two commands, so a client of this file sends those. Clients

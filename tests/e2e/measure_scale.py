@@ -1,5 +1,5 @@
 """Measures the cost of a cluster as it grows: real processes at their start, at rest, while a channel is
-published to, when one of them is killed and when one joins; run by `tests/measure scale`. Prints a
+published to, when one of them is killed and when one joins; run by `tests/bench/measure scale`. Prints a
 table in Markdown.
 
 All nodes and clients share this machine's cores, so times grow with what all nodes together have to

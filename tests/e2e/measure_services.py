@@ -1,5 +1,5 @@
 """Measures what the services of an application cost nodes: calls of the server API, clients whose login a hook
-checks, and events; run by `tests/measure services`.
+checks, and events; run by `tests/bench/measure services`.
 
 Three nodes, two copies. Callers, clients and the backend are written in Python and share this machine's cores, so
 rates are what all of them reach together. The CPU is that of the nodes."""

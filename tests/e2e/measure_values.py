@@ -1,5 +1,5 @@
 """Measures the CPU of a SET and the failover of values in a cluster of three, beside another binary; run by
-`tests/measure values`.
+`tests/bench/measure values`.
 
 The clusters take turns. Failover is the time from the kill of a node until a client of another node has written 300 keys,
 of which the dead node owned a third. The client repeats requests that fail."""

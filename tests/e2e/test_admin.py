@@ -20,7 +20,7 @@ pytestmark = pytest.mark.browser
 
 SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screenshots"))
 # Those that the manual shows. With `ORBWEB_WRITE_MANUAL=1` they are renewed.
-MANUAL = {"cluster": "docs/admin.png", "user": "docs/admin-user.png"}
+MANUAL = {"cluster": "docs/img/admin.png", "user": "docs/img/admin-user.png"}
 PHONE = {"width": 390, "height": 844}
 # A browser that took this name for HTML would change the page's title.
 ODD = "<img src=x onerror=document.title='broken'>"

@@ -1,4 +1,4 @@
-"""The image that the Dockerfile makes, and the commands of docs/compose.yaml. `.ci/image` runs these tests in
+"""The image that the Dockerfile makes, and the commands of docs/deploy/compose.yaml. `.ci/image` runs these tests in
 a network of their own, so that port 8000 is free."""
 
 import asyncio

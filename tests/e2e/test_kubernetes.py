@@ -1,4 +1,4 @@
-"""The manifests and the chart in docs/kubernetes: they are sound, they say the same, and pods that run as they
+"""The manifests and the chart in docs/deploy/kubernetes: they are sound, they say the same, and pods that run as they
 say form a cluster."""
 
 import asyncio

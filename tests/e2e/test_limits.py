@@ -13,7 +13,7 @@ from harness.bulk import BATCH_MAX, Bulk
 from harness.latency import latency
 
 # How many channels one node gets. `ORBWEB_MANY_CHANNELS=100000` takes half a minute unoptimised, and
-# `tests/measure memory` has as many.
+# `tests/bench/measure memory` has as many.
 MANY_CHANNELS = int(os.environ.get("ORBWEB_MANY_CHANNELS", "20000"))
 # The longest time from publish to delivery for 99 of 100, on an unoptimised node beside others.
 P99_S_MAX = 0.5

@@ -8,7 +8,7 @@ import pytest
 from centrifuge.protocol import client_pb2
 from google.protobuf.json_format import ParseDict
 
-LINES = pathlib.Path(__file__).parents[1].joinpath("golden/client-messages.txt").read_text()
+LINES = pathlib.Path(__file__).parents[1].joinpath("fixtures/golden/client-messages.txt").read_text()
 MESSAGES = [line.split(" ", 2) for line in LINES.splitlines() if not line.startswith("#")]
 # These hold JSON as it is in one format, and the same JSON as bytes in the other.
 PAYLOADS = {"data", "conn_info", "chan_info"}

@@ -1,4 +1,4 @@
-"""The files of docs/monitoring in a real Prometheus, which asks real nodes."""
+"""The files of docs/deploy/monitoring in a real Prometheus, which asks real nodes."""
 
 import asyncio
 import contextlib

@@ -257,7 +257,7 @@ PURGE = """
 for folder in /etc /run /var/lib; do mount -t tmpfs none "$folder"; done
 mkdir /var/lib/orbweb /var/lib/other
 cp "$0" /var/lib/orbweb/0000000001.orbweb
-sh docs/debian/postrm purge
+sh docs/deploy/debian/postrm purge
 ls /var/lib"""
 
 

@@ -1,4 +1,4 @@
-"""The examples of docs/proxies, run as they are, in front of three nodes."""
+"""The examples of docs/deploy/proxies, run as they are, in front of three nodes."""
 
 import asyncio
 import contextlib

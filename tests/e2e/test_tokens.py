@@ -12,7 +12,7 @@ from harness import SdkError, cluster, connect, eventually, token
 from harness.node import free_port, orbweb
 
 PREFIX = ("--set", "token.private_prefix=$")
-KEYS = pathlib.Path(__file__).parents[2] / "src/gateway/token/tests/keys"
+KEYS = pathlib.Path(__file__).parents[2] / "src/frontends/gateway/token/tests/keys"
 
 
 def sign(algorithm: str, key: str, *more: str) -> str:

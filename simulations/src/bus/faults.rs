@@ -1,5 +1,5 @@
 //! Fault injection for the bus: nodes join and crash, and links fail.
-use orbweb::protocol::ids::Incarnation;
+use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

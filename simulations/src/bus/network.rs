@@ -1,7 +1,7 @@
 //! The simulated links between bus nodes: what happens to each packet, and whether a link counts as healthy.
 use std::collections::BTreeMap;
 
-use orbweb::protocol::ids::Incarnation;
+use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 use rand::rngs::StdRng;
 

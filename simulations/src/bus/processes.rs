@@ -2,10 +2,10 @@
 //! subscribers, as the frontends allow.
 use std::collections::BTreeSet;
 
-use orbweb::bus::router::{BusMembers, Router, SubscriberKey};
-use orbweb::bus::{BusMessage, BusSpace, BusTopic};
-use orbweb::memory::MemoryBudget;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_client::bus::router::{BusMembers, Router, SubscriberKey};
+use orbweb_client::bus::{BusMessage, BusSpace, BusTopic};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::memory::MemoryBudget;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
-use orbweb::config::Partition;
+use orbweb_config::Partition;
 
 use super::fault::FaultClass;
 

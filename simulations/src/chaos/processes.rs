@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use orbweb::config::Partition;
+use orbweb_config::Partition;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -170,7 +170,7 @@ impl ProcessCluster {
         let rng = StdRng::seed_from_u64(self.rng.random());
         let address = balancer::start(self.endpoints.clone(), rng).await?;
         let (url, modules) =
-            (format!("ws://{address}{}", orbweb::gateway::PATH), options::sdk_modules()?);
+            (format!("ws://{address}{}", orbweb_gateway::PATH), options::sdk_modules()?);
         let numbers = (self.setup.clients..).filter(|number| self.setup.user(*number).is_none());
         for number in numbers.take(sdks).collect::<Vec<_>>() {
             let sdk = SdkClient {
@@ -194,7 +194,7 @@ impl ProcessCluster {
         &mut self,
         number: history::ClientId,
         user: Option<&str>,
-    ) -> Vec<orbweb::protocol::channel::Channel> {
+    ) -> Vec<orbweb_protocol::channel::Channel> {
         let first = self.rng.random_range(0..self.setup.channels);
         let channels = first..first + self.setup.subscriptions;
         let channels: Vec<_> = channels.map(|channel| self.setup.channel(channel)).collect();

@@ -1,7 +1,7 @@
 //! A RESP2 client for a node's Redis port. It never retries a command.
 use anyhow::{Context as _, bail, ensure};
 use bytes::BytesMut;
-use orbweb::redis::resp::{Resp, RespVersion};
+use orbweb_redis::resp::{Resp, RespVersion};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 

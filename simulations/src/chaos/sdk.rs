@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Position, StreamEpoch};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Position, StreamEpoch};
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde::Deserialize;

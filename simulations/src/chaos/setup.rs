@@ -1,6 +1,6 @@
 //! The parameters of a run, generated from the seed, and the configuration file of its nodes.
-use orbweb::config::Partition;
-use orbweb::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+use orbweb_config::Partition;
+use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use orbweb::api::{ClusterStatus, NodeReport};
+use orbweb_api::{ClusterStatus, NodeReport};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 use ureq::Agent;

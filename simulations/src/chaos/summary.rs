@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use orbweb::config::Partition;
+use orbweb_config::Partition;
 use serde::Serialize;
 
 use super::fault::FaultClass;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::api::{NodeReport, NodeState, ServingState};
-use orbweb::protocol::ids::Slot;
-use orbweb::protocol::peer::SlotRange;
+use orbweb_api::{NodeReport, NodeState, ServingState};
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::SlotRange;
 
 use crate::cluster::Cluster;
 use crate::cluster::setup::node_name;

@@ -1,10 +1,10 @@
 //! I10: the queues of a node stay within their limits.
 use anyhow::ensure;
-use orbweb::delivery::operations::OPERATIONS_MAX;
-use orbweb::delivery::router::QUERIES_MAX;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::ownership::parked::PARKED_MAX;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_delivery::operations::OPERATIONS_MAX;
+use orbweb_delivery::router::QUERIES_MAX;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_ownership::parked::PARKED_MAX;
+use orbweb_protocol::ids::Incarnation;
 
 pub(crate) fn check(node: Incarnation, machine: &StateMachine) -> anyhow::Result<()> {
     let status = machine.status();
@@ -21,7 +21,7 @@ pub(crate) fn check(node: Incarnation, machine: &StateMachine) -> anyhow::Result
     );
     let uncommitted = machine.ownership().max_uncommitted();
     ensure!(
-        uncommitted <= orbweb::ownership::UNCOMMITTED_MAX + OPERATIONS_MAX,
+        uncommitted <= orbweb_ownership::UNCOMMITTED_MAX + OPERATIONS_MAX,
         "I10: {uncommitted} changes of one slot are uncommitted on {node:?}"
     );
     Ok(())

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{anyhow, ensure};
 use bytes::{Buf, BufMut, Bytes};
-use orbweb::bus::router::{LocalSubscribers, SubscriberKey};
-use orbweb::bus::{BusMessage, BusTopic, TopicKind};
-use orbweb::protocol::ids::Incarnation;
+use orbweb_client::bus::router::{LocalSubscribers, SubscriberKey};
+use orbweb_client::bus::{BusMessage, BusTopic, TopicKind};
+use orbweb_protocol::ids::Incarnation;
 
 /// The longest wait for a round or for capacity. A starting node first discovers its peers, and then needs two queries.
 const WAIT_MS_MAX: u64 = 8_000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
-use orbweb::protocol::ids::ClientId;
+use orbweb_protocol::ids::ClientId;
 
 use super::online_status::NOTIFIED_WITHIN_MS;
 

@@ -5,7 +5,7 @@
 //! `delivery.rs` checks that it misses nothing else, and also covers clients that don't report their branch. A client
 //! that receives nothing between a partition and the next checkpoint learns its position from the next event.
 use anyhow::ensure;
-use orbweb::protocol::ids::Position;
+use orbweb_protocol::ids::Position;
 
 use crate::cluster::history::{History, Observation};
 
@@ -59,8 +59,8 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
 
 #[cfg(test)]
 mod tests {
-    use orbweb::protocol::channel::Channel;
-    use orbweb::protocol::ids::StreamEpoch;
+    use orbweb_protocol::channel::Channel;
+    use orbweb_protocol::ids::StreamEpoch;
 
     use super::*;
 

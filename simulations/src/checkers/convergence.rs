@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::ownership::placement::Placement;
-use orbweb::protocol::ids::{Incarnation, Slot};
-use orbweb::protocol::time::Millis;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_ownership::placement::Placement;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::time::Millis;
 
 pub(crate) fn check(
     nodes: &[(Incarnation, &StateMachine)],

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::channel::Channel;
+use orbweb_protocol::channel::Channel;
 
 use crate::cluster::history::{ClientId, History, Observation};
 

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::ownership::replay::RecoveredState;
-use orbweb::ownership::slot_data::SlotData;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Slot;
-use orbweb::protocol::message::OperationId;
-use orbweb::protocol::time::Millis;
-use orbweb::protocol::user::{Stamp, StampedChange};
-use orbweb::protocol::value::ValueKey;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::slot_data::SlotData;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::{Stamp, StampedChange};
+use orbweb_protocol::value::ValueKey;
 
 use super::durability::parse_payload;
 use crate::clients::{Clients, EXPIRING};

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::message::HistoryQuery;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::message::HistoryQuery;
 
 use crate::clients::{Clients, Subscriber};
 

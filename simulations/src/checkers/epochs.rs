@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::protocol::ids::{Epoch, Slot};
+use orbweb_protocol::ids::{Epoch, Slot};
 
 use crate::clients::Clients;
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
 
 use super::durability;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::value::{JOB_LEASE_MS, LeasedJob, ValueKey};
+use orbweb_protocol::value::{JOB_LEASE_MS, LeasedJob, ValueKey};
 
 use super::durability::parse_payload;
 

@@ -1,9 +1,9 @@
 //! I1: an owner does not declare a position lost while it may still get data from a node that knows the position.
 use anyhow::ensure;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Incarnation, Position, Slot};
-use orbweb::protocol::time::Millis;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Position, Slot};
+use orbweb_protocol::time::Millis;
 
 /// Called when a client on `node` is notified that its position is lost. Checks only that node's own slots, because a
 /// remote owner may have moved on while its response was in flight.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_protocol::ids::Incarnation;
 
 /// Tracks the lifetime of every client, and the close events that workers received for it.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! configured time, and online only with a connection. No watcher receives the same status twice in a row, and each has
 //! the correct status at the end.
 use anyhow::ensure;
-use orbweb::protocol::ids::{ClientId, Incarnation};
+use orbweb_protocol::ids::{ClientId, Incarnation};
 
 use super::connection_events::ConnectionEvents;
 use super::webhook_events::ReceivedEvents;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Incarnation, Position, StreamEpoch};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 
 use crate::cluster::history::{History, Observation};
 

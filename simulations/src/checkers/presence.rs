@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use orbweb::protocol::ids::ClientId;
+use orbweb_protocol::ids::ClientId;
 
 use crate::clients::Clients;
 

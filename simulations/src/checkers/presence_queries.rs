@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::protocol::channel::Channel;
+use orbweb_protocol::channel::Channel;
 
 use crate::cluster::history::History;
 use crate::cluster::setup::Setup;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::ownership::owner::Ownership;
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_ownership::owner::Ownership;
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 
 /// The history of all promises, read after every event, each with the time at which it became the highest.
 #[derive(Default)]

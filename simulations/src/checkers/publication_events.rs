@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::channel::Channel;
+use orbweb_protocol::channel::Channel;
 
 /// At the end, the backend must have received everything that was acknowledged at least this long before.
 const DELIVERED_WITHIN_MS: u64 = 2_000;

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Incarnation, Position, Slot};
-use orbweb::protocol::peer::{Change, SlotTail};
-use orbweb::protocol::user::{Stamp, UserChange};
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Position, Slot};
+use orbweb_protocol::peer::{Change, SlotTail};
+use orbweb_protocol::user::{Stamp, UserChange};
 
 /// An acknowledged write.
 #[derive(Clone, Copy, Debug)]

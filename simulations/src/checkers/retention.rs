@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Incarnation, Slot};
-use orbweb::protocol::message::OperationId;
-use orbweb::protocol::time::Millis;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::time::Millis;
 
 /// The publications that each node stored at the last check.
 #[derive(Default)]

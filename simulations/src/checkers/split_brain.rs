@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::api::ServingState;
+use orbweb_api::ServingState;
 
 use crate::cluster::conditions::Conditions;
 use crate::cluster::event_log::RunEvent;
@@ -89,7 +89,7 @@ fn sides(conditions: &Conditions, machines: usize) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use orbweb::api::NodeState;
+    use orbweb_api::NodeState;
 
     use super::*;
     use crate::cluster::conditions::Direction;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::user::{RecordField, UserChange};
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::user::{RecordField, UserChange};
 
 /// A change, when it was requested, and when it was acknowledged, if at all.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use orbweb::protocol::backend::{BackendEvent, EventKind};
+use orbweb_protocol::backend::{BackendEvent, EventKind};
 
 use super::online_status::{NOTIFIED_WITHIN_MS, OFFLINE_AFTER_MS, TrackedUser};
 

@@ -1,8 +1,8 @@
 //! Fault injection for the `closings` scenario, and the membership changes that the faults cause.
 use std::net::SocketAddrV4;
 
-use orbweb::gatewayworker::ServingNode;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_gatewayworker::ServingNode;
+use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 
 use super::process::Process;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
-use orbweb::gatewayworker::Cluster;
-use orbweb::gatewayworker::backup::{BackupReport, BackupReporter, BackupStore, ClientBackup};
-use orbweb::protocol::ids::Incarnation;
+use orbweb_gatewayworker::Cluster;
+use orbweb_gatewayworker::backup::{BackupReport, BackupReporter, BackupStore, ClientBackup};
+use orbweb_protocol::ids::Incarnation;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Position;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use orbweb::node::Clocks;
-use orbweb::protocol::time::Millis;
+use orbweb_protocol::time::Millis;
 use tokio::time::Instant;
 
 /// The number of clocks. Fifteen machines have their own, and all others share the last one.

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use orbweb::data_dir::DataDirError;
-use orbweb::data_dir::storage::{BoxedLogFiles, DiskFuture, DiskJob, Storage};
+use orbweb_storage::DataDirError;
+use orbweb_storage::storage::{BoxedLogFiles, DiskFuture, DiskJob, Storage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;

@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use orbweb::gateway::socket::Socket;
-use orbweb::gateway::socket::memory::{MemoryDialer, MemorySocket};
+use orbweb_gateway::socket::Socket;
+use orbweb_gateway::socket::memory::{MemoryDialer, MemorySocket};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio_util::sync::CancellationToken;

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use orbweb::api::{NodeContext, NodeReport, NodeState, ServingState};
-use orbweb::protocol::peer::SlotRange;
+use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
+use orbweb_protocol::peer::SlotRange;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use orbweb::api::NodeReport;
-use orbweb::config::Config;
-use orbweb::gateway::socket::memory::{MemoryDialer, MemoryListener};
 use orbweb::node::Node;
+use orbweb_api::NodeReport;
+use orbweb_config::Config;
+use orbweb_gateway::socket::memory::{MemoryDialer, MemoryListener};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,8 +3,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Position;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
 
 use super::clock::now_ms;
 

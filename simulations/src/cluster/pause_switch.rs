@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use orbweb::tasks::{BoxedTask, Spawner};
+use orbweb_runtime::tasks::{BoxedTask, Spawner};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
 /// The pause switch of one node, shared by all of its tasks.

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use orbweb::config::{self, Config, HostPort, MeshListen, Namespace, Partition, SecretString};
-use orbweb::ownership::stream::READ_LEN_MAX;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+use orbweb_config::{
+    self as config, Config, HostPort, MeshListen, Namespace, Partition, SecretString,
+};
+use orbweb_ownership::stream::READ_LEN_MAX;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

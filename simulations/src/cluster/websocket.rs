@@ -3,8 +3,8 @@
 use std::io::{self, IoSlice, Read, Write};
 
 use anyhow::Context as _;
-use orbweb::gateway::PATH;
-use orbweb::gateway::socket::Socket;
+use orbweb_gateway::PATH;
+use orbweb_gateway::socket::Socket;
 use tungstenite::client::IntoClientRequest as _;
 use tungstenite::handshake::HandshakeError;
 use tungstenite::protocol::WebSocketConfig;

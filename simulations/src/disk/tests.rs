@@ -1,11 +1,11 @@
 //! Tests a node's log on a disk that fails one sync and then loses power.
-use orbweb::data_dir::DataDirContents;
-use orbweb::data_dir::log::DiskLog;
-use orbweb::disk::{FORMAT, Members, Record, SegmentHeader};
-use orbweb::ownership::replay::RecoveredState;
-use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb::protocol::message::OperationId;
-use orbweb::protocol::peer::SlotSnapshot;
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_storage::DataDirContents;
+use orbweb_storage::log::DiskLog;
 use rand::SeedableRng;
 
 use super::*;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use rand::Rng;
 
-use orbweb::delivery::event::Event;
-use orbweb::protocol::backend::{EventBatch, EventFilter, EventKind};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{ClientId, Incarnation, Slot};
+use orbweb_delivery::event::Event;
+use orbweb_protocol::backend::{EventBatch, EventFilter, EventKind};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
 
 use super::{SimEvent, World};
 use crate::checkers::online_status::TrackedUser;

@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use orbweb::api::{NodeReport, NodeState};
-use orbweb::config::{Config, Partition};
-use orbweb::data_dir::DataDirContents;
-use orbweb::maintenance::recovery::{RecoveryStep, next_step};
-use orbweb::maintenance::restart_quorum::RestartQuorum;
-use orbweb::ownership::replay::RecoveredState;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
+use orbweb::node::maintenance::recovery::{RecoveryStep, next_step};
+use orbweb::node::maintenance::restart_quorum::RestartQuorum;
+use orbweb_api::{NodeReport, NodeState};
+use orbweb_config::{Config, Partition};
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_storage::DataDirContents;
 
 use super::disks::{SYNC_DURATION_MS_MAX, SYNC_INTERVAL_MS};
 use super::{Node, SimEvent, World};
@@ -70,7 +70,7 @@ impl Power {
     }
 
     /// Whether some nodes still wait for others before they restore their disks. Nodes that have already started hold
-    /// back meanwhile, as [`ClusterStateBuilder`](orbweb::membership::Lookout) makes them do. Otherwise they would claim slots
+    /// back meanwhile, as [`ClusterStateBuilder`](orbweb_membership::Lookout) makes them do. Otherwise they would claim slots
     /// whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()

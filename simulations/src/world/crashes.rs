@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 
 use rand::Rng;
 
-use orbweb::delivery::event::TICK_MS;
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::peer::{Lane, PeerFrame};
+use orbweb_delivery::event::TICK_MS;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{Lane, PeerFrame};
 
 use super::{Node, SimEvent, World};
 use crate::checkers::durability;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use rand::Rng;
 
-use orbweb::data_dir::DataDirContents;
-use orbweb::data_dir::log::{DiskLog, WriteError};
-use orbweb::delivery::event::Event;
-use orbweb::disk::{FORMAT, Members, SegmentHeader};
-use orbweb::ownership::replay::RecoveredState;
-use orbweb::protocol::ids::{Incarnation, NodeId};
-use orbweb::protocol::time::Millis;
+use orbweb_delivery::event::Event;
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::time::Millis;
+use orbweb_storage::DataDirContents;
+use orbweb_storage::log::{DiskLog, WriteError};
 
 use super::{SimEvent, World};
 use crate::checkers::disks;

@@ -5,8 +5,8 @@ use std::ops::Range;
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use orbweb::delivery::event::TICK_MS;
-use orbweb::protocol::time::OWNER_TIMEOUT_MS;
+use orbweb_delivery::event::TICK_MS;
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 
 use super::partitions::Sides;
 use super::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};

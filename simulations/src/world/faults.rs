@@ -1,9 +1,9 @@
 //! Fault injection for the state machines: joins and leaves, false suspicions, link cuts and pauses, and how they end.
 use rand::Rng;
 
-use orbweb::delivery::event::Event;
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::peer::Lane;
+use orbweb_delivery::event::Event;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::Lane;
 
 use super::partitions::{DETECTION_MS, Sides};
 use super::{SimEvent, World};

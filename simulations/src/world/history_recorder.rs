@@ -2,12 +2,12 @@
 //! hash tag, so they are in one slot.
 use anyhow::{bail, ensure};
 
-use orbweb::delivery::event::{Reply, RequestKind};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::codes::ErrorCode;
-use orbweb::protocol::ids::{Incarnation, Slot};
-use orbweb::protocol::peer::Query;
-use orbweb::protocol::value::{
+use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::Query;
+use orbweb_protocol::value::{
     Condition, KeySpace, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit,
     ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::time::OWNER_TIMEOUT_MS;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 
 use super::partitions::DETECTION_MS;
 use super::{SimEvent, World};

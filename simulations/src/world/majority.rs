@@ -1,9 +1,9 @@
 //! `partition = "majority"`: each node runs the production quorum logic, and gossips its stable memberships.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::ownership::quorum::{Names, Quorum, QuorumObservation};
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::time::Millis;
+use orbweb_ownership::quorum::{Names, Quorum, QuorumObservation};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::time::Millis;
 
 use super::{SimEvent, World};
 use crate::membership::{MemberInfo, leaving, node_id, view};

@@ -3,9 +3,9 @@
 //! every other run.
 use std::collections::BTreeMap;
 
-use orbweb::delivery::event::Event;
-use orbweb::memory::Headroom;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_delivery::event::Event;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::memory::Headroom;
 
 use super::World;
 

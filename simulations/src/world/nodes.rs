@@ -5,17 +5,17 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use rand::Rng;
 
-use orbweb::delivery::event::{
+use orbweb_delivery::event::{
     Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
 };
-use orbweb::delivery::state_machine::StateMachine;
-use orbweb::membership::stall::StallDetector;
-use orbweb::ownership::replay::RecoveredState;
-use orbweb::ownership::serving::{DegradedPolicy, Serving, ServingGate};
-use orbweb::protocol::ids::{Incarnation, NodeId};
-use orbweb::protocol::peer::{Lane, Outcome, PeerFrame, Query};
-use orbweb::protocol::time::Millis;
-use orbweb::protocol::value::{ValueQuery, ValueResponse};
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_membership::stall::StallDetector;
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{ValueQuery, ValueResponse};
 
 use super::backend::event_filter;
 use super::faults::PAUSE_MS_MAX;

@@ -3,8 +3,8 @@
 //! much.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::ids::{Incarnation, Slot};
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::{Incarnation, Slot};
 
 use super::nodes::Node;
 use super::{SimEvent, World};

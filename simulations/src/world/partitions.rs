@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use orbweb::protocol::ids::Incarnation;
+use orbweb_protocol::ids::Incarnation;
 
 use super::{SimEvent, World};
 

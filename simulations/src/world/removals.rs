@@ -3,11 +3,11 @@ use std::sync::Arc;
 
 use rand::Rng;
 
-use orbweb::delivery::event::RequestKind;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::message::Message;
-use orbweb::protocol::peer::OperationBody;
+use orbweb_delivery::event::RequestKind;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::message::Message;
+use orbweb_protocol::peer::OperationBody;
 
 use super::{SimEvent, World};
 use crate::clients::PendingRequest;

@@ -3,12 +3,12 @@ use std::collections::BTreeMap;
 
 use rand::Rng;
 
-use orbweb::delivery::event::{Delivery, DeliveryBody, Reply, RequestId};
-use orbweb::ownership::serving::Serving;
-use orbweb::ownership::stream::READ_LEN_MAX;
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
-use orbweb::protocol::message::Publication;
+use orbweb_delivery::event::{Delivery, DeliveryBody, Reply, RequestId};
+use orbweb_ownership::serving::Serving;
+use orbweb_ownership::stream::READ_LEN_MAX;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
+use orbweb_protocol::message::Publication;
 
 use super::backend::has_publication_webhook;
 use super::traffic::FIELDS;
@@ -17,8 +17,8 @@ use crate::checkers::replication::AckedWrite;
 use crate::checkers::{durability, lost_positions, reads};
 use crate::clients::PendingRequest;
 use crate::scenario::Scenario;
-use orbweb::protocol::peer::{Response, Subscribed};
-use orbweb::protocol::user::UserState;
+use orbweb_protocol::peer::{Response, Subscribed};
+use orbweb_protocol::user::UserState;
 
 impl World {
     /// Handles the acknowledgement of a publication.

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Instant;
 
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::ids::Incarnation;
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::Incarnation;
 use rand::Rng as _;
 
 use super::timeline::Timeline;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 
-use orbweb::delivery::event::{Event, TICK_MS};
-use orbweb::ownership::serving::Serving;
-use orbweb::protocol::ids::{Incarnation, Slot};
+use orbweb_delivery::event::{Event, TICK_MS};
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::{Incarnation, Slot};
 
 use super::observer::SlotObservation;
 use super::partitions::Sides;

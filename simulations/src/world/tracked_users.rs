@@ -1,16 +1,16 @@
 //! Tracked users who connect and disconnect, and clients that watch their online status.
 use rand::Rng;
 
-use orbweb::delivery::event::{DeliveryBody, Recover, RequestKind};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{ClientId, Incarnation};
-use orbweb::protocol::message::Message;
-use orbweb::protocol::user::{Status, UserState};
+use orbweb_delivery::event::{DeliveryBody, Recover, RequestKind};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Incarnation};
+use orbweb_protocol::message::Message;
+use orbweb_protocol::user::{Status, UserState};
 
 use super::{SimEvent, World};
 use crate::checkers::online_status::{OFFLINE_AFTER_MS, TrackedUser};
 use crate::clients::PendingRequest;
-use orbweb::protocol::peer::Query;
+use orbweb_protocol::peer::Query;
 
 /// Interval at which each user checks its connection.
 const STEP_INTERVAL_MS: u64 = 100;

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::Rng;
 
-use orbweb::delivery::event::{HistoryQuery, Recover, Request, RequestId, RequestKind, ShardId};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{ClientId, Incarnation};
-use orbweb::protocol::message::{ClientInfo, Message};
-use orbweb::protocol::user::UserChange;
+use orbweb_delivery::event::{HistoryQuery, Recover, Request, RequestId, RequestKind, ShardId};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Incarnation};
+use orbweb_protocol::message::{ClientInfo, Message};
+use orbweb_protocol::user::UserChange;
 
 use super::backend::has_publication_webhook;
 use super::{SimEvent, World, all_channels, channel_options, is_expiring, is_retained};
 use crate::clients::{PendingRequest, Subscriber};
-use orbweb::protocol::peer::{OperationBody, Query};
+use orbweb_protocol::peer::{OperationBody, Query};
 
 /// One in this many publications goes to an expiring channel: few enough that such channels expire.
 const EXPIRING_EVERY: u32 = 40;
@@ -53,7 +53,7 @@ impl World {
         }
         let options = channel_options(&channel);
         let request = Request { id, channel, options, kind };
-        self.dispatch(node, orbweb::delivery::event::Event::Request(request))
+        self.dispatch(node, orbweb_delivery::event::Event::Request(request))
     }
 
     pub(super) fn random_channel(&mut self) -> Channel {

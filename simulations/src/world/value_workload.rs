@@ -4,11 +4,11 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use rand::Rng;
 
-use orbweb::delivery::event::{Reply, RequestKind};
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::{Incarnation, Slot};
-use orbweb::protocol::peer::{OperationBody, Query};
-use orbweb::protocol::value::{
+use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{OperationBody, Query};
+use orbweb_protocol::value::{
     Condition, JOB_LEASE_MS, KeySpace, QueueName, StepStatus, StoredValue, Transaction, Ttl,
     ValueEdit, ValueGuard, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse,
     ValueStep,
@@ -326,7 +326,7 @@ impl World {
         if self.config.scenario == Scenario::Chaos {
             return Ok(());
         }
-        let now = orbweb::protocol::time::Millis(self.now);
+        let now = orbweb_protocol::time::Millis(self.now);
         let value = |key: ValueKey| -> anyhow::Result<Option<StoredValue>> {
             let slot = key.slot(self.config.slots);
             let mut nodes = self.nodes.values().map(|node| node.machine.ownership());

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::credentials;
 use super::dry_run::dry_run;
 use crate::cli::flags::ServeFlags;
-use crate::config::{Config, ConfigError, Problem, ProcessEnv};
+use orbweb_config::{Config, ConfigError, Problem, ProcessEnv};
 
 pub(in crate::cli) fn check(
     file: Option<&Path>,

@@ -4,12 +4,12 @@ use std::fs::metadata;
 use std::io;
 use std::path::PathBuf;
 
-use crate::config::{Config, ConfigError, Problem};
-use crate::gateway::socket::tls::{Certificate, CertificateError, Pem};
 use crate::node::{outbox_settings, token_verifier};
-use crate::peers::identity::Validity;
-use crate::peers::{OperatorPem, TlsError};
-use crate::protocol::time::wall_time;
+use orbweb_config::{Config, ConfigError, Problem};
+use orbweb_gateway::socket::tls::{Certificate, CertificateError, Pem};
+use orbweb_protocol::time::wall_time;
+use orbweb_transport::identity::Validity;
+use orbweb_transport::{OperatorPem, TlsError};
 
 /// The maximum size in bytes of a certificate file that a node accepts.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use crate::config::{Config, HookName, MeshListen, PortAddress};
-use crate::data_dir::dry_run::DryRunStorage;
-use crate::linger;
 use crate::node::{Environment, Node, check_workers_address};
-use crate::ports::PortListener;
+use orbweb_config::{Config, HookName, MeshListen, PortAddress};
+use orbweb_ports::PortListener;
+use orbweb_runtime::linger;
+use orbweb_storage::dry_run::DryRunStorage;
 
 /// The timeout for stopping the node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use super::credentials;
 use super::new::create_private_file;
 use crate::cli::CommandResult;
 use crate::cli::secret::generate_secret;
-use crate::config::{ConfigError, ProcessEnv, import};
-use crate::sanitize::single_line;
+use orbweb_config::{ConfigError, ProcessEnv, import};
+use orbweb_runtime::sanitize::single_line;
 
 /// The exit code if the new file is missing something that clients or backends will notice.
 const EXIT_INCOMPLETE: u8 = 3;

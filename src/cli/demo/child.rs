@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::plan::NodePlan;
 use crate::cli::target::ApiClient;
-use crate::config::settings::ENV_PREFIX;
+use orbweb_config::settings::ENV_PREFIX;
 
 /// The timeout for a node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);

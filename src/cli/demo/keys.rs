@@ -1,5 +1,5 @@
 //! Reads single key presses. A terminal delivers each one immediately; other inputs deliver their bytes as they arrive.
-use crate::tasks;
+use orbweb_runtime::tasks;
 use std::io::{self, IsTerminal as _, Read as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};

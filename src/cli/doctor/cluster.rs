@@ -5,8 +5,8 @@ use std::time::Duration;
 use humantime_serde::re::humantime::format_duration;
 
 use super::Diagnosis;
-use crate::api::{BlockedPath, ClosedPorts, Diagnostics, NodeReport, NodeState, ServingState};
 use crate::cli::cluster_problems::{DISK_LAG_MAX_S, missing_values};
+use orbweb_api::{BlockedPath, ClosedPorts, Diagnostics, NodeReport, NodeState, ServingState};
 
 /// A larger clock skew makes tokens expire early or late.
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;

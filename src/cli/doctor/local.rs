@@ -2,7 +2,7 @@
 use super::Diagnosis;
 use crate::cli::config::check;
 use crate::cli::flags::{ConfigFlag, ServeFlags};
-use crate::config::ProcessEnv;
+use orbweb_config::ProcessEnv;
 
 /// The prefix of the warnings of `orbweb config check`.
 const WARNING_PREFIX: &str = "warning: ";

@@ -9,7 +9,7 @@ use rustix::process::geteuid;
 
 use super::Diagnosis;
 use crate::cli::flags::ConfigFlag;
-use crate::config::ProcessEnv;
+use orbweb_config::ProcessEnv;
 
 const READ: u32 = 4;
 const WRITE: u32 = 2;

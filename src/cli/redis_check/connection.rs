@@ -11,9 +11,9 @@ use percent_encoding::percent_decode_str;
 use rustls::{ClientConnection, StreamOwned};
 use url::Url;
 
-use crate::redis::resp::{Resp, RespVersion};
-use crate::root_cas;
-use crate::sanitize::single_line;
+use orbweb_redis::resp::{Resp, RespVersion};
+use orbweb_runtime::root_cas;
+use orbweb_runtime::sanitize::single_line;
 
 /// The timeout for connecting, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(10);

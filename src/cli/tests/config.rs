@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::ca::TestCa;
 use super::*;
-use crate::data_dir::DataDir;
+use orbweb_storage::DataDir;
 
 /// Writes a new configuration into a directory, and returns its path.
 fn new_file(dir: &TempDir) -> String {

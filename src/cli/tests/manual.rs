@@ -3,11 +3,17 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::settings::{CHANNEL_SETTINGS, settings};
-use crate::config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
-use crate::{
-    api, delivery, gateway, gatewayworker, ownership, peers, protocol, request_body, workerman,
-};
+use orbweb_api as api;
+use orbweb_config::settings::{CHANNEL_SETTINGS, settings};
+use orbweb_config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
+use orbweb_delivery as delivery;
+use orbweb_gateway as gateway;
+use orbweb_gatewayworker as gatewayworker;
+use orbweb_ownership as ownership;
+use orbweb_protocol as protocol;
+use orbweb_runtime::request_body;
+use orbweb_transport as peers;
+use orbweb_workerman as workerman;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
 

@@ -1,9 +1,9 @@
 //! Tests of `orbweb token` for every kind of token, and of what `orbweb token check` reports for them.
 use super::*;
-use crate::config::token_key;
-use crate::gateway::token::SigningKey;
+use orbweb_config::token_key;
+use orbweb_gateway::token::SigningKey;
 
-const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/gateway/token/tests/keys");
+const KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/frontends/gateway/token/tests/keys");
 
 #[test]
 fn a_node_accepts_created_tokens_and_explains_a_refusal() {

@@ -12,12 +12,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::cli::secret::generate_secret;
-use crate::config::token_key::Algorithm;
-use crate::config::{Config, SecretString};
-use crate::gateway::token::{SigningKey, Token, TokenError, TokenVerifier};
-use crate::linger;
 use crate::node::{Environment, Node, token_verifier};
-use crate::protocol::codes::ErrorCode;
+use orbweb_config::token_key::Algorithm;
+use orbweb_config::{Config, SecretString};
+use orbweb_gateway::token::{SigningKey, Token, TokenError, TokenVerifier};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_runtime::linger;
 
 /// The timeout for the node's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);

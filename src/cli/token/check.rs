@@ -15,9 +15,9 @@ use super::admission::AdmissionCheck;
 use super::{load_token_config, now};
 use crate::cli::CommandResult;
 use crate::cli::flags::ConfigFlag;
-use crate::config::{Config, ProcessEnv};
-use crate::gateway::token::{KeySet, Token, TokenError};
 use crate::node::token_verifier;
+use orbweb_config::{Config, ProcessEnv};
+use orbweb_gateway::token::{KeySet, Token, TokenError};
 
 /// No token is meant to be valid for this long.
 const LIFETIME_PLAUSIBLE_MAX_S: u64 = 100 * 365 * 24 * 3600;

@@ -3,9 +3,9 @@ use std::io::{self, Write};
 use std::time::SystemTime;
 
 use super::Overview;
-use crate::api::{NodeReport, Top};
 use crate::cli::cluster_problems;
-use crate::sanitize::single_line;
+use orbweb_api::{NodeReport, Top};
+use orbweb_runtime::sanitize::single_line;
 
 /// The minimum number of rows per list.
 const ROWS_MIN: usize = 3;

@@ -1,8 +1,8 @@
 //! Tests of the terminal view of `orbweb top`.
 use super::*;
-use crate::api::cluster_query::{BusyChannel, SlowClient};
-use crate::api::{NodeState, ServingState};
-use crate::protocol::ids::{Incarnation, NodeId};
+use orbweb_api::cluster_query::{BusyChannel, SlowClient};
+use orbweb_api::{NodeState, ServingState};
+use orbweb_protocol::ids::{Incarnation, NodeId};
 
 fn node(name: &str, connections: u64, memory: u64) -> NodeReport {
     let id = NodeId { name: name.parse().expect("a name"), incarnation: Incarnation(1) };

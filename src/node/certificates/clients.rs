@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::super::credentials::read;
 use super::{POLL_INTERVAL, read_regular_file};
-use crate::config::{ClientTls, Config};
-use crate::gateway::socket::tls::{Certificate, CertificateError, Pem};
-use crate::peers::identity::WarningThrottle;
-use crate::protocol::time::wall_time;
+use orbweb_config::{ClientTls, Config};
+use orbweb_gateway::socket::tls::{Certificate, CertificateError, Pem};
+use orbweb_protocol::time::wall_time;
+use orbweb_transport::identity::WarningThrottle;
 
 /// Reads the certificate at startup. Returns `None` if the client listener doesn't use TLS.
 pub(in super::super) fn load_certificate(

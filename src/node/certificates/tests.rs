@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use super::super::credentials::{FILE_BYTES_MAX, load_credentials};
 use super::super::{Environment, STOP_TIMEOUT_MIN};
 use super::*;
-use crate::config::{ClientTls, Config, MeshListen, SecretString};
-use crate::peers::{GossipQueues, OperatorPem, PeersConfig, udp};
-use crate::protocol::ids::{Incarnation, NodeId};
-use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+use orbweb_config::{ClientTls, Config, MeshListen, SecretString};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+use orbweb_transport::{GossipQueues, OperatorPem, PeersConfig, udp};
 
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
@@ -162,7 +162,7 @@ async fn start_with_an_untrusted_ca() {
     let log = dir.path().join("log");
     let writer = File::create(&log).expect("a writable directory");
     let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
-    let _guard = crate::log_capture::start(subscriber);
+    let _guard = orbweb_testing::log_capture::start(subscriber);
     let environment = Environment::bind(&config).expect("free ports");
     let node = super::super::Node::start(config, environment).await.expect("a node");
     let logged = async {

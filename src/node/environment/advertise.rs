@@ -7,7 +7,7 @@ use socket2::SockRef;
 use thiserror::Error;
 
 use super::Environment;
-use crate::config::{Config, ConfigError, HostPort, Problem};
+use orbweb_config::{Config, ConfigError, HostPort, Problem};
 
 mod networks;
 

@@ -18,11 +18,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::advertise::{AddressFamilies, AddressSelector};
-use crate::api::Readiness;
-use crate::config::HostPort;
-use crate::gateway::socket::tls::{Certificate, TlsSocket};
-use crate::membership::seeds::{LOOKUP_TIMEOUT, Resolver, STARTUP_LOOKUP_INTERVAL};
-use crate::tasks;
+use orbweb_api::Readiness;
+use orbweb_config::HostPort;
+use orbweb_gateway::socket::tls::{Certificate, TlsSocket};
+use orbweb_membership::seeds::{LOOKUP_TIMEOUT, Resolver, STARTUP_LOOKUP_INTERVAL};
+use orbweb_runtime::tasks;
 
 /// The number of lookups between two warnings in the log: about one minute.
 const LOOKUPS_PER_WARNING: u64 = 60;

@@ -2,7 +2,7 @@
 //! display them.
 use std::borrow::Cow;
 
-use crate::gateway::Refusals;
+use orbweb_gateway::Refusals;
 
 /// Returns the help text for a metric name without `orbweb_` and `_total`. The text is empty if there is none, which a
 /// test forbids.

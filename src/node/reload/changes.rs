@@ -1,9 +1,9 @@
 //! Compares two configurations, key by key.
 use std::collections::BTreeSet;
 
-use crate::config::secret::masked;
-use crate::config::settings::{CHANNEL_SETTINGS, settings};
-use crate::config::{Config, Namespace};
+use orbweb_config::secret::masked;
+use orbweb_config::settings::{CHANNEL_SETTINGS, settings};
+use orbweb_config::{Config, Namespace};
 
 /// Returns the keys whose values differ, with the new values formatted as in `config show`.
 pub(in crate::node) fn changes(old: &Config, new: &Config) -> Vec<(String, String)> {

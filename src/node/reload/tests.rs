@@ -3,10 +3,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::config::settings::settings;
-use crate::config::value::Raw;
-use crate::config::{Namespace, SecretString};
 use crate::node::{Environment, STOP_TIMEOUT_MIN};
+use orbweb_config::settings::settings;
+use orbweb_config::value::Raw;
+use orbweb_config::{Namespace, SecretString};
 
 const KEY: &str = "abcdefghijklmnop";
 

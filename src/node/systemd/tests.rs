@@ -4,7 +4,7 @@ use prometheus_client::registry::Registry;
 use serde_json::json;
 
 use super::*;
-use crate::api::{KeyPlacement, NodeContext, NodeReport};
+use orbweb_api::{KeyPlacement, NodeContext, NodeReport};
 
 /// A node that waits for the rest of its cluster.
 struct JoiningNode;

@@ -5,8 +5,8 @@ use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_blocking};
 
 use super::*;
-use crate::gateway;
 use crate::node::STOP_TIMEOUT_MIN;
+use orbweb_gateway as gateway;
 
 /// Returns the HTTP status of a `GET` request for each path.
 async fn statuses<const N: usize>(address: SocketAddr, paths: [&'static str; N]) -> [u16; N] {

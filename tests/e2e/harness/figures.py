@@ -10,7 +10,7 @@ import platform
 
 def parser(doc, command=""):
     """The arguments that every measurement has."""
-    words = argparse.ArgumentParser(prog=f"tests/measure {command}".strip(), description=doc)
+    words = argparse.ArgumentParser(prog=f"tests/bench/measure {command}".strip(), description=doc)
     words.add_argument("--json", type=pathlib.Path, help="also write the figures to this file")
     return words
 

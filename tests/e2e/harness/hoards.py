@@ -1,6 +1,6 @@
 """Ways in which clients make a node keep something. Each is a row of `KINDS`, and would take more memory than the
 smallest node may use for it. Tokens that say much aren't here, because it takes long to check so many: see
-`src/gateway/tests/memory.rs`."""
+`src/frontends/gateway/tests/memory.rs`."""
 
 import asyncio
 import contextlib

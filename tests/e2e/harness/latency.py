@@ -1,4 +1,4 @@
-"""Runs the latency client (`tests/examples/latency.rs`) on nodes of a cluster, and measures what it costs
+"""Runs the latency client (`tests/bench/latency.rs`) on nodes of a cluster, and measures what it costs
 them."""
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Kubernetes as the nodes of docs/kubernetes/orbweb.yaml see it: pods with addresses of their own, and a name
+"""Kubernetes as the nodes of docs/deploy/kubernetes/orbweb.yaml see it: pods with addresses of their own, and a name
 server that lists them under the name of their service. What a pod runs, with which environment, is read from the manifests."""
 
 import asyncio

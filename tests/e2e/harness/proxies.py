@@ -1,4 +1,4 @@
-"""nginx, HAProxy and Caddy in front of a cluster, configured by the examples in docs/proxies."""
+"""nginx, HAProxy and Caddy in front of a cluster, configured by the examples in docs/deploy/proxies."""
 
 import asyncio
 import contextlib

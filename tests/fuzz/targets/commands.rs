@@ -1,5 +1,5 @@
 //! Fuzzes JSON client frames. Each command is either parsed or refused with an error that identifies it.
-use orbweb::protocol::client::json_commands;
+use orbweb_centrifuge::json_commands;
 use serde_json::Value;
 
 use super::{outcome, seeds::string_literals, size_bucket};

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use orbweb::delivery::event::{
+use orbweb_delivery::event::{
     Action, Event, HistoryQuery, OutgoingFrame, Recover, Request, RequestId, RequestKind, ShardId,
     TICK_MS,
 };
-use orbweb::delivery::state_machine::{Settings, StateMachine};
-use orbweb::ownership::placement::Placement;
-use orbweb::ownership::presence::SessionTimeouts;
-use orbweb::ownership::serving::Serving;
-use orbweb::ownership::state::ClusterState;
-use orbweb::ownership::validate::check;
-use orbweb::ownership::view::{Member, View};
-use orbweb::protocol::channel::{Channel, ChannelOptions};
-use orbweb::protocol::ids::{ClientId, Incarnation, NodeId};
-use orbweb::protocol::message::{ClientInfo, Message};
-use orbweb::protocol::peer::{OperationBody, PeerFrame, Query};
-use orbweb::protocol::time::Millis;
-use orbweb::protocol::user::UserChange;
+use orbweb_delivery::state_machine::{Settings, StateMachine};
+use orbweb_ownership::placement::Placement;
+use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::serving::Serving;
+use orbweb_ownership::state::ClusterState;
+use orbweb_ownership::validate::check;
+use orbweb_ownership::view::{Member, View};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{ClientId, Incarnation, NodeId};
+use orbweb_protocol::message::{ClientInfo, Message};
+use orbweb_protocol::peer::{OperationBody, PeerFrame, Query};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::UserChange;
 use serde::{Deserialize, Serialize};
 
 use super::{outcome, seeds::golden, size_bucket};
@@ -295,7 +295,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let encode = |step: &Step| rmp_serde::to_vec(step).expect("a step is serializable");
     let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();
     let frames = cluster.recorded.take().unwrap_or_default();
-    let golden = golden(include_str!("../../golden/frames-1.txt"), &[]);
+    let golden = golden(include_str!("../../fixtures/golden/frames-1.txt"), &[]);
     let golden = golden.iter().filter_map(|bytes| rmp_serde::from_slice(bytes).ok());
     let golden = golden.map(|frame| Step::Frame { from: 0, to: 1, frame });
     let single_frames: Vec<Vec<u8>> =

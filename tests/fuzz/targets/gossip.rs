@@ -1,7 +1,7 @@
 //! Fuzzes the metadata that members gossip about themselves. Each input line has a key and a value.
 use std::collections::BTreeMap;
 
-use orbweb::membership::metadata::{
+use orbweb_membership::metadata::{
     LINKS_MAX, MemberMetadata, MetadataError, URL_BYTES_MAX, WEIGHT_MAX,
 };
 
@@ -34,7 +34,7 @@ pub(crate) fn run(input: &[u8]) -> u64 {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let released = include_str!("../../golden/gossip-1.txt");
+    let released = include_str!("../../fixtures/golden/gossip-1.txt");
     let newer_version = released.replace("state up", "state leaving\nfrom-the-future x");
     let many_links = released.replace("links ", &format!("links {}", "0000abcd".repeat(300)));
     [released.to_owned(), newer_version, many_links].map(String::into_bytes).into()

@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use orbweb::peers::identity::ProofKeys;
-use orbweb::peers::liveness::auth::{
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_transport::identity::ProofKeys;
+use orbweb_transport::liveness::auth::{
     AuthError, AuthenticatedDialler, Purpose, authenticate_as_acceptor, authenticate_as_dialler,
 };
-use orbweb::peers::{NodeCredentials, Secret};
-use orbweb::protocol::ids::{Incarnation, NodeId};
+use orbweb_transport::{NodeCredentials, Secret};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;

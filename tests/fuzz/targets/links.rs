@@ -1,8 +1,8 @@
 //! Fuzzes the bytes on links: control frames, refusals and lane frames.
 use bytes::{Bytes, BytesMut};
-use orbweb::peers::frames::{FrameError, LaneFrame, split_frame};
-use orbweb::protocol::link::{LinkFrame, PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
-use orbweb::protocol::peer::FRAME_BYTES_MAX;
+use orbweb_protocol::link::{LinkFrame, PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
+use orbweb_protocol::peer::FRAME_BYTES_MAX;
+use orbweb_transport::frames::{FrameError, LaneFrame, split_frame};
 
 use super::{outcome, seeds::golden};
 
@@ -70,9 +70,9 @@ fn stream(input: &[u8]) -> usize {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let frames = golden(include_str!("../../golden/frames-1.txt"), &[]);
+    let frames = golden(include_str!("../../fixtures/golden/frames-1.txt"), &[]);
     let direct = frames.iter().map(|frame| [&[0], &frame[..]].concat());
     let relayed = frames.iter().take(1).map(|frame| [&[1][..], &[7; 32], frame].concat());
-    let control = golden(include_str!("../../golden/link-frames-1.txt"), &[]);
+    let control = golden(include_str!("../../fixtures/golden/link-frames-1.txt"), &[]);
     control.into_iter().chain(direct).chain(relayed).collect()
 }

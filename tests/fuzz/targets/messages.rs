@@ -1,11 +1,11 @@
 //! Fuzzes Protobuf client frames. Each command is either parsed or refused with an error that identifies it.
-use orbweb::protocol::client::command::PublishRequest;
-use orbweb::protocol::client::{
+use orbweb_centrifuge::command::PublishRequest;
+use orbweb_centrifuge::{
     Content, EmulationRequest, Format, Method, PublicationFields, Push, message_len,
     protobuf_commands,
 };
-use orbweb::protocol::message::Message;
-use orbweb::protocol::payload::Payload;
+use orbweb_protocol::message::Message;
+use orbweb_protocol::payload::Payload;
 use serde_json::value::RawValue;
 
 use super::{outcome, seeds::golden, size_bucket};
@@ -13,7 +13,7 @@ use super::{outcome, seeds::golden, size_bucket};
 /// The maximum size of an error reason. The reason is sent in the reply, so it must not grow with the command.
 const REASON_BYTES_MAX: usize = 200;
 
-const GOLDEN: &str = include_str!("../../golden/client-messages.txt");
+const GOLDEN: &str = include_str!("../../fixtures/golden/client-messages.txt");
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let (mut methods, mut refused) = (Vec::new(), Vec::new());

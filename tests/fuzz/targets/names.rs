@@ -2,9 +2,9 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use orbweb::config::HostPort;
-use orbweb::protocol::channel::{CHANNEL_BYTES_MAX, Channel};
-use orbweb::protocol::ids::{ClientId, Incarnation, NodeName, StreamEpoch};
+use orbweb_config::HostPort;
+use orbweb_protocol::channel::{CHANNEL_BYTES_MAX, Channel};
+use orbweb_protocol::ids::{ClientId, Incarnation, NodeName, StreamEpoch};
 
 use super::{outcome, seeds::string_literals};
 

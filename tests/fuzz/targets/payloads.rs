@@ -1,5 +1,5 @@
 //! Fuzzes the validation of client payloads. The fast check must agree with a byte-by-byte reference implementation.
-use orbweb::protocol::payload::{DIGITS_MAX, NESTING_MAX, check};
+use orbweb_protocol::payload::{DIGITS_MAX, NESTING_MAX, check};
 use serde_json::value::RawValue;
 
 use super::{outcome, seeds::string_literals, size_bucket};

@@ -1,12 +1,12 @@
 //! Feeds the RESP parser all at once and in chunks, and executes each parsed command on a set of values. The result
 //! must not depend on the chunking, and each request must round-trip.
 use bytes::BytesMut;
-use orbweb::redis::commands::{self, CommandKind};
-use orbweb::redis::glob;
-use orbweb::redis::resp::{
+use orbweb_redis::commands::{self, CommandKind};
+use orbweb_redis::glob;
+use orbweb_redis::resp::{
     ProtocolError, RequestReader, RespLimits, RespRequest, RespVersion, write_push,
 };
-use orbweb::redis::values::{ValueCall, ValueOverlay};
+use orbweb_redis::values::{ValueCall, ValueOverlay};
 
 use super::{outcome, size_bucket};
 

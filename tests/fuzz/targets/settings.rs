@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fs;
 
-use orbweb::config::layers::Flag;
-use orbweb::config::secret::MASK;
-use orbweb::config::{Config, ConfigError, Layers, Problem, ProcessEnv};
+use orbweb_config::layers::Flag;
+use orbweb_config::secret::MASK;
+use orbweb_config::{Config, ConfigError, Layers, Problem, ProcessEnv};
 use tempfile::NamedTempFile;
 
 use super::{outcome, seeds::string_literals};

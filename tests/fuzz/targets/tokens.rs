@@ -1,7 +1,7 @@
 //! Fuzzes connection tokens. An input is either an arbitrary token, or claims that are signed with the valid key.
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use orbweb::gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
+use orbweb_gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
 use ring::hmac;
 
 use super::{outcome, seeds::string_literals, size_bucket};

@@ -5,7 +5,7 @@
 //! frames. Each described frame has a first byte, a size and a payload, as [`Frames::add`] reads them.
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 
-use orbweb::gateway::ws::{Decoder, Flow, Incoming, MESSAGE_BYTES_MAX, WsError};
+use orbweb_gateway::ws::{Decoder, Flow, Incoming, MESSAGE_BYTES_MAX, WsError};
 use tungstenite::error::Error;
 use tungstenite::protocol::{Role, WebSocketConfig};
 use tungstenite::{Message, WebSocket};

@@ -1,5 +1,5 @@
 //! Fuzzes the frames of Workerman's Channel and GlobalData, and the PHP values in them.
-use orbweb::workerman::fuzz_decode;
+use orbweb_workerman::fuzz_decode;
 
 use super::{outcome, size_bucket};
 

@@ -1,6 +1,6 @@
 //! Translates operations into Redis commands, and replies into completions.
 use anyhow::bail;
-use orbweb::redis::resp::Resp;
+use orbweb_redis::resp::Resp;
 
 use crate::checkers::linearizable::{Completion, Key, Operation, Response};
 

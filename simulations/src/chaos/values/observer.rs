@@ -4,7 +4,7 @@
 //! Nodes detect a fault and its end with a delay. So a failed link or node counts as failed until the round ends.
 use std::collections::BTreeSet;
 
-use orbweb::config::Partition;
+use orbweb_config::Partition;
 
 use crate::chaos::fault::TOLERATED_LOSS_PERCENT;
 use crate::checkers::linearizable::ValueHistory;

@@ -1,6 +1,6 @@
 //! Tests that recorded histories pass or fail depending on the observed faults.
-use orbweb::config::Partition;
-use orbweb::redis::resp::Resp;
+use orbweb_config::Partition;
+use orbweb_redis::resp::Resp;
 
 use super::commands::decode;
 use super::recorder::{CALLS_MAX, UNKNOWN_WRITES_MAX};

@@ -3,8 +3,8 @@ use std::cell::RefMut;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Position;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
 use rand::Rng;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};

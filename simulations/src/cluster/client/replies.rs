@@ -1,7 +1,7 @@
 //! The subset of the Centrifuge protocol's JSON server messages that the virtual clients use.
 use std::collections::BTreeMap;
 
-use orbweb::protocol::ids::StreamEpoch;
+use orbweb_protocol::ids::StreamEpoch;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// A reply, a push, or (with neither) a ping.

@@ -1,7 +1,7 @@
 //! One row for each node: its reported status, its network faults, and when it started and stopped.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::api::{NodeState, ServingState};
+use orbweb_api::{NodeState, ServingState};
 
 use super::canvas::{Canvas, ROW_HEIGHT};
 use super::span::Track;

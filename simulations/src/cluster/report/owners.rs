@@ -1,9 +1,9 @@
 //! One row for each of the busiest channels: the owner of its slot, as the nodes report it.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Slot;
-use orbweb::protocol::peer::SlotRange;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::SlotRange;
 
 use super::canvas::{Canvas, ROW_HEIGHT};
 use super::span::{TimeRange, Track};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use orbweb::config::Config;
+use orbweb_config::Config;
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::{Instant, sleep};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use orbweb::config::Config;
+use orbweb_config::Config;
 use tokio::time::sleep;
 
 use super::smoke::check_clients_unaffected;

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use orbweb::api::ServingState;
-use orbweb::config::Config;
+use orbweb_api::ServingState;
+use orbweb_config::Config;
 use rand::Rng;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use orbweb::protocol::link::PROTOCOL_MAX;
+use orbweb_protocol::link::PROTOCOL_MAX;
 use tokio::time::sleep;
 
 use super::kill_owner::check_positions_recovered;

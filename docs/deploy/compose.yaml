@@ -1,0 +1,54 @@
+# Three nodes on one machine as one cluster, clients on ports 8001 to 8003.
+#
+#   docker build --tag orbweb .
+#   export ORBWEB_SECRET=$(docker run --rm orbweb secret)
+#   export ORBWEB_TOKEN_HMAC_SECRET=$(docker run --rm orbweb secret)
+#   export ORBWEB_API_KEYS=$(docker run --rm orbweb secret)
+#   docker compose --file docs/deploy/compose.yaml up
+#
+# Keep ORBWEB_SECRET: the nodes don't start with volumes of another one.
+# All three have the same settings but their name. Each names all as seeds: whichever restarts finds
+# the others. Clients may use all channels without a namespace; for namespaces mount a file and name it by
+# ORBWEB_CONFIG.
+name: orbweb
+
+x-node: &node
+  image: orbweb
+  restart: unless-stopped
+  # Longer than drain_timeout (30s), so that a node can hand over what it owns, with time for the last write to its data.
+  stop_grace_period: 90s
+  environment:
+    ORBWEB_SECRET: ${ORBWEB_SECRET:?see the top of this file}
+    ORBWEB_TOKEN_HMAC_SECRET: ${ORBWEB_TOKEN_HMAC_SECRET:?see the top of this file}
+    ORBWEB_API_KEYS: ${ORBWEB_API_KEYS:?see the top of this file}
+    ORBWEB_JOIN: n1:7400,n2:7400,n3:7400
+    # Clients need a subscription token for channels such as $orders. A compose file writes "$" as "$$".
+    ORBWEB_TOKEN_PRIVATE_PREFIX: $$
+    ORBWEB_CHANNELS_ALLOW_SUBSCRIBE: "true"
+    ORBWEB_CHANNELS_ALLOW_PUBLISH: "true"
+    # Without this, each of the three nodes may use three quarters of the machine's memory.
+    ORBWEB_MEMORY_MAX: 1GiB
+    # Each node has a volume for it, so `docker compose down` and `up` lose nothing.
+    ORBWEB_DATA_DIR: /var/lib/orbweb
+
+services:
+  n1:
+    <<: *node
+    command: [serve, --name, n1, --mesh-advertise, "n1:7400"]
+    ports: ["8001:8000"]
+    volumes: ["n1:/var/lib/orbweb"]
+  n2:
+    <<: *node
+    command: [serve, --name, n2, --mesh-advertise, "n2:7400"]
+    ports: ["8002:8000"]
+    volumes: ["n2:/var/lib/orbweb"]
+  n3:
+    <<: *node
+    command: [serve, --name, n3, --mesh-advertise, "n3:7400"]
+    ports: ["8003:8000"]
+    volumes: ["n3:/var/lib/orbweb"]
+
+volumes:
+  n1:
+  n2:
+  n3:

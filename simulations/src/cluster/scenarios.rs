@@ -1,0 +1,122 @@
+//! The whole-node scenarios, one per file. Each is an async function that starts with all nodes serving and clients
+//! publishing, and returns once the cluster has quiesced.
+mod aftermath;
+mod bridge;
+mod clocks;
+mod disks;
+mod disorder;
+mod fifty;
+mod flapping_link;
+mod heavy_loss;
+mod hot_channel;
+mod isolate_one;
+mod join;
+mod join_five;
+mod kill_claimant;
+mod kill_gateway;
+mod kill_leaving;
+mod kill_owner;
+mod loss;
+mod misfits;
+mod one_way;
+mod other_copies;
+mod outage;
+mod overflow;
+mod pause;
+mod reconnect_storm;
+mod records;
+mod rolling_restart;
+mod slow_clients;
+mod slow_link;
+mod smoke;
+mod split_halves;
+mod standstill;
+mod starvation;
+mod strangers;
+mod swarm;
+mod three_way;
+mod upgrade;
+
+use anyhow::ensure;
+use orbweb_config::Partition;
+
+use super::Cluster;
+use super::plan::Plan;
+use crate::checkers::{contiguous, in_order, no_duplicates, positions, split_brain};
+use crate::scenario::Scenario;
+
+/// Runs a scenario and checks the guarantees. The error lists all violations.
+pub(super) async fn run_and_check(
+    (scenario, plan): (Scenario, &Plan),
+    cluster: &mut Cluster,
+) -> anyhow::Result<()> {
+    cluster.start().await?;
+    let mut results = vec![dispatch((scenario, plan), cluster).await];
+    let may_partition = scenario.may_partition() || plan.may_partition(cluster.setup.nodes);
+    let history = cluster.history.borrow();
+    results.push(positions::check_all(&history));
+    results.push(contiguous::check(&history, may_partition));
+    results.push(no_duplicates::check(&history, may_partition));
+    if !may_partition {
+        results.push(in_order::check(&history));
+    }
+    if cluster.setup.partition == Partition::Majority {
+        results.push(split_brain::check(&cluster.event_log.events(), cluster.setup.machines()));
+    }
+    let violations: Vec<String> =
+        results.into_iter().filter_map(|v| Some(format!("{:#}", v.err()?))).collect();
+    ensure!(violations.is_empty(), "{}", violations.join("\n"));
+    Ok(())
+}
+
+async fn dispatch(
+    (scenario, plan): (Scenario, &Plan),
+    cluster: &mut Cluster,
+) -> anyhow::Result<()> {
+    match scenario {
+        Scenario::Smoke => smoke::run(cluster).await,
+        Scenario::KillOwner => kill_owner::run(cluster).await,
+        Scenario::KillGateway => kill_gateway::run(cluster).await,
+        Scenario::KillClaimant => kill_claimant::run(cluster).await,
+        Scenario::RollingRestart => rolling_restart::run(cluster).await,
+        Scenario::KillLeaving => kill_leaving::run(cluster).await,
+        Scenario::Join => join::run(cluster).await,
+        Scenario::JoinFive => join_five::run(cluster).await,
+        Scenario::Fifty => fifty::run(cluster).await,
+        Scenario::ReconnectStorm => reconnect_storm::run(cluster).await,
+        Scenario::SlowClients => slow_clients::run(cluster).await,
+        Scenario::IsolateOne => isolate_one::run(cluster).await,
+        Scenario::OneWay => one_way::run(cluster).await,
+        Scenario::FlappingLink => flapping_link::run(cluster).await,
+        Scenario::SlowLink => slow_link::run(cluster).await,
+        Scenario::SplitHalves => split_halves::run(cluster).await,
+        Scenario::ThreeWay => three_way::run(cluster).await,
+        Scenario::Overflow => overflow::run(cluster).await,
+        Scenario::Aftermath => aftermath::run(cluster).await,
+        Scenario::Bridge => bridge::run(cluster).await,
+        Scenario::Loss => loss::run(cluster).await,
+        Scenario::HeavyLoss => heavy_loss::run(cluster).await,
+        Scenario::Disorder => disorder::run(cluster).await,
+        Scenario::Standstill => standstill::run(cluster).await,
+        Scenario::Pause => pause::run(cluster).await,
+        Scenario::Starvation => starvation::run(cluster).await,
+        Scenario::HotChannel => hot_channel::run(cluster).await,
+        Scenario::Records => records::run(cluster).await,
+        Scenario::Clocks => clocks::run(cluster).await,
+        Scenario::Strangers => strangers::run(cluster).await,
+        Scenario::Misfits => misfits::run(cluster).await,
+        Scenario::Upgrade => upgrade::run(cluster).await,
+        Scenario::OtherCopies => other_copies::run(cluster).await,
+        Scenario::Outage => outage::run(cluster).await,
+        Scenario::Disks => disks::run(cluster).await,
+        Scenario::Swarm => swarm::run(plan, cluster).await,
+        Scenario::Moves
+        | Scenario::Crashes
+        | Scenario::Storms
+        | Scenario::Chaos
+        | Scenario::Blackouts
+        | Scenario::Values
+        | Scenario::Closings
+        | Scenario::Bus => anyhow::bail!("{scenario} is not a whole-node scenario"),
+    }
+}

@@ -1,0 +1,292 @@
+//! The state machine of the bus. It decides who receives a message, who is counted, and when publishers must wait. It
+//! has no clock and does no I/O, so the `bus` simulation runs the production code.
+//!
+//! Each node sends its subscriber count for each topic to all peers, so a publisher can count receivers without a
+//! query. A *sync round* is a request to all peers that is ordered after everything sent before it. An acknowledgement
+//! shows that both nodes have the same subscription state.
+mod members;
+mod peer;
+mod receive;
+mod startup_buffer;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{BusError, BusMessage, BusSpace, BusTopic, PatternMatcher, TopicKind};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_runtime::memory::MemoryBudget;
+
+pub use members::BusMembers;
+use members::{DISCOVERY_TIMEOUT, FormerPeer};
+use peer::BusPeer;
+use startup_buffer::StartupBuffer;
+use subscriptions::SubscriptionTable;
+pub use wire::BusPacket;
+use wire::PeerMessage;
+
+/// How often a message for one subscriber may be forwarded by nodes whose last subscriber has just left.
+const HOPS_MAX: u8 = 3;
+
+/// Identifies a local subscriber.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SubscriberKey(pub usize);
+
+/// The sink for deliveries to the subscribers on this node.
+pub trait LocalSubscribers {
+    /// Delivers a message to a subscriber of its name or of a matching pattern.
+    fn deliver(&mut self, to: SubscriberKey, message: &BusMessage, pattern: Option<&Bytes>);
+    /// Notifies a subscriber that it may have missed messages.
+    fn report_gap(&mut self, key: SubscriberKey);
+}
+
+/// Statistics for the metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BusStats {
+    /// Messages published on this node.
+    pub published: u64,
+    /// Subscriptions on this node.
+    pub subscriptions: u64,
+    /// Bytes that peers haven't acknowledged.
+    pub unacked_bytes: u64,
+    /// How often the backlog for a peer was dropped.
+    pub backlog_drops: u64,
+}
+
+/// Routes bus messages to local subscribers and to peers.
+#[derive(Debug)]
+pub struct Router {
+    memory: MemoryBudget,
+    table: SubscriptionTable,
+    /// Since when each topic space has had local subscribers.
+    subscribed_since: [Instant; BusSpace::ALL.len()],
+    /// The other members, including those that went missing recently.
+    peers: BTreeMap<Incarnation, BusPeer>,
+    former_peers: BTreeMap<Incarnation, FormerPeer>,
+    /// Until when this node waits to discover all members; `None` once discovery is over.
+    discovery_deadline: Option<Instant>,
+    startup_buffer: StartupBuffer,
+    /// The last sync round that was started; 0 until the bus is first used.
+    round: u64,
+    /// The last sync round that all peers have acknowledged.
+    synced_round: u64,
+    /// The generation of the newest reliable channel, across all peers.
+    last_generation: u64,
+    published: u64,
+    backlog_drops: u64,
+}
+
+impl Router {
+    /// Creates the router of a starting node that knows no peers yet.
+    pub fn new(memory: MemoryBudget, now: Instant) -> Self {
+        Self {
+            table: SubscriptionTable::new(&memory),
+            memory,
+            subscribed_since: [now; BusSpace::ALL.len()],
+            peers: BTreeMap::new(),
+            former_peers: BTreeMap::new(),
+            discovery_deadline: Some(now + DISCOVERY_TIMEOUT),
+            startup_buffer: StartupBuffer::new(now),
+            round: 0,
+            synced_round: 0,
+            last_generation: 0,
+            published: 0,
+            backlog_drops: 0,
+        }
+    }
+
+    /// Creates the router of a node that will never have peers.
+    pub fn standalone(memory: MemoryBudget, now: Instant) -> Self {
+        let startup_buffer = StartupBuffer::default();
+        Self {
+            discovery_deadline: None,
+            startup_buffer,
+            round: 1,
+            synced_round: 1,
+            ..Self::new(memory, now)
+        }
+    }
+
+    /// Sets the pattern matcher of a topic space.
+    pub fn set_matcher(&mut self, space: BusSpace, matcher: PatternMatcher) {
+        self.table.matchers[space as usize] = matcher;
+    }
+
+    /// Returns the pattern matcher of a topic space.
+    pub fn matcher(&self, space: BusSpace) -> PatternMatcher {
+        self.table.matchers[space as usize]
+    }
+
+    /// Starts communicating with peers, unless it has already started.
+    pub fn activate(&mut self) {
+        if self.round == 0 {
+            self.start_sync();
+        }
+    }
+
+    /// Starts a sync round and returns its number.
+    pub fn start_sync(&mut self) -> u64 {
+        self.round += 1;
+        self.peers.values_mut().for_each(|peer| peer.open(&self.table));
+        self.update_synced_round();
+        self.round
+    }
+
+    /// The last sync round that every live peer has acknowledged or timed out on.
+    pub fn synced_round(&self) -> u64 {
+        self.synced_round
+    }
+
+    /// Whether publishers may proceed: this node knows the peers' subscriptions, and no healthy peer has a large
+    /// backlog.
+    pub fn has_capacity(&self) -> bool {
+        let is_low_on_memory = || !self.memory.has_unsent_capacity(0);
+        self.synced_round > 0
+            && !self.peers.values().any(|peer| peer.needs_backpressure(is_low_on_memory))
+    }
+
+    /// Adds a subscription that the subscriber doesn't have yet. Returns the topic's name as shared `Bytes`.
+    pub fn subscribe(
+        &mut self,
+        key: SubscriberKey,
+        topic: BusTopic<'_>,
+        now: Instant,
+    ) -> Result<Bytes, BusError> {
+        self.activate();
+        let name = self.table.add(key, topic)?;
+        if self.table.subscriptions[topic.space as usize] == 1 {
+            self.subscribed_since[topic.space as usize] = now;
+        }
+        self.broadcast_count(topic);
+        Ok(name)
+    }
+
+    /// Removes a subscription.
+    pub fn unsubscribe(&mut self, key: SubscriberKey, topic: BusTopic<'_>) {
+        self.table.remove(key, topic);
+        self.broadcast_count(topic);
+    }
+
+    /// Sends a message to all subscribers, and returns their number on live nodes.
+    pub fn publish(
+        &mut self,
+        message: &BusMessage,
+        now: Instant,
+        local: &mut impl LocalSubscribers,
+    ) -> u64 {
+        self.activate();
+        self.published += 1;
+        self.startup_buffer.push(message, now, || !self.memory.has_unsent_capacity(0));
+        for peer in self.peers.values_mut().filter(|it| it.is_interested(message.space())) {
+            peer.send(PeerMessage::Broadcast(message.clone()));
+        }
+        self.deliver(message, local)
+    }
+
+    /// Sends a message to one subscriber of its name, round-robin. Returns whether there is a subscriber.
+    pub fn publish_to_one(
+        &mut self,
+        message: &BusMessage,
+        local: &mut impl LocalSubscribers,
+    ) -> bool {
+        self.activate();
+        self.published += 1;
+        self.route_to_one(message, HOPS_MAX, local)
+    }
+
+    /// The number of subscribers of a topic on responsive nodes.
+    pub fn subscriber_count(&self, topic: BusTopic<'_>) -> u64 {
+        let subscribers = self.table.by_name(topic.space, topic.kind).get(topic.name);
+        subscribers
+            .map_or(0, |subscribers| subscribers.count(|node| is_responsive(&self.peers, node)))
+    }
+
+    /// The local subscribers of a topic.
+    pub fn local_subscribers(
+        &self,
+        topic: BusTopic<'_>,
+    ) -> impl Iterator<Item = SubscriberKey> + use<'_> {
+        let subscribers = self.table.by_name(topic.space, topic.kind).get(topic.name);
+        subscribers.into_iter().flat_map(|subscribers| subscribers.local.iter().copied())
+    }
+
+    /// The sorted names or patterns that have subscribers on responsive nodes.
+    pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
+        let all = self.table.by_name(space, kind).iter();
+        let active = all.filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
+        active.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns statistics for the metrics.
+    pub fn stats(&self) -> BusStats {
+        BusStats {
+            published: self.published,
+            subscriptions: self.table.subscriptions.iter().sum(),
+            unacked_bytes: self.peers.values().map(|it| it.channel.unacked_bytes() as u64).sum(),
+            backlog_drops: self.backlog_drops,
+        }
+    }
+
+    fn broadcast_count(&mut self, topic: BusTopic<'_>) {
+        if !self.peers.is_empty() {
+            let message = self.table.count_message(topic);
+            self.peers.values_mut().for_each(|peer| peer.send(message.clone()));
+        }
+    }
+
+    /// Delivers a message to local subscribers, and returns the number of subscribers on all members.
+    fn deliver(&self, message: &BusMessage, local: &mut impl LocalSubscribers) -> u64 {
+        let is_member = |node| self.peers.get(&node).is_some_and(|it| it.missing_since.is_none());
+        let mut receivers = 0;
+        for (pattern, subscribers) in self.table.matching(message.space(), message.name()) {
+            subscribers.local.iter().for_each(|key| local.deliver(*key, message, pattern));
+            receivers += subscribers.count(is_member);
+        }
+        receivers
+    }
+
+    /// Weighted round-robin: each node gets one turn per subscriber, and rotates its turns among its subscribers.
+    fn route_to_one(
+        &mut self,
+        message: &BusMessage,
+        hops_left: u8,
+        local: &mut impl LocalSubscribers,
+    ) -> bool {
+        let topic = BusTopic::name(message.space(), message.name());
+        let Some(subscribers) = self.table.get_mut(topic) else { return false };
+        let total = subscribers.count(|node| is_responsive(&self.peers, node));
+        let Some(mut turn) = subscribers.next_turn.checked_rem(total) else { return false };
+        subscribers.next_turn = turn + 1;
+        for remote in &subscribers.remote {
+            let is_responsive_peer = |peer: &&mut BusPeer| peer.is_responsive();
+            let Some(peer) = self.peers.get_mut(&remote.node).filter(is_responsive_peer) else {
+                continue;
+            };
+            if turn < u64::from(remote.subscribers) {
+                peer.send(PeerMessage::Anycast { message: message.clone(), hops_left });
+                return true;
+            }
+            turn -= u64::from(remote.subscribers);
+        }
+        subscribers.next_local().map(|key| local.deliver(key, message, None)).is_some()
+    }
+
+    fn update_synced_round(&mut self) {
+        if self.discovery_deadline.is_none() {
+            let is_awaited = |it: &&BusPeer| it.is_responsive() && !without(Rule::BusWaitsForAcks);
+            let min_acked = self.peers.values().filter(is_awaited).map(|it| it.acked_round).min();
+            self.synced_round = self.synced_round.max(min_acked.unwrap_or(self.round));
+        }
+    }
+}
+
+/// Whether a peer is responsive, so that its subscribers are counted.
+fn is_responsive(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
+    peers.get(&node).is_some_and(|it| it.is_responsive() || without(Rule::BusCountsLiveNodes))
+}

@@ -1,0 +1,131 @@
+//! Peer lifecycle in the router: adds new peers, buffers messages for missing ones, and expires them.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::peer::BusPeer;
+use super::{BusPacket, Router};
+use orbweb_protocol::ids::Incarnation;
+
+/// How long a starting node waits to discover all members. Its seeds may be down.
+pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long messages are buffered for a missing peer. It may only be stalled or partitioned.
+const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of expired peers to remember, so that no message of a returning peer is processed twice.
+const FORMER_PEERS_MAX: usize = 1_024;
+
+/// The other nodes that run a bus.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BusMembers {
+    /// The live peers.
+    pub peers: BTreeSet<Incarnation>,
+    /// Whether this node has no reason to expect further members.
+    pub is_complete: bool,
+}
+
+/// A peer that has been missing for too long. Neither messages nor subscriptions are kept for it.
+#[derive(Debug)]
+pub(super) struct FormerPeer {
+    peer: BusPeer,
+    /// The number of messages that this node had published when the peer expired.
+    published: u64,
+}
+
+impl Router {
+    /// Updates the set of peers.
+    pub fn set_members(&mut self, members: &BusMembers, now: Instant) {
+        self.startup_buffer.expire(now);
+        for (node, peer) in &mut self.peers {
+            match members.peers.contains(node) {
+                true => peer.mark_present(now),
+                false => _ = peer.missing_since.get_or_insert(now),
+            }
+        }
+        for node in &members.peers {
+            if !self.peers.contains_key(node) {
+                let peer = self.connect_peer(*node, now);
+                self.peers.insert(*node, peer);
+            }
+        }
+        if members.is_complete {
+            self.discovery_deadline = None;
+        }
+        self.update_synced_round();
+    }
+
+    /// Whether [`Self::letters`] may have work to do, now or later.
+    pub fn has_pending_work(&self) -> bool {
+        let has_pending_work = |it: &BusPeer| {
+            !it.channel.is_idle() || it.acked_round < self.round || it.missing_since.is_some()
+        };
+        self.synced_round < self.round
+            || !self.startup_buffer.is_empty()
+            || self.peers.values().any(has_pending_work)
+    }
+
+    /// Advances the timers and returns the packets that are due. Call it after each change, and periodically while
+    /// [`Self::has_pending_work`] is true.
+    pub fn poll_packets(&mut self, now: Instant) -> Vec<(Incarnation, BusPacket)> {
+        self.discovery_deadline.take_if(|deadline| now >= *deadline);
+        self.startup_buffer.expire(now);
+        self.expire_missing_peers(now);
+        let mut packets = Vec::new();
+        for (node, peer) in &mut self.peers {
+            if peer.is_overflowing(|| !self.memory.has_unsent_capacity(0)) {
+                // Log only once while the peer acknowledges nothing.
+                if peer.channel.acked() > 0 {
+                    tracing::warn!(%node, "bus.messages_dropped");
+                }
+                self.last_generation += 1;
+                self.backlog_drops += u64::from(peer.reset(self.last_generation));
+                peer.open(&self.table);
+            }
+            if peer.missing_since.is_none() {
+                packets.extend(peer.poll_packets(self.round, now).map(|packet| (*node, packet)));
+            }
+        }
+        self.update_synced_round();
+        packets
+    }
+
+    fn connect_peer(&mut self, node: Incarnation, now: Instant) -> BusPeer {
+        if let Some(FormerPeer { mut peer, published }) = self.former_peers.remove(&node) {
+            if published < self.published {
+                peer.mark_messages_dropped();
+            }
+            peer.mark_present(now);
+            peer.open(&self.table);
+            return peer;
+        }
+        self.last_generation += 1;
+        let mut peer = BusPeer::new(self.last_generation);
+        if self.round > 0 {
+            peer.open(&self.table);
+            self.startup_buffer.replay(now).for_each(|message| peer.send(message));
+        }
+        peer
+    }
+
+    fn expire_missing_peers(&mut self, now: Instant) {
+        let is_expired = |_: &Incarnation, peer: &mut BusPeer| {
+            peer.missing_since.is_some_and(|since| now - since >= MISSING_TIMEOUT)
+        };
+        for (node, mut peer) in self.peers.extract_if(.., is_expired) {
+            if !peer.is_open {
+                continue;
+            }
+            self.last_generation += 1;
+            self.backlog_drops += u64::from(peer.reset(self.last_generation));
+            peer.forget_subscriptions();
+            self.table.remove_node(node);
+            self.former_peers.insert(node, FormerPeer { peer, published: self.published });
+        }
+        while self.former_peers.len() > FORMER_PEERS_MAX
+            && let Some((&node, _)) =
+                self.former_peers.iter().min_by_key(|(_, it)| it.peer.missing_since)
+        {
+            self.former_peers.remove(&node);
+        }
+    }
+}

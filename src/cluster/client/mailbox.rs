@@ -1,0 +1,128 @@
+//! The bounded queues between the frontends and the engine. Only `EngineSender::push` waits for capacity.
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use thiserror::Error;
+use tokio::sync::mpsc;
+
+use orbweb_ownership::parked::PARKED_MAX;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+
+use orbweb_delivery::event::{Event, Reply};
+use orbweb_delivery::operations::OPERATIONS_MAX;
+use orbweb_delivery::state_machine::StateMachine;
+
+mod shared_delivery;
+
+pub use shared_delivery::{FrameCache, SharedDelivery};
+
+/// The capacity of the engine's mailbox: the maximum number of pending requests.
+pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
+/// The capacity of a shard's mailbox, sized for the largest burst that one event can cause. When a claim finishes, all
+/// parked requests resume, and each produces a reply and a delivery.
+pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
+
+/// The state machine behind a mutex. Only the engine modifies it or blocks on the lock. Others may read while it is
+/// unlocked.
+pub type SharedStateMachine = Arc<Mutex<StateMachine>>;
+
+/// The mailbox is full or its receiver was dropped. The event was not queued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("the node is too busy to accept the request")]
+pub struct Busy;
+
+/// Sends events to the engine.
+#[derive(Clone, Debug)]
+pub struct EngineSender(mpsc::Sender<Event>);
+
+impl EngineSender {
+    /// Creates a mailbox, and returns its sender and receiver.
+    pub fn channel() -> (Self, mpsc::Receiver<Event>) {
+        let (tx, rx) = mpsc::channel(ENGINE_MAILBOX_LEN);
+        (Self(tx), rx)
+    }
+
+    /// Queues an event, unless the mailbox is full.
+    pub fn try_push(&self, event: Event) -> Result<(), Busy> {
+        self.0.try_send(event).map_err(|_| Busy)
+    }
+
+    /// The number of queued events.
+    pub fn queued(&self) -> usize {
+        self.0.max_capacity() - self.0.capacity()
+    }
+
+    /// Queues an event, waiting for capacity. Use it only for events that must not be lost, and in tasks that read from
+    /// one peer's link, where flow control then applies backpressure to that peer.
+    pub async fn push(&self, event: Event) -> Result<(), Busy> {
+        self.0.send(event).await.map_err(|_| Busy)
+    }
+}
+
+/// A message to a shard.
+#[derive(Debug)]
+pub enum ShardMessage {
+    /// The reply to a request.
+    Reply {
+        /// The number that the shard assigned to the request.
+        number: u64,
+        /// The reply.
+        reply: Reply,
+    },
+    /// A delivery for all subscribers of its channel on the shard.
+    Deliver(SharedDelivery),
+    /// A barrier. The shard must respond with [`Ask::Echo`](orbweb_delivery::event::Ask::Echo) for this channel.
+    Echo {
+        /// The channel.
+        channel: Channel,
+        /// The id to return in the echo.
+        remote_id: (Incarnation, u64),
+    },
+}
+
+/// Sends messages to one shard. If the shard can't keep up, messages are dropped and an overflow flag is set. The shard
+/// must then close its connections; their clients reconnect and recover.
+#[derive(Clone, Debug)]
+pub struct ShardSender {
+    queue: mpsc::Sender<ShardMessage>,
+    overflowed: Arc<AtomicBool>,
+}
+
+/// The receiving half of a shard's mailbox.
+#[derive(Debug)]
+pub struct ShardReceiver {
+    queue: mpsc::Receiver<ShardMessage>,
+    overflowed: Arc<AtomicBool>,
+}
+
+impl ShardSender {
+    /// Creates a mailbox, and returns its sender and receiver.
+    pub fn channel() -> (Self, ShardReceiver) {
+        let (tx, rx) = mpsc::channel(SHARD_MAILBOX_LEN);
+        let overflowed = Arc::new(AtomicBool::new(false));
+        (
+            Self { queue: tx, overflowed: overflowed.clone() },
+            ShardReceiver { queue: rx, overflowed },
+        )
+    }
+
+    /// Queues a message, or drops it and sets the overflow flag.
+    pub fn push(&self, message: ShardMessage) {
+        if self.queue.try_send(message).is_err() {
+            self.overflowed.store(true, Ordering::Release);
+        }
+    }
+}
+
+impl ShardReceiver {
+    /// Waits for messages and receives up to `limit` of them. Returns 0 if all senders were dropped. Cancel-safe.
+    pub async fn recv_many(&mut self, buffer: &mut Vec<ShardMessage>, limit: usize) -> usize {
+        self.queue.recv_many(buffer, limit).await
+    }
+
+    /// Whether messages were dropped since the last call.
+    pub fn take_overflowed(&self) -> bool {
+        self.overflowed.swap(false, Ordering::AcqRel)
+    }
+}

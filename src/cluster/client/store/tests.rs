@@ -1,0 +1,113 @@
+//! Tests which calls become requests, and which errors failed requests return.
+use futures_util::FutureExt as _;
+
+use super::*;
+use crate::mailbox::ShardSender;
+use orbweb_delivery::state_machine::{Settings, StateMachine};
+use orbweb_ownership::placement::Placement;
+use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::serving::Serving;
+use orbweb_ownership::state::ClusterState;
+use orbweb_ownership::view::{Member, View};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
+use orbweb_protocol::value::{KeySpace, ValueEdit};
+
+const SLOTS: u16 = 4;
+const NOW: Millis = Millis(1_000);
+
+/// The state machine of a node that owns all slots.
+fn sole_owner() -> SharedStateMachine {
+    let id = NodeId { name: "a".parse().expect("a valid name"), incarnation: Incarnation(1) };
+    let settings = Settings { slots: SLOTS, copies: 1, sessions: SessionTimeouts::default() };
+    let (mut machine, live) =
+        (StateMachine::new(id.incarnation, settings, 1), [id.incarnation].into());
+    let names = [(id.incarnation, id.name.clone())].into();
+    let view = View::new([Member { id, weight: 1 }]);
+    let placement = Arc::new(Placement::compute(&view, SLOTS));
+    let (planned, serving) = (placement.clone(), Serving::Full);
+    let cluster_state = ClusterState {
+        view,
+        placement,
+        planned,
+        live,
+        names,
+        copies: 1,
+        serving,
+        ..ClusterState::default()
+    };
+    machine.handle(Event::ClusterState(cluster_state.into()), Millis(0), &mut Vec::new());
+    machine.handle(Event::Tick, NOW, &mut Vec::new());
+    // Slots get their replica sets with the first request for values.
+    let (id, channel) = (RequestId { shard: ShardId(0), number: 1 }, Channel::anonymous());
+    let kind = RequestKind::Read(Query::Values(ValueQuery::Read(deletion().key)));
+    let request = Request { id, channel, options: ChannelOptions::default(), kind };
+    machine.handle(Event::Request(request), NOW, &mut Vec::new());
+    machine.handle(Event::Tick, NOW, &mut Vec::new());
+    SharedStateMachine::new(machine.into())
+}
+
+#[test]
+fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pending_read() {
+    let (machine, (sender, _mailbox)) = (sole_owner(), EngineSender::channel());
+    let local = LocalReader { state_machine: machine.clone(), clock: || NOW };
+    let store = Store::new(sender.clone(), Some(local), Arc::default(), ShardId(0), SLOTS);
+    let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
+    let first = store.read(key.clone());
+    let _second = store.read_after(Some(&first), key.clone());
+    assert_eq!(sender.queued(), 0);
+    let guard = lock(&machine);
+    let third = store.read(key.clone());
+    drop(guard);
+    assert_eq!(sender.queued(), 1);
+    let _fourth = store.read_after(Some(&third), key);
+    assert_eq!(sender.queued(), 2);
+}
+
+fn deletion() -> ValueStep {
+    ValueStep::new(
+        ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key"),
+        ValueEdit::Delete,
+    )
+}
+
+#[tokio::test]
+async fn only_a_write_can_have_an_unknown_outcome() {
+    let ((sender, _mailbox), (replies, mailbox)) =
+        (EngineSender::channel(), ShardSender::channel());
+    let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS);
+    let (read, write) = (store.read(deletion().key), store.run_step(deletion()));
+    let refused = store.run_step(deletion());
+    for (number, code) in
+        (1..).zip([ErrorCode::Internal, ErrorCode::Internal, ErrorCode::NoReplica])
+    {
+        replies.push(ShardMessage::Reply { number, reply: Reply::Failed(code) });
+    }
+    drop(replies);
+    store.read_replies(mailbox).await;
+    assert_eq!(read.await.err(), Some(StoreError::ReadTimeout));
+    assert_eq!(write.await.err(), Some(StoreError::OutcomeUnknown));
+    assert_eq!(refused.await.err(), Some(StoreError::NoReplica));
+}
+
+#[test]
+fn a_member_fails_fast_after_a_prolonged_outage() {
+    let ((sender, _mailbox), outage) = (EngineSender::channel(), Arc::<Outage>::default());
+    let store = Store::new(sender, None, outage.clone(), ShardId(0), SLOTS);
+    let serving = ClusterState::clone(lock(&sole_owner()).ownership().cluster_state());
+    let not_serving = ClusterState { serving: Serving::No, ..serving.clone() };
+    let error = |me, cluster_state: &ClusterState, ms| {
+        outage.observe(Incarnation(me), cluster_state, Millis(ms));
+        store.run_step(deletion()).now_or_never().and_then(Result::err)
+    };
+    assert_eq!(error(1, &not_serving, 0), None);
+    assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS - 1), None);
+    assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS), Some(StoreError::NotServing));
+    assert_eq!(error(1, &serving, 10_000), None);
+    assert_eq!(error(1, &not_serving, 10_100), None, "the outage timer restarts");
+    assert_eq!(
+        error(2, &not_serving, 60_000),
+        None,
+        "a node outside the view is joining or draining"
+    );
+}

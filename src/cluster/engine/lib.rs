@@ -1,0 +1,474 @@
+//! The engine: the single task that runs the state machine. It receives events from the frontends' mailbox and frames
+//! from the links, and executes the resulting actions in order. Its only decision is when to yield, because gossip and
+//! links may share its thread.
+#![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use smallvec::SmallVec;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::yield_now;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+
+use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery, SharedStateMachine};
+use orbweb_client::traces::Tracer;
+use orbweb_delivery::event::{Action, Event, OutgoingFrame, StateMachineStatus, TICK_MS};
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_protocol::backend::EventBatch;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::message::Recover;
+use orbweb_protocol::peer::{PeerFrame, Query};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::ValueQuery;
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
+use orbweb_runtime::tasks::lock;
+use orbweb_transport::{PeerEvent, Peers};
+
+/// How many events are received from a queue at once. Their actions are executed before the next batch is received.
+const EVENT_BATCH_SIZE: usize = 256;
+/// How long the engine serves one queue before it switches to the next, and how long it runs before it yields to other
+/// tasks on its thread. Most events take a few microseconds.
+const TIME_SLICE_MS: u64 = 2;
+/// Ticks between two status updates.
+const STATUS_INTERVAL_TICKS: u64 = 4;
+/// While all slots are fully replicated, one replication report is skipped for every this many slots that have data.
+const SLOTS_PER_SKIPPED_REPORT: u64 = 1_024;
+
+/// The node's progress in joining or leaving the cluster, as reported by the state machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    /// The node has a replica of every slot that it will own.
+    pub caught_up: bool,
+    /// The node owns no slots, and no other node needs it.
+    pub drained: bool,
+}
+
+/// A notification from the links that is for the node, not for the state machine.
+#[derive(Debug)]
+pub enum LinkNotification {
+    /// A peer refused this node, and retrying can't help.
+    Refused(String),
+    /// A peer sent a frame that isn't for the state machine; see [`PeerFrame::is_for_io_layer`].
+    Frame {
+        /// The sender.
+        from: Incarnation,
+        /// The frame.
+        frame: Box<PeerFrame>,
+    },
+}
+
+/// A closure that the engine runs on the state machine.
+type EngineCall = Box<dyn FnOnce(&mut StateMachine, Millis) + Send>;
+
+/// Lets the node read or modify the state machine between two events.
+#[derive(Clone)]
+pub struct EngineHandle(mpsc::Sender<EngineCall>);
+
+impl EngineHandle {
+    /// Creates a handle, and the receiver for the engine.
+    pub fn new() -> (Self, mpsc::Receiver<EngineCall>) {
+        let (calls, receiver) = mpsc::channel(1);
+        (Self(calls), receiver)
+    }
+
+    /// Runs `f` on the engine's task, and returns its result; `None` if the engine has stopped.
+    pub async fn call<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&mut StateMachine, Millis) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (done, result) = oneshot::channel();
+        let call = move |machine: &mut StateMachine, now: Millis| {
+            // Sending fails if the caller has stopped waiting.
+            let _ignored = done.send(f(machine, now));
+        };
+        self.0.send(Box::new(call)).await.ok()?;
+        result.await.ok()
+    }
+}
+
+/// The state machine, with all its inputs and outputs.
+pub struct Engine {
+    /// The state machine.
+    pub state_machine: SharedStateMachine,
+    /// Events from the frontends and the node.
+    pub mailbox: mpsc::Receiver<Event>,
+    /// Closures to run on the state machine.
+    pub calls: mpsc::Receiver<EngineCall>,
+    /// Links, if there is a mesh.
+    pub peers: Option<Peers>,
+    /// Events from the links; closed if there is no mesh.
+    pub peer_events: mpsc::Receiver<PeerEvent>,
+    /// The gateway's shards and, last, the API's, in the order of their ids.
+    pub shards: Vec<ShardSender>,
+    /// Receives the link events that aren't for the state machine.
+    pub notifications: mpsc::Sender<LinkNotification>,
+    /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is [`Event::WebhooksAcked`].
+    pub webhooks: Option<mpsc::Sender<EventBatch>>,
+    /// Wakes the task that writes to the disk.
+    pub disk_writer: Arc<Notify>,
+    /// Reports the node's progress in joining or leaving.
+    pub progress: watch::Sender<Progress>,
+    /// The state machine's status, updated several times a second.
+    pub status: Arc<ArcSwap<StateMachineStatus>>,
+    /// The clock.
+    pub clock: fn() -> Millis,
+    /// The node's memory accounting.
+    pub memory: MemoryBudget,
+    /// Traces a sample of the publications.
+    pub tracer: Tracer,
+}
+
+/// The events that wait for the state machine, in FIFO queues.
+struct EventQueues {
+    tick: Interval,
+    tick_due: bool,
+    frames: VecDeque<Event>,
+    requests: VecDeque<Event>,
+    links_open: bool,
+    /// All senders of the mailbox were dropped.
+    mailbox_closed: bool,
+    /// A channel search is in progress, so there is work even without an event.
+    searching: bool,
+    from_links: Vec<PeerEvent>,
+    from_mailbox: Vec<Event>,
+    /// Always empty between batches. It is kept to reuse its allocation.
+    actions: Vec<Action>,
+}
+
+impl EventQueues {
+    fn new(links_open: bool) -> Self {
+        let mut tick = interval(Duration::from_millis(TICK_MS));
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            tick,
+            tick_due: false,
+            frames: VecDeque::new(),
+            requests: VecDeque::new(),
+            links_open,
+            mailbox_closed: false,
+            searching: false,
+            from_links: Vec::new(),
+            from_mailbox: Vec::new(),
+            actions: Vec::new(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.tick_due && self.frames.is_empty() && self.requests.is_empty()
+    }
+}
+
+/// A summary of one batch of handled events.
+#[derive(Default)]
+struct BatchSummary {
+    events: usize,
+    /// Whether the view has changed.
+    view_changed: bool,
+    /// The timestamps of the first and the last event. They give the duration without another clock read.
+    time_span: Option<(Millis, Millis)>,
+}
+
+impl Engine {
+    /// Runs until all senders of the mailbox are dropped.
+    pub async fn run(mut self) {
+        let mut queues = EventQueues::new(self.peers.is_some());
+        let mut ticks = 0_u64;
+        // When the engine handled its first event since it last yielded.
+        let mut slice_start = None;
+        loop {
+            poll_fn(|context| {
+                let poll = self.poll_events(&mut queues, context);
+                slice_start = slice_start.filter(|_| poll.is_ready());
+                poll
+            })
+            .await;
+            if queues.mailbox_closed && queues.requests.is_empty() {
+                return;
+            }
+            let tick_due = queues.tick_due;
+            ticks += u64::from(tick_due);
+            let BatchSummary { events, view_changed, time_span } = self.handle_batch(&mut queues);
+            if tick_due {
+                self.update_memory_accounting();
+            }
+            if view_changed || tick_due && ticks.is_multiple_of(STATUS_INTERVAL_TICKS) {
+                self.update_status(if view_changed { 0 } else { ticks / STATUS_INTERVAL_TICKS });
+            }
+            // Shards may share this thread, and need time to drain their mailboxes.
+            let slice_expired = |(first, last): (Millis, Millis)| {
+                last.since(*slice_start.get_or_insert(first)) >= TIME_SLICE_MS
+            };
+            if events >= EVENT_BATCH_SIZE || time_span.is_some_and(slice_expired) {
+                yield_now().await;
+                slice_start = None;
+            }
+        }
+    }
+
+    /// Refills each empty queue from its source.
+    fn poll_events(&mut self, queues: &mut EventQueues, context: &mut Context<'_>) -> Poll<()> {
+        queues.tick_due |= queues.tick.poll_tick(context).is_ready();
+        while let Poll::Ready(Some(call)) = self.calls.poll_recv(context) {
+            call(&mut lock(&self.state_machine), (self.clock)());
+        }
+        if queues.links_open && queues.frames.is_empty() {
+            let events = &mut queues.from_links;
+            if let Poll::Ready(received) =
+                self.peer_events.poll_recv_many(context, events, EVENT_BATCH_SIZE)
+            {
+                queues.links_open = received > 0;
+                for event in queues.from_links.drain(..) {
+                    self.enqueue_link_event(event, &mut queues.frames);
+                }
+            }
+        }
+        if queues.requests.is_empty() && !queues.mailbox_closed {
+            let events = &mut queues.from_mailbox;
+            if let Poll::Ready(received) =
+                self.mailbox.poll_recv_many(context, events, EVENT_BATCH_SIZE)
+            {
+                queues.mailbox_closed = received == 0;
+                queues.requests.extend(queues.from_mailbox.drain(..));
+            }
+        }
+        match queues.is_empty() && !queues.mailbox_closed && !queues.searching {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
+    }
+
+    /// Handles one batch: first a tick if it is due, then each queue for up to one time slice.
+    fn handle_batch(&self, queues: &mut EventQueues) -> BatchSummary {
+        let mut actions = std::mem::take(&mut queues.actions);
+        let (mut machine, mut summary) = (lock(&self.state_machine), BatchSummary::default());
+        if std::mem::take(&mut queues.tick_due) {
+            machine.handle(Event::Tick, (self.clock)(), &mut actions);
+        }
+        for queue in [&mut queues.frames, &mut queues.requests] {
+            let mut started_at = None;
+            while let Some(mut event) = queue.pop_front() {
+                self.divert_frontend_frames(&mut event, &mut actions);
+                // A new view changes which slots this node owns, and the status must show that at once.
+                summary.view_changed |= matches!(event, Event::ClusterState(_));
+                // The process can stall between two events, and the state machine must notice that.
+                let now = (self.clock)();
+                let is_last = now.since(*started_at.get_or_insert(now)) >= TIME_SLICE_MS;
+                let spans = self.tracer.start_event_spans(&event, &machine);
+                match (event, queue.front()) {
+                    (Event::Request(request), Some(Event::Request(_))) if !is_last => {
+                        machine.handle_batched(request, now, &mut actions);
+                    }
+                    (event, _) => machine.handle(event, now, &mut actions),
+                }
+                spans.into_iter().for_each(|span| span.end(false));
+                summary.events += 1;
+                summary.time_span =
+                    summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
+                if is_last {
+                    break;
+                }
+            }
+        }
+        if machine.is_searching() {
+            let now = (self.clock)();
+            machine.handle(Event::ContinueSearch, now, &mut actions);
+            summary.time_span =
+                summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
+        }
+        queues.searching = machine.is_searching();
+        drop(machine);
+        for action in actions.drain(..) {
+            self.execute(action);
+        }
+        actions.shrink_to(EVENT_BATCH_SIZE);
+        queues.actions = actions;
+        summary
+    }
+
+    fn enqueue_link_event(&self, event: PeerEvent, queue: &mut VecDeque<Event>) {
+        match event {
+            PeerEvent::Up { id, .. } => queue.push_back(Event::LinkUp(id.incarnation)),
+            PeerEvent::Down { id, .. } => queue.push_back(Event::LinkDown(id.incarnation)),
+            PeerEvent::Frames { from, frames } => {
+                let batches = split_frames(frames).into_iter();
+                queue.extend(batches.map(|frames| Event::Frames { from, frames }));
+            }
+            PeerEvent::Refused { by, reason, fatal } => {
+                if fatal {
+                    self.notify_node(LinkNotification::Refused(format!(
+                        "{by} refused this node: {reason}"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Passes the frames that aren't for the state machine to the node, after executing the actions of earlier frames.
+    fn divert_frontend_frames(&self, event: &mut Event, actions: &mut Vec<Action>) {
+        let Event::Frames { from, frames } = event else { return };
+        for frame in frames.extract_if(.., |frame| frame.is_for_io_layer()) {
+            actions.drain(..).for_each(|action| self.execute(action));
+            self.notify_node(LinkNotification::Frame { from: *from, frame: frame.into() });
+        }
+    }
+
+    /// Reports the state machine's memory usage to the node, and updates the state machine's memory limit.
+    fn update_memory_accounting(&self) {
+        let mut machine = lock(&self.state_machine);
+        let usage = machine.usage();
+        self.memory.set_used(MemoryCategory::Stored, usage.stored_bytes);
+        self.memory.set_used(MemoryCategory::Pending, usage.queued_bytes);
+        self.memory.set_headroom(usage.headroom);
+        machine.set_memory_limit(self.memory.storage_capacity());
+    }
+
+    /// Publishes a new status. `number` counts the periodic updates; 0 forces a complete one.
+    fn update_status(&self, number: u64) {
+        let (machine, previous) = (lock(&self.state_machine), self.status.load());
+        let (slots_with_data, _) = machine.ownership().sizes();
+        // The roles are recomputed after each promise.
+        let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);
+        let is_stable = same_roles
+            && previous.replication.is_fully_replicated()
+            && previous.slots_claiming == 0;
+        let is_due = !is_stable
+            || number.is_multiple_of(1 + slots_with_data as u64 / SLOTS_PER_SKIPPED_REPORT);
+        let status = if is_due {
+            machine.status()
+        } else {
+            machine.status_with_report(previous.replication)
+        };
+        self.status.store(Arc::new(status));
+    }
+
+    fn execute(&self, action: Action) {
+        match action {
+            Action::Send(outgoing) => self.send(&outgoing),
+            Action::Reply { to, reply } => {
+                if let Some(shard) = self.shards.get(usize::from(to.shard.0)) {
+                    shard.push(ShardMessage::Reply { number: to.number, reply });
+                }
+            }
+            Action::Deliver { shards, delivery } => {
+                let shared = SharedDelivery::new(delivery, shards.len());
+                for shard in shards {
+                    if let Some(shard) = self.shards.get(usize::from(shard.0)) {
+                        shard.push(ShardMessage::Deliver(shared.clone()));
+                    }
+                }
+            }
+            Action::Echo { shard, inbox: channel, remote_id: of } => {
+                if let Some(shard) = self.shards.get(usize::from(shard.0)) {
+                    shard.push(ShardMessage::Echo { channel, remote_id: of });
+                }
+            }
+            Action::DispatchWebhooks(batch) => {
+                // If the queue is full, the state machine dispatches the events again later.
+                if let Some(webhooks) = &self.webhooks
+                    && webhooks.try_send(batch).is_err()
+                {
+                    tracing::debug!("backend.events.delayed");
+                }
+            }
+            Action::SyncJournal => self.disk_writer.notify_one(),
+            Action::Drained => self.progress.send_modify(|progress| progress.drained = true),
+            Action::CaughtUp => self.progress.send_modify(|progress| progress.caught_up = true),
+        }
+    }
+
+    fn send(&self, OutgoingFrame { to, lane, frame }: &OutgoingFrame) {
+        let Some(peers) = &self.peers else { return };
+        // The links count the frames that they drop. The state machines detect a loss by their sequence numbers.
+        if let Err(error) = peers.send(to, *lane, frame) {
+            tracing::error!(%error, "frame.not_encoded");
+        }
+    }
+
+    /// Drops the notification if the queue is full: a node whose request is lost retries.
+    fn notify_node(&self, notification: LinkNotification) {
+        if self.notifications.try_send(notification).is_err() {
+            tracing::debug!("link_news.dropped");
+        }
+    }
+}
+
+/// Splits frames into batches. A batch ends after each expensive query, so that the engine can yield between two of
+/// them. It also ends before a frame that bypasses the state machine, so that this frame doesn't overtake earlier ones.
+fn split_frames(mut frames: Vec<PeerFrame>) -> SmallVec<[Vec<PeerFrame>; 1]> {
+    let mut batches = SmallVec::new();
+    let in_order = frames.is_sorted_by_key(|frame| !frame.is_for_io_layer());
+    if !in_order || frames.iter().any(is_expensive) {
+        let mut batch: Vec<PeerFrame> = Vec::new();
+        for frame in std::mem::take(&mut frames) {
+            if frame.is_for_io_layer() && batch.last().is_some_and(|last| !last.is_for_io_layer()) {
+                batches.push(std::mem::take(&mut batch));
+            }
+            let expensive = is_expensive(&frame);
+            batch.push(frame);
+            if expensive {
+                batches.push(std::mem::take(&mut batch));
+            }
+        }
+        frames = batch;
+    }
+    if !frames.is_empty() {
+        batches.push(frames);
+    }
+    batches
+}
+
+fn is_expensive(frame: &PeerFrame) -> bool {
+    let PeerFrame::Query { query, .. } = frame else { return false };
+    match query {
+        Query::History(_) | Query::Presence | Query::Resume(_) => true,
+        Query::Subscribe { recover, .. } => *recover != Recover::No,
+        Query::Values(query) => matches!(query, ValueQuery::List { .. }),
+        Query::PresenceStats
+        | Query::User
+        | Query::Attributes(_)
+        | Query::Fanout(_)
+        | Query::Gateways => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use orbweb_protocol::channel::{Channel, ChannelOptions};
+    use orbweb_protocol::ids::{Epoch, Slot};
+
+    fn query_frame(number: u64, query: Query) -> PeerFrame {
+        let (slot, epoch, options) = (Slot(0), Epoch::NONE, ChannelOptions::default());
+        let channel = Channel::parse("room").expect("a valid name");
+        PeerFrame::Query { number, slot, epoch, channel, options, query }
+    }
+
+    #[test]
+    fn frames_are_split_after_expensive_queries_and_stay_in_order() {
+        let kinds = [Query::User, Query::Presence, Query::Presence, Query::PresenceStats];
+        let frames: Vec<PeerFrame> =
+            (0..).zip(kinds).map(|(n, query)| query_frame(n, query)).collect();
+        let batches = split_frames(frames.clone());
+        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1]);
+        assert_eq!(batches.concat(), frames);
+        assert_eq!(split_frames(frames[..1].to_vec())[..], [frames[..1].to_vec()]);
+        assert!(split_frames(vec![]).is_empty());
+    }
+
+    #[test]
+    fn frames_that_bypass_the_state_machine_overtake_no_others() {
+        let for_machine = |number| query_frame(number, Query::User);
+        let for_frontend = |number| PeerFrame::Inspect { number };
+        let frames =
+            vec![for_frontend(0), for_machine(1), for_frontend(2), for_frontend(3), for_machine(4)];
+        let batches = split_frames(frames.clone());
+        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [2, 3]);
+        assert_eq!(batches.concat(), frames);
+    }
+}

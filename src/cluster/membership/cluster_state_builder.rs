@@ -1,0 +1,378 @@
+//! Turns a membership snapshot into the cluster state for the state machines: the view, its placements, and whether to
+//! serve.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::metadata::MemberState;
+use super::older_nodes::OlderNodes;
+use super::snapshot::Snapshot;
+use orbweb_ownership::placement::{Placement, Ring};
+use orbweb_ownership::serving::{Observation, ServingGate};
+use orbweb_ownership::state::ClusterState;
+use orbweb_ownership::view::{Member, View};
+use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::time::Millis;
+use orbweb_runtime::memory::Headroom;
+
+/// How long a joining node waits to discover all members. This is longer than the 1.5 s for which a member still
+/// reports its link to a dead peer.
+pub const DISCOVERY_TIMEOUT_MS: u64 = 2_000;
+/// The minimum of that wait in gossip rounds: a member counts as live only after two of its heartbeats have arrived.
+const DISCOVERY_ROUNDS_MIN: u64 = 4;
+
+/// Caches the most recent placements, because those of the view and of the planned view are needed repeatedly.
+#[derive(Clone, Debug, Default)]
+pub struct PlacementCache {
+    recent: Vec<(u64, u16, Arc<Placement>)>,
+    /// The last computed ring. It is reused as long as it covers the views.
+    ring: Option<Ring>,
+}
+
+/// Number of cached placements: the view and the planned view, before and after the last change.
+const PLACEMENTS_MAX: usize = 4;
+
+impl PlacementCache {
+    /// Returns the placement of a view, and computes it only on a cache miss.
+    pub fn placement(&mut self, view: &View, slots: u16) -> Arc<Placement> {
+        let hash = view.hash();
+        let cached = self.recent.iter().position(|&(h, s, _)| (h, s) == (hash, slots));
+        let placement = match cached {
+            Some(index) => self.recent.remove(index).2,
+            None => Arc::new(self.compute(view, slots)),
+        };
+        self.recent.insert(0, (hash, slots, placement.clone()));
+        self.recent.truncate(PLACEMENTS_MAX);
+        placement
+    }
+
+    fn compute(&mut self, view: &View, slots: u16) -> Placement {
+        let cached = self.ring.as_ref().and_then(|ring| ring.try_placement(view, slots));
+        cached.unwrap_or_else(|| self.ring.insert(Ring::new(view, slots)).placement(view))
+    }
+}
+
+/// Builds the cluster state for a snapshot, without `names` and `has_older_nodes`. `fully_replicated` is true if all
+/// slots that this node owns have all their replicas.
+fn build_cluster_state(
+    snapshot: &Snapshot,
+    slots: u16,
+    fully_replicated: bool,
+    now: Millis,
+    gate: &mut ServingGate,
+    cache: &mut PlacementCache,
+) -> ClusterState {
+    let view = &snapshot.view;
+    // A node whose disk has failed gets no snapshots, so it doesn't join. It still reports which data it has.
+    let writable =
+        snapshot.joining().filter(|member| member.metadata.headroom != Headroom::DiskFailed);
+    let joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
+    let planned = View::new(view.members().iter().chain(&joining).cloned());
+    let copies = snapshot.replication_factor();
+    let serving = gate.observe(
+        now,
+        Observation {
+            copies,
+            view,
+            joining: &joining,
+            has_seeds: snapshot.has_seeds,
+            has_link: snapshot.has_link,
+            stalled: snapshot.stalled || !snapshot.healthy,
+            fully_replicated,
+            has_majority: snapshot.has_majority,
+            leaving: &snapshot.leaving_names(),
+        },
+    );
+    ClusterState {
+        has_older_nodes: false,
+        names: BTreeMap::new(),
+        dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
+        memberships: snapshot.stable_memberships.clone(),
+        absent: snapshot.missing_seeds.clone(),
+        placement: cache.placement(view, slots),
+        planned: cache.placement(&planned, slots),
+        view: view.clone(),
+        joining,
+        live: snapshot.members.iter().map(|member| member.id.incarnation).collect(),
+        copies,
+        serving,
+    }
+}
+
+/// Turns membership snapshots into cluster states, and detects when the state changes.
+#[derive(Debug)]
+pub struct ClusterStateBuilder {
+    slots: u16,
+    gate: ServingGate,
+    cache: PlacementCache,
+    last: Option<Arc<ClusterState>>,
+    incomplete_since: Option<Millis>,
+    older_nodes: OlderNodes,
+    /// Members from before a full cluster outage that this node hasn't seen since.
+    unseen: BTreeSet<NodeName>,
+}
+
+impl ClusterStateBuilder {
+    /// Creates a builder that hasn't observed a snapshot yet.
+    pub fn new(slots: u16, gate: ServingGate) -> Self {
+        let (cache, older_nodes, unseen) = Default::default();
+        Self { slots, gate, cache, last: None, incomplete_since: None, older_nodes, unseen }
+    }
+
+    /// Restores the stable membership that the node had before a full cluster outage.
+    pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
+        self.unseen.clone_from(&stable);
+        self.gate.restore(stable);
+    }
+
+    /// The stable membership, sorted.
+    pub fn stable_membership(&self) -> impl Iterator<Item = &NodeName> + Clone {
+        self.gate.stable()
+    }
+
+    /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
+    /// ms, because whether to serve also depends on time.
+    pub fn observe(
+        &mut self,
+        snapshot: &Snapshot,
+        fully_replicated: bool,
+        now: Millis,
+    ) -> Option<Arc<ClusterState>> {
+        let has_older_nodes = self.older_nodes.observe(snapshot, now);
+        if self.must_wait_for_members(snapshot, now) {
+            return None;
+        }
+        let state = build_cluster_state(
+            snapshot,
+            self.slots,
+            fully_replicated,
+            now,
+            &mut self.gate,
+            &mut self.cache,
+        );
+        let mut state = ClusterState { has_older_nodes, ..state };
+        self.unseen.retain(|name| snapshot.members.iter().all(|member| member.id.name != *name));
+        state.absent.extend(self.unseen.iter().map(NodeName::to_string));
+        if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
+            return None;
+        }
+        // Most calls return above, so they don't clone the names of hundreds of nodes.
+        let names = snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone()));
+        let state = Arc::new(ClusterState { names: names.collect(), ..state });
+        self.last = Some(state.clone());
+        Some(state)
+    }
+}
+
+impl ClusterStateBuilder {
+    /// Whether this node is joining and must wait, because a member is still recovering or hasn't been discovered.
+    /// Otherwise the node would catch up with only the known members, turn `up`, and take the slots of the rest.
+    fn must_wait_for_members(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
+        let is_joining = snapshot.me().is_some_and(|me| me.metadata.state <= MemberState::Joining);
+        if is_joining && snapshot.has_recovering() {
+            return true;
+        }
+        if !snapshot.is_incomplete() {
+            self.incomplete_since = None;
+            return false;
+        }
+        let timeout_ms =
+            DISCOVERY_TIMEOUT_MS.max(DISCOVERY_ROUNDS_MIN * snapshot.gossip_interval_ms);
+        now.since(*self.incomplete_since.get_or_insert(now)) < timeout_ms
+    }
+}
+
+/// Equal views have equal placements, and equal live nodes have equal names, so those needn't be compared.
+fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
+    left.view == right.view
+        && left.joining == right.joining
+        && left.live == right.live
+        && left.copies == right.copies
+        && left.serving == right.serving
+        && left.has_older_nodes == right.has_older_nodes
+        && left.dead == right.dead
+        && left.memberships == right.memberships
+        && left.absent == right.absent
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{live_member, snapshot_of};
+    use orbweb_ownership::serving::{DegradedPolicy, Serving};
+    use orbweb_ownership::view::NameHash;
+    use orbweb_protocol::ids::{Incarnation, Slot};
+
+    fn new_builder() -> ClusterStateBuilder {
+        ClusterStateBuilder::new(1024, ServingGate::new(DegradedPolicy::Half))
+    }
+
+    fn snapshot_with_states(states: &[(&str, MemberState)]) -> Snapshot {
+        let member = |(name, state): &(&str, MemberState)| {
+            let mut member = live_member(name, u128::from(name.as_bytes()[0]));
+            member.metadata.state = *state;
+            Arc::new(member)
+        };
+        snapshot_of(states.iter().map(member).collect())
+    }
+
+    #[test]
+    fn joining_nodes_get_planned_slots_and_leaving_nodes_get_none() {
+        let snapshot = snapshot_with_states(&[
+            ("a", MemberState::Up),
+            ("b", MemberState::Up),
+            ("c", MemberState::Joining),
+            ("d", MemberState::Leaving),
+        ]);
+        let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
+        assert_eq!(cluster_state.serving, Serving::Full);
+        let (c, d) = (Incarnation(u128::from(b'c')), Incarnation(u128::from(b'd')));
+        assert_eq!(cluster_state.joining.iter().map(|m| m.id.incarnation).collect::<Vec<_>>(), [c]);
+        assert!(cluster_state.is_live(d) && !cluster_state.view.contains(d));
+        assert_eq!(
+            (cluster_state.placement.slot_count_of(c), cluster_state.placement.slot_count_of(d)),
+            (0, 0)
+        );
+        assert!(cluster_state.planned.slot_count_of(c) > 100, "a third of 1024 slots is planned");
+        let moved_slots = (0..1024).map(Slot).filter(|&s| {
+            cluster_state.placement.preferred_owner(s) != cluster_state.planned.preferred_owner(s)
+        });
+        assert!(
+            moved_slots
+                .map(|slot| cluster_state.planned.preferred_owner(slot))
+                .all(|owner| owner == Some(c))
+        );
+    }
+
+    #[test]
+    fn a_joining_node_with_a_failed_disk_gets_no_slots() {
+        let mut snapshot = snapshot_with_states(&[
+            ("a", MemberState::Up),
+            ("b", MemberState::Up),
+            ("c", MemberState::Joining),
+        ]);
+        Arc::make_mut(&mut snapshot.members[2]).metadata.headroom = Headroom::DiskFailed;
+        let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
+        let c = Incarnation(u128::from(b'c'));
+        assert!(
+            cluster_state.is_live(c)
+                && cluster_state.joining.is_empty()
+                && cluster_state.planned.slot_count_of(c) == 0
+        );
+    }
+
+    #[test]
+    fn a_state_is_returned_only_when_it_changes() {
+        let mut builder = new_builder();
+        let two = snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Up)]);
+        let first = builder.observe(&two, true, Millis(0)).unwrap();
+        assert!(Arc::ptr_eq(&first.placement, &first.planned), "no node is joining");
+        assert!(builder.observe(&two, true, Millis(20_000)).is_none());
+        let one = snapshot_with_states(&[("a", MemberState::Up)]);
+        assert_eq!(builder.observe(&one, false, Millis(20_100)).unwrap().serving, Serving::No);
+        assert!(builder.observe(&one, false, Millis(20_200)).is_none());
+        let late = builder.observe(&one, false, Millis(23_100)).unwrap();
+        assert_eq!(late.serving, Serving::Degraded, "elapsed time alone changes the state");
+        let again = builder.observe(&two, false, Millis(23_200)).unwrap();
+        assert!(Arc::ptr_eq(&again.placement, &first.placement), "the placement is cached");
+    }
+
+    #[test]
+    fn the_state_includes_names_deaths_and_stable_memberships() {
+        let mut builder = new_builder();
+        let mut snapshot =
+            snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Joining)]);
+        let first = builder.observe(&snapshot, true, Millis(0)).unwrap();
+        assert_eq!(first.names.values().map(NodeName::as_str).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(first.memberships, None);
+        snapshot.dead = vec![live_member("c", 3).id];
+        assert_eq!(builder.observe(&snapshot, true, Millis(1)).unwrap().dead, [Incarnation(3)]);
+        snapshot.stable_memberships = Some([vec![NameHash(1)]].into());
+        let last = builder.observe(&snapshot, true, Millis(2)).unwrap();
+        assert_eq!(last.memberships, snapshot.stable_memberships);
+    }
+
+    #[test]
+    fn the_smallest_replication_factor_of_the_live_nodes_applies() {
+        let mut builder = new_builder();
+        let mut now_ms = 0;
+        let mut factor = |members: &[(&str, MemberState, u8)]| {
+            let states: Vec<_> = members.iter().map(|(name, state, _)| (*name, *state)).collect();
+            let mut snapshot = snapshot_with_states(&states);
+            for (member, (.., factor)) in snapshot.members.iter_mut().zip(members) {
+                Arc::make_mut(member).metadata.copies = *factor;
+            }
+            now_ms += 1;
+            builder
+                .observe(&snapshot, true, Millis(now_ms))
+                .map(|cluster_state| cluster_state.copies)
+        };
+        use MemberState::{Joining, Leaving, Up};
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 2)]), Some(2));
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3), ("c", Leaving, 2)]), Some(2));
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3)]), Some(3));
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3), ("c", Joining, 3)]), Some(3));
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 3), ("c", Up, 3)]), Some(3));
+        assert_eq!(
+            factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 3)]),
+            Some(2),
+            "the state has changed"
+        );
+        assert_eq!(factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 4)]), None);
+        assert_eq!(factor(&[("a", Up, 3), ("b", Joining, 2), ("c", Up, 4)]), Some(3));
+        assert_eq!(
+            factor(&[("a", Joining, 3), ("b", Joining, 2)]),
+            Some(2),
+            "all members are joining"
+        );
+    }
+
+    #[test]
+    fn a_joining_node_waits_until_it_knows_all_members() {
+        let with_links = |mut snapshot: Snapshot| {
+            let peer = Arc::make_mut(&mut snapshot.members[1]);
+            peer.metadata.links =
+                ["c", "j"].map(|name| NameHash::of(&name.parse().unwrap())).into();
+            peer.metadata.links.sort_unstable();
+            snapshot
+        };
+        let incomplete = with_links(snapshot_with_states(&[
+            ("j", MemberState::Joining),
+            ("b", MemberState::Up),
+        ]));
+        let all = with_links(snapshot_with_states(&[
+            ("j", MemberState::Joining),
+            ("b", MemberState::Up),
+            ("c", MemberState::Up),
+        ]));
+        let mut builder = new_builder();
+        assert!(builder.observe(&incomplete, true, Millis(0)).is_none(), "b is linked with c");
+        assert!(builder.observe(&incomplete, true, Millis(DISCOVERY_TIMEOUT_MS - 1)).is_none());
+        let cluster_state = builder.observe(&all, true, Millis(DISCOVERY_TIMEOUT_MS)).unwrap();
+        assert_eq!(cluster_state.view.len(), 2);
+
+        assert!(builder.observe(&incomplete, true, Millis(10_000)).is_none());
+        let late =
+            builder.observe(&incomplete, true, Millis(10_000 + DISCOVERY_TIMEOUT_MS)).unwrap();
+        assert_eq!(late.view.len(), 1, "c seems to be dead");
+
+        let slow_gossip = Snapshot { gossip_interval_ms: 5_000, ..incomplete.clone() };
+        assert!(builder.observe(&all, true, Millis(14_000)).is_some());
+        assert!(builder.observe(&slow_gossip, true, Millis(14_000)).is_none());
+        assert!(builder.observe(&slow_gossip, true, Millis(14_000 + 4 * 5_000 - 1)).is_none());
+
+        let up =
+            with_links(snapshot_with_states(&[("j", MemberState::Up), ("b", MemberState::Up)]));
+        assert_eq!(builder.observe(&up, true, Millis(40_000)).unwrap().view.len(), 2);
+    }
+
+    #[test]
+    fn a_stalled_or_unhealthy_node_does_not_serve() {
+        for (stalled, healthy) in [(true, true), (false, false)] {
+            let mut snapshot =
+                snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Up)]);
+            (snapshot.stalled, snapshot.healthy) = (stalled, healthy);
+            let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
+            assert_eq!(cluster_state.serving, Serving::No);
+        }
+    }
+}

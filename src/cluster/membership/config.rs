@@ -1,0 +1,177 @@
+//! The configuration that the node passes to membership at startup.
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
+use super::seeds::{AddressLookup, Resolver, SEEDS_MAX, Seed, system_resolver};
+use super::{MembershipError, metadata};
+use orbweb_config::Partition;
+use orbweb_protocol::ids::NodeId;
+use orbweb_runtime::memory::Headroom;
+use orbweb_runtime::tasks::Spawner;
+
+/// This node's identity, and how it discovers its peers.
+#[derive(Clone)]
+pub struct MembershipConfig {
+    /// Name and incarnation.
+    pub id: NodeId,
+    /// Must be larger than at every earlier start under this name; wall-clock microseconds work. Of two incarnations of
+    /// a name, the one with the larger generation wins. If the clock was set back, the new incarnation counts only
+    /// after the old one is declared dead.
+    pub generation: u64,
+    /// The cluster name. Gossip from a cluster with another name is refused.
+    pub cluster: String,
+    /// The address at which peers reach this node. It is also its gossip address.
+    pub link_address: SocketAddr,
+    /// Other addresses of this node. A seed with one of them is ignored.
+    pub own_addresses: Vec<SocketAddr>,
+    /// The URL at which clients reach this node; at most 256 bytes.
+    pub client_url: String,
+    /// The seed nodes, as `HOST:PORT`. If empty, this node bootstraps a new cluster.
+    pub seeds: Vec<String>,
+    /// The newest peer protocol version that this node supports. It is gossiped to the peers.
+    pub protocol: u32,
+    /// The replication factor, 1 or more. The smallest value among all nodes applies.
+    pub copies: u8,
+    /// Number of slots in the cluster; the same on all nodes.
+    pub slots: u16,
+    /// This node's relative share of the ring, 1 to 64.
+    pub weight: u16,
+    /// Which sides of a network partition keep serving.
+    pub partition: Partition,
+    /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
+    pub gatewayworker: Option<SocketAddrV4>,
+    /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
+    pub redis: Option<String>,
+    /// Whether this node starts as [`facts::MemberState::Recovering`] and first looks for data newer than its own.
+    pub starts_recovering: bool,
+    /// The failure detector's settings.
+    pub detector: FailureDetector,
+    /// Resolves the host names of seeds.
+    pub resolver: Resolver,
+    /// Maps a seed address to the node that responded there.
+    pub address_lookup: AddressLookup,
+    /// Spawns the membership task.
+    pub spawner: Spawner,
+}
+
+/// Settings of the phi accrual failure detector. With the defaults, a silent node is declared dead after 0.5 to 0.8 s,
+/// and no live node was declared dead under CPU load.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct FailureDetector {
+    /// The interval between gossip rounds, default 100 ms. Use 200 to 250 ms with 100 nodes or more: each node's
+    /// traffic grows with the number of nodes.
+    pub gossip_interval: Duration,
+    /// A node becomes suspect after a silence of this many times its mean heartbeat interval, default 8. Use 12 on
+    /// networks with latency spikes.
+    pub phi_threshold: f64,
+    /// How long a suspect node still counts as live, default 200 ms.
+    pub suspicion_timeout: Duration,
+    /// How long gossip remembers dead nodes, default 5 min. After a longer partition, the sides reconnect through the
+    /// seeds and the addresses of lost members.
+    pub dead_node_grace_period: Duration,
+}
+
+impl Default for FailureDetector {
+    fn default() -> Self {
+        Self {
+            gossip_interval: Duration::from_millis(100),
+            phi_threshold: 8.0,
+            suspicion_timeout: Duration::from_millis(200),
+            dead_node_grace_period: Duration::from_secs(300),
+        }
+    }
+}
+
+impl MembershipConfig {
+    /// A configuration with defaults for everything but this node's identity and address.
+    pub fn new(id: NodeId, generation: u64, link_address: SocketAddr) -> Self {
+        Self {
+            id,
+            generation,
+            cluster: "orbweb".to_owned(),
+            link_address,
+            own_addresses: Vec::new(),
+            client_url: String::new(),
+            seeds: Vec::new(),
+            protocol: 1,
+            copies: 2,
+            slots: orbweb_protocol::ids::SLOTS_DEFAULT,
+            weight: 1,
+            partition: Partition::default(),
+            gatewayworker: None,
+            redis: None,
+            starts_recovering: false,
+            detector: FailureDetector::default(),
+            resolver: system_resolver(),
+            address_lookup: AddressLookup(Arc::new(|_| None)),
+            spawner: Spawner::default(),
+        }
+    }
+
+    /// Whether this address belongs to this node. A socket bound to 0.0.0.0 also listens on every loopback address,
+    /// such as 127.0.1.1, which Debian assigns to the host name.
+    pub fn is_own_address(&self, address: SocketAddr) -> bool {
+        let is_own = |own: &SocketAddr| {
+            let is_wildcard = own.ip().is_unspecified() && own.port() == address.port();
+            *own == address || (is_wildcard && address.ip().is_loopback())
+        };
+        address == self.link_address || self.own_addresses.iter().any(is_own)
+    }
+
+    /// The facts that this node gossips first.
+    pub(super) fn initial_metadata(
+        &self,
+        state: metadata::MemberState,
+    ) -> metadata::MemberMetadata {
+        metadata::MemberMetadata {
+            incarnation: self.id.incarnation,
+            client_url: self.client_url.clone(),
+            state,
+            links: Vec::new(),
+            unlinked: Some(Vec::new()),
+            member_digest: None,
+            distrusted: Vec::new(),
+            stable_memberships: BTreeSet::new(),
+            protocol: self.protocol,
+            copies: self.copies,
+            slots: self.slots,
+            weight: self.weight,
+            headroom: Headroom::Enough,
+            gatewayworker: self.gatewayworker,
+            redis: self.redis.clone(),
+            gateways: Vec::new(),
+        }
+    }
+
+    pub(super) fn validate(&self) -> Result<Vec<Seed>, MembershipError> {
+        if self.client_url.len() > URL_BYTES_MAX {
+            return Err(MembershipError::ClientUrl(self.client_url.len()));
+        }
+        if !(1..=WEIGHT_MAX).contains(&self.weight) {
+            return Err(MembershipError::Weight(self.weight));
+        }
+        let interval = self.detector.gossip_interval.as_millis();
+        if !(20..=5_000).contains(&interval) {
+            return Err(MembershipError::GossipInterval(interval));
+        }
+        if self.seeds.len() > SEEDS_MAX {
+            return Err(MembershipError::Seeds(self.seeds.len()));
+        }
+        let parse = |text: &String| text.parse().map_err(|()| MembershipError::Seed(text.clone()));
+        self.seeds.iter().map(parse).collect()
+    }
+}
+
+impl fmt::Debug for MembershipConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MembershipConfig")
+            .field("id", &self.id)
+            .field("link_address", &self.link_address)
+            .field("seeds", &self.seeds)
+            .finish_non_exhaustive()
+    }
+}

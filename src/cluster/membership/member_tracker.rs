@@ -1,0 +1,347 @@
+//! Builds membership snapshots from gossip and links. Pure: the gossip task passes in the inputs and the time.
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::config::MembershipConfig;
+use super::confirmed_deaths::ConfirmedDeaths;
+use super::links::LinkReport;
+use super::liveness::{Liveness, MemberObservation};
+use super::metadata::MemberState;
+use super::rejoin_barrier::RejoinBarrier;
+use super::relay::relays;
+use super::seeds::{AddressLookup, Seeds};
+use super::snapshot::{LiveMember, Snapshot, member_digest};
+use super::stall::StallDetector;
+use super::view_tracker::ViewTracker;
+use orbweb_config::Partition;
+use orbweb_ownership::quorum::{Quorum, QuorumObservation};
+use orbweb_ownership::view::{Candidate, NameHash, View};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::reachability::{DialTarget, ProbeResult};
+use orbweb_protocol::time::Millis;
+
+#[cfg(test)]
+mod tests;
+
+/// Maximum number of lost members whose addresses are retried, so that a long partition heals without seeds.
+pub const LOST_MEMBERS_MAX: usize = 64;
+/// In a cluster of up to this many nodes, each node gossips the full list of its links. That list is more reliable than
+/// the list of missing links, because a newly discovered node has no links yet. In larger clusters, the full lists
+/// would dominate the gossip traffic.
+pub const FULL_LINK_LIST_NODES_MAX: usize = 100;
+/// How long the address of a lost member is retried.
+pub const LOST_MEMBER_TTL_MS: u64 = 3_600_000;
+/// For this long after an input has changed, the tracker builds a snapshot at every tick. All its short timers have
+/// expired by then.
+const ACTIVE_PERIOD_MS: u64 = 2_500;
+/// The interval between snapshots after the active period. Each snapshot scans all members.
+const IDLE_INTERVAL_MS: u64 = 500;
+/// With more members than this, even changes wait for the next snapshot, so that one snapshot covers many of them.
+/// Otherwise the nodes of a large cluster would be too busy with snapshots at startup to respond to each other.
+const THROTTLE_THRESHOLD: usize = 20;
+/// The delay added for each member above the threshold. The total is capped at half a gossip round.
+const THROTTLE_MS_PER_MEMBER: u64 = 10;
+
+/// The inputs for one snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct Inputs<'a> {
+    /// The nodes that gossip reports as live. This node itself may be missing.
+    pub observations: &'a [MemberObservation],
+    /// Peers with a working link.
+    pub linked: &'a [NodeId],
+    /// The probe results since the last call, for members whose connection closed.
+    pub probe_results: &'a [ProbeResult],
+    /// The known addresses of the seeds.
+    pub seeds: &'a Seeds,
+    /// This node's lifecycle state.
+    pub state: MemberState,
+    /// Whether gossip is running.
+    pub healthy: bool,
+}
+
+/// The incarnation that was lost at an address, and when.
+#[derive(Clone, Copy, Debug)]
+struct LostMember {
+    node: Incarnation,
+    lost_at: Millis,
+}
+
+/// Tracks the members over time and builds snapshots.
+#[derive(Debug)]
+pub struct MemberTracker {
+    me: Arc<LiveMember>,
+    generation: u64,
+    gossip_interval_ms: u64,
+    stall_detector: StallDetector,
+    liveness: Liveness,
+    confirmed_deaths: ConfirmedDeaths,
+    rejoin_barrier: RejoinBarrier,
+    links: LinkReport,
+    view_tracker: ViewTracker,
+    /// `Some` only if `partition` is `majority`.
+    quorum: Option<Quorum>,
+    address_lookup: AddressLookup,
+    lost: BTreeMap<SocketAddr, LostMember>,
+    /// When the last snapshot was built.
+    last_snapshot_at: Millis,
+    /// When an input or the snapshot last changed.
+    last_change_at: Millis,
+}
+
+impl MemberTracker {
+    /// Creates a tracker that knows only this node.
+    pub fn new(config: &MembershipConfig) -> Self {
+        let millis = |duration: std::time::Duration| duration.as_millis() as u64;
+        let gossip_interval_ms = millis(config.detector.gossip_interval);
+        let me = LiveMember {
+            id: config.id.clone(),
+            address: config.link_address,
+            metadata: config.initial_metadata(MemberState::Joining),
+        };
+        Self {
+            me: Arc::new(me),
+            generation: config.generation,
+            gossip_interval_ms,
+            stall_detector: StallDetector::new(gossip_interval_ms),
+            liveness: Liveness::new(millis(config.detector.suspicion_timeout)),
+            confirmed_deaths: ConfirmedDeaths::new(&config.detector),
+            rejoin_barrier: RejoinBarrier::new(gossip_interval_ms),
+            links: LinkReport::default(),
+            view_tracker: ViewTracker::new(config.id.incarnation),
+            quorum: (config.partition == Partition::Majority).then(Quorum::default),
+            address_lookup: config.address_lookup.clone(),
+            lost: BTreeMap::new(),
+            last_snapshot_at: Millis(0),
+            last_change_at: Millis(0),
+        }
+    }
+
+    /// This node, with the metadata that it gossips.
+    pub fn me(&self) -> &LiveMember {
+        &self.me
+    }
+
+    /// Records that an input or the snapshot has changed.
+    pub fn mark_changed(&mut self, now: Millis) {
+        self.last_change_at = now;
+    }
+
+    /// Whether the next snapshot isn't due yet.
+    pub fn is_throttled(&mut self, now: Millis) -> bool {
+        self.stall_detector.observe(now);
+        let idle_ms = now.since(self.last_change_at.max(self.stall_detector.outage_grace_until()));
+        let extra_members = self.liveness.live().count().saturating_sub(THROTTLE_THRESHOLD) as u64;
+        let throttle_ms = (extra_members * THROTTLE_MS_PER_MEMBER).min(self.gossip_interval_ms / 2);
+        now.since(self.last_snapshot_at)
+            < if idle_ms >= ACTIVE_PERIOD_MS {
+                IDLE_INTERVAL_MS.max(throttle_ms)
+            } else {
+                throttle_ms
+            }
+    }
+
+    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`super::stall::TICK_MS`].
+    pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
+        self.last_snapshot_at = now;
+        let was_late = self.stall_detector.observe(now);
+        let stalled = was_late && now < self.stall_detector.outage_grace_until();
+        inputs
+            .probe_results
+            .iter()
+            .for_each(|result| self.confirmed_deaths.handle_probe_result(now, was_late, result));
+        self.confirmed_deaths.observe(now, inputs.linked);
+        let members = self.members(now, stalled, inputs);
+        let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
+        let candidate = |m: &Arc<LiveMember>| Candidate {
+            member: m.to_view_member(),
+            links: m.metadata.links(),
+            distrusted: m.metadata.distrusted.clone(),
+        };
+        let candidates = up.map(candidate).collect();
+        let view = self.view_tracker.observe(now, candidates);
+        let distrusted = self.view_tracker.distrusted();
+        if self.me.metadata.distrusted != distrusted {
+            Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
+        }
+        let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
+        let majority = self.has_majority(now, stalled, &view, &members, missing_seeds.len());
+        Snapshot {
+            me: self.me.id.clone(),
+            view,
+            has_majority: majority,
+            stable_memberships: self.quorum.as_ref().map(|quorum| quorum.stable().clone()),
+            missing_seeds,
+            dial_targets: self.dial_targets(&members, inputs.seeds),
+            relays: relays(&self.me.id, &members, inputs.linked),
+            seeds: inputs.seeds.addresses.clone(),
+            unresolved_seeds: inputs.seeds.unresolved.clone(),
+            has_seeds: inputs.seeds.has_remote,
+            has_link: !inputs.linked.is_empty(),
+            dead: self.confirmed_deaths.dead(),
+            stalled,
+            gossip_interval_ms: self.gossip_interval_ms,
+            healthy: inputs.healthy,
+            replaced_by: self.replaced_by(inputs.observations),
+            members,
+        }
+    }
+
+    /// Records that gossip restarts after being down for `outage_ms`. At first it reports no live nodes, although none
+    /// has died.
+    pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
+        self.stall_detector.record_outage(now, outage_ms);
+    }
+
+    /// Updates the metadata that this node gossips about itself.
+    fn update_own_metadata(&mut self, now: Millis, inputs: Inputs<'_>, others: &[Arc<LiveMember>]) {
+        let linked = self.links.observe(now, inputs.linked);
+        // This includes nodes that this node considers dead but gossip still reports as live: other nodes may reach
+        // them.
+        let seen = inputs.observations.iter().map(|observation| &observation.member).chain(others);
+        let up = seen.filter(|member| {
+            member.metadata.state == MemberState::Up
+                && member.id.name != self.me.id.name
+                && self.is_same_cluster(member)
+        });
+        let names: BTreeSet<NameHash> = up.map(|member| NameHash::of(&member.id.name)).collect();
+        let unlinked: Vec<NameHash> =
+            names.into_iter().filter(|name| linked.binary_search(name).is_err()).collect();
+        // While an older version is in the cluster, all nodes use the full lists that it understands. Otherwise it
+        // would compute a different view.
+        let all_support_unlinked = others.iter().all(|member| member.metadata.unlinked.is_some());
+        let links = if all_support_unlinked && others.len() >= FULL_LINK_LIST_NODES_MAX {
+            vec![]
+        } else {
+            linked
+        };
+        let mut metadata = self.me.metadata.clone();
+        (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
+        if metadata != self.me.metadata {
+            Arc::make_mut(&mut self.me).metadata = metadata;
+        }
+    }
+
+    /// The seeds that aren't in the view, if `partition` counts them.
+    fn missing_seeds(
+        &self,
+        view: &View,
+        members: &[Arc<LiveMember>],
+        seeds: &Seeds,
+    ) -> Vec<String> {
+        if self.quorum.is_none() {
+            return Vec::new();
+        }
+        let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
+        let advertised: BTreeSet<SocketAddr> = in_view.map(|member| member.address).collect();
+        let is_present = |node| node == self.me.id.incarnation || view.contains(node);
+        seeds.missing(self.me.address, |address| {
+            advertised.contains(&address)
+                || (self.address_lookup.0)(address).is_some_and(is_present)
+        })
+    }
+
+    /// Whether `partition` lets this node serve with this view.
+    fn has_majority(
+        &mut self,
+        now: Millis,
+        stalled: bool,
+        view: &View,
+        members: &[Arc<LiveMember>],
+        missing_seeds: usize,
+    ) -> bool {
+        let Some(quorum) = &mut self.quorum else { return true };
+        let leaving = members.iter().filter(|member| member.metadata.state == MemberState::Leaving);
+        let leaving: Vec<_> = leaving.map(|member| member.id.name.clone()).collect();
+        let gossiped: Vec<_> = members
+            .iter()
+            .map(|member| (member.id.incarnation, &member.metadata.stable_memberships))
+            .collect();
+        let me = self.me.id.incarnation;
+        let observation = QuorumObservation {
+            me,
+            stalled,
+            view,
+            leaving: &leaving,
+            missing_seeds,
+            gossiped: &gossiped,
+        };
+        let majority = quorum.observe(now, observation);
+        if self.me.metadata.stable_memberships != *quorum.stable() {
+            Arc::make_mut(&mut self.me).metadata.stable_memberships = quorum.stable().clone();
+        }
+        majority
+    }
+
+    /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
+    fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
+        for dead in self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths)
+        {
+            if dead.metadata.state != MemberState::Leaving {
+                self.lost
+                    .insert(dead.address, LostMember { node: dead.id.incarnation, lost_at: now });
+            }
+        }
+        let others = self
+            .liveness
+            .live()
+            .filter(|m| m.id.name != self.me.id.name && self.is_same_cluster(m));
+        let mut members: Vec<Arc<LiveMember>> = others.cloned().collect();
+        self.update_own_metadata(now, inputs, &members);
+        members.push(self.me.clone());
+        self.rejoin_barrier.filter(now, &mut members, |member| {
+            self.lost.get(&member.address).is_some_and(|lost| lost.node == member.id.incarnation)
+        });
+        members.sort_by(|left, right| left.id.cmp(&right.id));
+        let digest = Some(member_digest(&members));
+        if self.me.metadata.member_digest != digest {
+            Arc::make_mut(&mut self.me).metadata.member_digest = digest;
+        }
+        self.prune_lost(now, &members);
+        members
+    }
+
+    fn replaced_by(&self, observations: &[MemberObservation]) -> Option<Arc<LiveMember>> {
+        let (id, generation) = (&self.me.id, self.generation);
+        let replacement = observations.iter().find(|s| {
+            let other_id = &s.member.id;
+            other_id.name == id.name
+                && other_id.incarnation != id.incarnation
+                && s.generation > generation
+        });
+        replacement.map(|observation| observation.member.clone())
+    }
+
+    /// Whether a member belongs to this cluster. A member with a different number of slots doesn't, even if it has the
+    /// same cluster name.
+    pub fn is_same_cluster(&self, member: &LiveMember) -> bool {
+        self.me.metadata.slots == member.metadata.slots
+    }
+
+    fn prune_lost(&mut self, now: Millis, members: &[Arc<LiveMember>]) {
+        if !self.lost.is_empty() {
+            let present: BTreeSet<SocketAddr> =
+                members.iter().map(|member| member.address).collect();
+            self.lost.retain(|address, lost| {
+                now.since(lost.lost_at) < LOST_MEMBER_TTL_MS && !present.contains(address)
+            });
+        }
+        while self.lost.len() > LOST_MEMBERS_MAX {
+            let oldest =
+                self.lost.iter().min_by_key(|(_, lost)| lost.lost_at).map(|(address, _)| *address);
+            self.lost.remove(&oldest.unwrap_or(self.me.address));
+        }
+    }
+
+    fn dial_targets(&self, members: &[Arc<LiveMember>], seeds: &Seeds) -> Vec<DialTarget> {
+        let others = members.iter().filter(|member| member.id != self.me.id);
+        let mut targets: Vec<DialTarget> =
+            others.map(|m| DialTarget { address: m.address, id: Some(m.id.clone()) }).collect();
+        for &address in seeds.addresses.iter().chain(self.lost.keys()) {
+            if targets.iter().all(|target| target.address != address) {
+                targets.push(DialTarget { address, id: None });
+            }
+        }
+        targets
+    }
+}

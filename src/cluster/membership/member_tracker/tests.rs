@@ -1,0 +1,304 @@
+//! Tests of the member tracker: which members it discovers and loses, and which addresses it retries.
+use super::*;
+use crate::ClusterStateBuilder;
+use crate::fixtures::live_member;
+use crate::rejoin_barrier::WAIT_ROUNDS_MAX;
+use crate::stall::TICK_MS;
+use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
+use orbweb_ownership::view::NameHash;
+use orbweb_protocol::reachability::PortStatus;
+
+/// The member tracker of node `a`, with its inputs from gossip and links.
+struct Fixture {
+    member_tracker: MemberTracker,
+    now: Millis,
+    observations: Vec<MemberObservation>,
+    linked: Vec<NodeId>,
+    probe_results: Vec<ProbeResult>,
+    seeds: Seeds,
+    state: MemberState,
+}
+
+fn observation(name: &str, address: u8) -> MemberObservation {
+    let mut member = live_member(name, u128::from(name.as_bytes()[0]));
+    member.address = ([127, 0, 0, address], 7400).into();
+    member.metadata.links = ["a", "b", "c"].map(|n| NameHash::of(&n.parse().unwrap())).into();
+    member.metadata.links.sort();
+    MemberObservation { generation: 1, member: Arc::new(member) }
+}
+
+/// `a` with links to `b` and `c`.
+fn fixture() -> Fixture {
+    let me = live_member("a", 1);
+    let config = MembershipConfig::new(me.id, 1, me.address);
+    let observations = vec![observation("b", 2), observation("c", 3)];
+    Fixture {
+        member_tracker: MemberTracker::new(&config),
+        now: Millis(0),
+        linked: observations.iter().map(|s| s.member.id.clone()).collect(),
+        observations,
+        probe_results: Vec::new(),
+        seeds: Seeds::default(),
+        state: MemberState::Up,
+    }
+}
+
+impl Fixture {
+    fn observe_after(&mut self, ms: u64) -> Snapshot {
+        self.now = self.now + ms;
+        self.member_tracker.observe(
+            self.now,
+            Inputs {
+                observations: &self.observations,
+                linked: &self.linked,
+                probe_results: &std::mem::take(&mut self.probe_results),
+                seeds: &self.seeds,
+                state: self.state,
+                healthy: true,
+            },
+        )
+    }
+
+    /// Advances the time by `ms`, with no late ticks.
+    fn run_for(&mut self, ms: u64) -> Snapshot {
+        for _ in 0..ms / TICK_MS {
+            self.observe_after(TICK_MS);
+        }
+        self.observe_after(0)
+    }
+}
+
+#[test]
+fn a_stalled_process_declares_no_node_dead_and_does_not_serve() {
+    let mut fixture = fixture();
+    let mut builder = ClusterStateBuilder::new(64, ServingGate::new(DegradedPolicy::Accept));
+    let before = fixture.run_for(1_000);
+    assert_eq!(before.view.len(), 3);
+    assert_eq!(builder.observe(&before, true, fixture.now).unwrap().serving, Serving::Full);
+
+    fixture.observations.clear();
+    fixture.linked.clear();
+    let resumed = fixture.observe_after(1_500);
+    assert!(resumed.stalled);
+    assert_eq!(
+        resumed.view, before.view,
+        "a stalled node keeps its view, although it sees no peers"
+    );
+    assert_eq!(builder.observe(&resumed, true, fixture.now).unwrap().serving, Serving::No);
+    assert_eq!(fixture.run_for(300).view, before.view);
+
+    fixture.observations = vec![observation("b", 2), observation("c", 3)];
+    fixture.linked = fixture.observations.iter().map(|s| s.member.id.clone()).collect();
+    let later = fixture.run_for(3_000);
+    assert_eq!((later.stalled, &later.view), (false, &before.view));
+}
+
+#[test]
+fn silent_nodes_are_declared_dead_after_the_grace_period() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.observations.clear();
+    assert_eq!(fixture.observe_after(1_000).view.len(), 3);
+    let grace_ms = (1_000 - TICK_MS) + 3 * 100;
+    assert_eq!(fixture.run_for(grace_ms - TICK_MS).view.len(), 3);
+    assert_eq!(fixture.run_for(2 * TICK_MS).view.len(), 1);
+}
+
+/// A probe result for this member's port: connection refused.
+fn refused(observation: &MemberObservation) -> ProbeResult {
+    ProbeResult {
+        node: observation.member.id.clone(),
+        port: PortStatus::Refused,
+        link_responds: false,
+    }
+}
+
+#[test]
+fn a_confirmed_dead_node_is_removed_immediately_and_gossip_does_not_restore_it() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.probe_results = vec![refused(&fixture.observations[1])];
+    let snapshot = fixture.observe_after(0);
+    assert_eq!((snapshot.view.len(), snapshot.members.len()), (2, 2));
+    assert_eq!(snapshot.dead, [fixture.observations[1].member.id.clone()]);
+    fixture.linked.pop();
+    let later = fixture.run_for(3_000);
+    assert_eq!(later.view, snapshot.view, "gossip keeps reporting it as live");
+    let target =
+        later.dial_targets.iter().find(|t| t.address == fixture.observations[1].member.address);
+    assert_eq!(target.map(|t| &t.id), Some(&None), "its address is retried");
+}
+
+#[test]
+fn a_new_link_restores_a_node_that_was_declared_dead() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.probe_results = vec![refused(&fixture.observations[1])];
+    let linked = fixture.linked.clone();
+    fixture.observe_after(0);
+    fixture.linked.pop();
+    fixture.observe_after(TICK_MS);
+    fixture.linked = linked;
+    let snapshot = fixture.observe_after(TICK_MS);
+    assert_eq!((snapshot.members.len(), snapshot.dead.len()), (3, 0));
+    assert_eq!(fixture.run_for(3_000).view.len(), 3, "it re-enters the view after the usual delay");
+}
+
+/// `a` has lost `b` and `c`, and gossip has rediscovered `b`. Also returns the observation of `c`.
+fn fixture_after_partition() -> (Fixture, MemberObservation) {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    let mut partitioned = std::mem::take(&mut fixture.observations);
+    assert_eq!(fixture.run_for(1_000).members.len(), 1);
+    fixture.observations.push(partitioned.remove(0));
+    (fixture, partitioned.remove(0))
+}
+
+#[test]
+fn a_rejoining_member_waits_for_the_members_that_it_is_linked_with() {
+    let (mut fixture, later) = fixture_after_partition();
+    fixture.observations.push(observation("new", 4));
+    assert_eq!(fixture.run_for(300).members.len(), 1);
+    fixture.observations.push(later);
+    assert_eq!(fixture.observe_after(TICK_MS).members.len(), 4);
+}
+
+#[test]
+fn a_rejoining_member_waits_a_bounded_number_of_rounds() {
+    let (mut fixture, _) = fixture_after_partition();
+    let gossip_interval_ms = fixture.observe_after(0).gossip_interval_ms;
+    assert_eq!(fixture.run_for(WAIT_ROUNDS_MAX * gossip_interval_ms - TICK_MS).members.len(), 1);
+    assert_eq!(fixture.observe_after(TICK_MS).members.len(), 2);
+    assert_eq!(fixture.run_for(3_000).members.len(), 2);
+}
+
+#[test]
+fn a_restarted_member_does_not_wait() {
+    let (mut fixture, _) = fixture_after_partition();
+    Arc::make_mut(&mut fixture.observations[0].member).id.incarnation = Incarnation(7);
+    assert_eq!(fixture.observe_after(TICK_MS).members.len(), 2);
+}
+
+#[test]
+fn a_stalled_process_ignores_refused_probes() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.probe_results =
+        vec![refused(&fixture.observations[0]), refused(&fixture.observations[1])];
+    let resumed = fixture.observe_after(1_500);
+    assert_eq!((resumed.stalled, resumed.view.len(), resumed.dead.len()), (true, 3, 0));
+}
+
+#[test]
+fn a_gossip_restart_declares_no_node_dead() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.observations.clear();
+    fixture.member_tracker.record_outage(fixture.now, 150);
+    assert_eq!(fixture.run_for(400).members.len(), 3);
+    assert_eq!(fixture.run_for(200).members.len(), 1);
+}
+
+#[test]
+fn gossip_about_this_node_does_not_change_its_own_entry() {
+    let mut fixture = fixture();
+    let mut same_name = live_member("a", 99);
+    same_name.metadata.state = MemberState::Leaving;
+    fixture.observations.push(MemberObservation { generation: 9, member: Arc::new(same_name) });
+    let snapshot = fixture.observe_after(TICK_MS);
+    assert_eq!(snapshot.members.len(), 3);
+    assert_eq!(
+        snapshot.me().map(|me| (me.id.incarnation.0, me.metadata.state)),
+        Some((1, MemberState::Up))
+    );
+    assert_eq!(snapshot.replaced_by.map(|member| member.id.incarnation.0), Some(99));
+    fixture.observations[2].generation = 0;
+    assert_eq!(fixture.observe_after(TICK_MS).replaced_by, None, "it started earlier");
+}
+
+#[test]
+fn lost_members_are_dial_targets_until_they_return_or_expire() {
+    let mut fixture = fixture();
+    fixture.seeds.addresses = vec![([127, 0, 0, 3], 7400).into(), ([127, 0, 0, 9], 7400).into()];
+    let targets = |snapshot: Snapshot| -> Vec<(u8, bool)> {
+        let last_octet = |address: SocketAddr| match address.ip() {
+            std::net::IpAddr::V4(ip) => ip.octets()[3],
+            std::net::IpAddr::V6(_) => 0,
+        };
+        snapshot.dial_targets.into_iter().map(|t| (last_octet(t.address), t.id.is_some())).collect()
+    };
+    assert_eq!(targets(fixture.observe_after(TICK_MS)), [(2, true), (3, true), (9, false)]);
+    fixture.observations.remove(0);
+    assert_eq!(targets(fixture.run_for(300)), [(3, true), (9, false), (2, false)]);
+    fixture.observations.push(observation("x", 2));
+    assert_eq!(targets(fixture.observe_after(TICK_MS)), [(3, true), (2, true), (9, false)]);
+    fixture.observations.pop();
+    assert_eq!(targets(fixture.run_for(300)).len(), 3);
+    fixture.now = fixture.now + LOST_MEMBER_TTL_MS;
+    assert_eq!(targets(fixture.run_for(300)), [(3, true), (9, false)]);
+}
+
+#[test]
+fn members_must_match_in_slot_count_but_not_in_replication_factor() {
+    for (copies, slots, is_member) in [(1, 0, true), (0, 1, false)] {
+        let mut fixture = fixture();
+        let metadata = &mut Arc::make_mut(&mut fixture.observations[0].member).metadata;
+        (metadata.copies, metadata.slots) = (metadata.copies + copies, metadata.slots + slots);
+        let members = fixture.observe_after(TICK_MS).members.len();
+        assert_eq!(members == 3, is_member, "{copies} more replicas, {slots} more slots");
+    }
+}
+
+#[test]
+fn a_member_that_left_gracefully_is_not_a_dial_target() {
+    let mut fixture = fixture();
+    Arc::make_mut(&mut fixture.observations[0].member).metadata.state = MemberState::Leaving;
+    fixture.observe_after(TICK_MS);
+    fixture.observations.remove(0);
+    assert_eq!(fixture.run_for(300).dial_targets.len(), 1);
+}
+
+#[test]
+fn lost_addresses_are_bounded() {
+    let mut fixture = fixture();
+    fixture.observations = (0..100).map(|n| observation(&format!("n{n}"), n)).collect();
+    fixture.observe_after(TICK_MS);
+    fixture.observations.clear();
+    assert_eq!(fixture.run_for(300).dial_targets.len(), LOST_MEMBERS_MAX);
+}
+
+#[test]
+fn snapshots_are_built_every_tick_after_a_change_or_stall_and_rarely_when_idle() {
+    let mut fixture = fixture();
+    let snapshots_in_one_second = |fixture: &mut Fixture| {
+        let mut count = 0;
+        for _ in 0..1_000 / TICK_MS {
+            fixture.now = fixture.now + TICK_MS;
+            if !fixture.member_tracker.is_throttled(fixture.now) {
+                fixture.observe_after(0);
+                count += 1;
+            }
+        }
+        count
+    };
+    fixture.run_for(ACTIVE_PERIOD_MS);
+    assert_eq!(snapshots_in_one_second(&mut fixture), 1_000 / IDLE_INTERVAL_MS);
+    fixture.member_tracker.mark_changed(fixture.now);
+    assert_eq!(snapshots_in_one_second(&mut fixture), 1_000 / TICK_MS);
+    fixture.now = fixture.now + 10_000;
+    assert_eq!(snapshots_in_one_second(&mut fixture), 1_000 / TICK_MS);
+}
+
+#[test]
+fn in_a_large_cluster_a_change_is_delayed_by_half_a_round() {
+    let mut fixture = fixture();
+    fixture.observations =
+        (2..100).map(|number| observation(&format!("n{number}"), number)).collect();
+    fixture.observe_after(0);
+    let changed_at = fixture.now;
+    fixture.member_tracker.mark_changed(changed_at);
+    assert!(
+        fixture.member_tracker.is_throttled(changed_at + 49)
+            && !fixture.member_tracker.is_throttled(changed_at + 50)
+    );
+}

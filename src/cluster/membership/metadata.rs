@@ -1,0 +1,548 @@
+//! The metadata that a member gossips about itself. It rarely changes, and is under 1 KiB without the lists of nodes.
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::SocketAddrV4;
+use std::str::FromStr;
+
+use thiserror::Error;
+use tokio::sync::watch;
+
+use orbweb_ownership::quorum::{NAMES_MAX, Names};
+use orbweb_ownership::view::{IncarnationHash, Links, NameHash};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::memory::Headroom;
+
+/// Maximum length of the client URL in bytes, because it is gossiped to every node.
+pub const URL_BYTES_MAX: usize = 256;
+/// Maximum length of a `HOST:PORT` in bytes: the longest DNS name plus a port.
+const ADDRESS_BYTES_MAX: usize = 260;
+/// Maximum weight. A node then has 64 × 256 entries on the ring; a larger ring would be slow to compute.
+pub const WEIGHT_MAX: u16 = 64;
+/// Maximum number of entries in a member's list of links, and in its list of distrusted nodes. The gossip codec would
+/// corrupt a value longer than 64 KiB.
+pub const LINKS_MAX: usize = 4_096;
+
+/// A node's lifecycle state. A node only advances to later states.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum MemberState {
+    /// The node has data from a previous run and looks for nodes whose data may be newer. Older versions can't parse
+    /// this state, so they don't see the node yet.
+    Recovering,
+    /// The node is a learner: its peers send it snapshots of the slots that it will own.
+    Joining,
+    /// The node may be in views.
+    Up,
+    /// The node is out of all views but still responds.
+    Leaving,
+}
+
+impl MemberState {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Recovering => "recovering",
+            Self::Joining => "joining",
+            Self::Up => "up",
+            Self::Leaving => "leaving",
+        }
+    }
+}
+
+/// Sets the state, unless a later one is set already.
+pub(super) fn advance_state(state: &watch::Sender<MemberState>, new_state: MemberState) {
+    state.send_if_modified(|state| {
+        let advanced = new_state > *state;
+        *state = new_state.max(*state);
+        advanced
+    });
+}
+
+/// The metadata that a member gossips about itself. Its name and link address aren't included: they are its gossip
+/// identity.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberMetadata {
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// The URL at which clients reach it.
+    pub client_url: String,
+    /// Its lifecycle state.
+    pub state: MemberState,
+    /// The peers that it has a working link to, sorted. Empty in a large cluster in which all members support
+    /// `unlinked`.
+    pub links: Vec<NameHash>,
+    /// The `up` members that it has no working link to, sorted. Older versions don't gossip this.
+    pub unlinked: Option<Vec<NameHash>>,
+    /// A digest of the members that it knows, excluding joining ones. Older versions don't gossip this.
+    pub member_digest: Option<MemberDigest>,
+    /// The nodes that it saw leave the view and doesn't trust again yet, sorted. Empty if it doesn't gossip this list.
+    pub distrusted: Vec<IncarnationHash>,
+    /// The stable memberships that it counts. Empty unless its `partition` is `majority`.
+    pub stable_memberships: BTreeSet<Names>,
+    /// The newest peer protocol version that it supports.
+    pub protocol: u32,
+    /// Its configured replication factor. The smallest value among the members applies.
+    pub copies: u8,
+    /// Its number of slots. A member with a different number belongs to another cluster.
+    pub slots: u16,
+    /// Its relative share of the ring.
+    pub weight: u16,
+    /// Whether it has memory for more data. A member that doesn't gossip this has enough.
+    pub headroom: Headroom,
+    /// The address at which GatewayWorker's PHP workers reach it, if it serves them.
+    pub gatewayworker: Option<SocketAddrV4>,
+    /// The `HOST:PORT` at which Redis clients reach it, if it serves them.
+    pub redis: Option<String>,
+    /// The PHP gateways that are registered with it.
+    pub gateways: Vec<SocketAddrV4>,
+}
+
+/// A digest of a set of members. A joining node compares digests to check that it knows every member that a peer knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemberDigest {
+    /// The number of members, excluding joining ones.
+    pub count: u32,
+    /// The wrapping sum of their name hashes.
+    pub hash_sum: u32,
+}
+
+impl MemberDigest {
+    /// Computes the digest of these members.
+    pub fn of(names: impl Iterator<Item = NameHash>) -> Self {
+        names.fold(Self::default(), |digest, name| Self {
+            count: digest.count + 1,
+            hash_sum: digest.hash_sum.wrapping_add(name.0),
+        })
+    }
+
+    /// Whether this digest may cover a member that `other` doesn't.
+    pub fn exceeds(self, other: Self) -> bool {
+        self.count > other.count || (self.count == other.count && self != other)
+    }
+}
+
+/// An error in a node's metadata. The node doesn't count as a member until its metadata is valid.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum MetadataError {
+    /// The key hasn't arrived yet, or the member doesn't gossip it.
+    #[error("{0} is missing")]
+    Missing(&'static str),
+    /// The value can't be parsed.
+    #[error("{key} is {value:?}, which this version can't parse")]
+    Invalid {
+        /// The gossip key.
+        key: &'static str,
+        /// The first characters of the value.
+        value: String,
+    },
+}
+
+const INCARNATION: &str = "id";
+const CLIENT_URL: &str = "url";
+/// Gossip key of the state.
+pub(super) const STATE: &str = "state";
+/// Gossip key of the list of links.
+pub(super) const LINKS: &str = "links";
+/// Gossip key of the list of missing links.
+pub(super) const UNLINKED: &str = "unlinked";
+/// Gossip key of the member digest.
+pub(super) const MEMBER_DIGEST: &str = "census";
+/// Gossip key of the list of distrusted nodes.
+pub(super) const DISTRUSTED: &str = "awaits";
+const PROTOCOL: &str = "proto";
+const COPIES: &str = "copies";
+const SLOTS: &str = "slots";
+const WEIGHT: &str = "weight";
+/// Gossip key of the stable memberships.
+pub(super) const STABLE_MEMBERSHIPS: &str = "stable";
+/// Gossip key of the headroom.
+pub(super) const HEADROOM: &str = "room";
+const GATEWAYWORKER: &str = "gatewayworker";
+const REDIS: &str = "redis";
+/// Gossip key of the PHP gateways.
+pub(super) const GATEWAYS: &str = "gateways";
+
+impl MemberMetadata {
+    /// Encodes the metadata as gossip key-value pairs.
+    pub fn to_pairs(&self) -> Vec<(String, String)> {
+        let mut pairs = vec![
+            (INCARNATION, self.incarnation.to_string()),
+            (CLIENT_URL, self.client_url.clone()),
+            (PROTOCOL, self.protocol.to_string()),
+            (COPIES, self.copies.to_string()),
+            (SLOTS, self.slots.to_string()),
+            (WEIGHT, self.weight.to_string()),
+            (LINKS, self.encode_links()),
+            (DISTRUSTED, self.encode_distrusted()),
+            (STATE, self.state.as_str().to_owned()),
+        ];
+        if self.unlinked.is_some() {
+            pairs.push((UNLINKED, self.encode_unlinked()));
+        }
+        if self.member_digest.is_some() {
+            pairs.push((MEMBER_DIGEST, self.encode_member_digest()));
+        }
+        if self.headroom != Headroom::Enough {
+            pairs.push((HEADROOM, encode_headroom(self.headroom).to_owned()));
+        }
+        if !self.stable_memberships.is_empty() {
+            pairs.push((STABLE_MEMBERSHIPS, self.encode_stable_memberships()));
+        }
+        if let Some(address) = self.gatewayworker {
+            pairs.push((GATEWAYWORKER, address.to_string()));
+        }
+        if let Some(address) = &self.redis {
+            pairs.push((REDIS, address.clone()));
+        }
+        if !self.gateways.is_empty() {
+            pairs.push((GATEWAYS, encode_gateways(&self.gateways)));
+        }
+        pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    /// Encodes the value of [`STATE`].
+    pub(super) fn encode_state(&self) -> &'static str {
+        self.state.as_str()
+    }
+
+    /// Encodes the value of [`LINKS`].
+    pub(super) fn encode_links(&self) -> String {
+        encode_list(self.links.iter().map(|link| link.0))
+    }
+
+    /// Encodes the value of [`UNLINKED`].
+    pub(super) fn encode_unlinked(&self) -> String {
+        encode_list(
+            self.unlinked.iter().flatten().map(|link| link.0).collect::<Vec<_>>().into_iter(),
+        )
+    }
+
+    /// Encodes the value of [`MEMBER_DIGEST`].
+    pub(super) fn encode_member_digest(&self) -> String {
+        let MemberDigest { count, hash_sum } = self.member_digest.unwrap_or_default();
+        encode_list([count, hash_sum].into_iter())
+    }
+
+    /// The links of this member.
+    pub fn links(&self) -> Links {
+        match &self.unlinked {
+            Some(unlinked) if self.links.is_empty() => Links::AllExcept(unlinked.clone()),
+            _ => Links::Only(self.links.clone()),
+        }
+    }
+
+    /// Encodes the value of [`DISTRUSTED`].
+    pub(super) fn encode_distrusted(&self) -> String {
+        encode_list(self.distrusted.iter().map(|node| node.0))
+    }
+
+    /// Encodes the value of [`STABLE_MEMBERSHIPS`]: comma-separated lists of name hashes.
+    pub(super) fn encode_stable_memberships(&self) -> String {
+        let lists = self
+            .stable_memberships
+            .iter()
+            .map(|names| encode_list(names.iter().map(|name| name.0)));
+        lists.collect::<Vec<_>>().join(",")
+    }
+
+    /// Parses the metadata from gossip key-value pairs. Unknown keys are ignored.
+    pub fn parse<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Result<Self, MetadataError> {
+        let required = |key: &'static str| value_of(key).ok_or(MetadataError::Missing(key));
+        let client_url = required(CLIENT_URL)?;
+        if client_url.len() > URL_BYTES_MAX {
+            return Err(invalid_value(CLIENT_URL, client_url));
+        }
+        let weight = parse_number(WEIGHT, required(WEIGHT)?)?;
+        if !(1..=WEIGHT_MAX).contains(&weight) {
+            return Err(invalid_value(WEIGHT, required(WEIGHT)?));
+        }
+        let copies = parse_number(COPIES, required(COPIES)?)?;
+        if copies == 0 {
+            return Err(invalid_value(COPIES, required(COPIES)?));
+        }
+        Ok(Self {
+            incarnation: parse_number(INCARNATION, required(INCARNATION)?)?,
+            client_url: client_url.to_owned(),
+            state: parse_state(required(STATE)?)?,
+            links: parse_list(LINKS, required(LINKS)?, NameHash)?,
+            unlinked: value_of(UNLINKED)
+                .map(|it| parse_list(UNLINKED, it, NameHash))
+                .transpose()?,
+            member_digest: value_of(MEMBER_DIGEST).and_then(parse_member_digest),
+            distrusted: parse_list(
+                DISTRUSTED,
+                value_of(DISTRUSTED).unwrap_or(""),
+                IncarnationHash,
+            )?,
+            stable_memberships: parse_stable_memberships(
+                value_of(STABLE_MEMBERSHIPS).unwrap_or(""),
+            )?,
+            protocol: parse_number(PROTOCOL, required(PROTOCOL)?)?,
+            copies,
+            slots: parse_number(SLOTS, required(SLOTS)?)?,
+            weight,
+            headroom: value_of(HEADROOM).map_or(Headroom::Enough, parse_headroom),
+            // Workers can only be given an IPv4 address, so any other value is ignored.
+            gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
+            redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),
+            gateways: parse_gateways(value_of(GATEWAYS).unwrap_or("")),
+        })
+    }
+}
+
+/// Encodes the value of [`HEADROOM`].
+pub(super) fn encode_headroom(headroom: Headroom) -> &'static str {
+    match headroom {
+        Headroom::Enough => "enough",
+        Headroom::Low => "little",
+        Headroom::Exhausted => "no",
+        Headroom::DiskFailed => "no disk",
+    }
+}
+
+/// Encodes the addresses of PHP gateways as a comma-separated list.
+pub fn encode_gateways(gateways: &[SocketAddrV4]) -> String {
+    gateways.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Skips entries that aren't IPv4 addresses, because workers can't be given those.
+fn parse_gateways(text: &str) -> Vec<SocketAddrV4> {
+    text.split(',').filter_map(|address| address.parse().ok()).collect()
+}
+
+/// An unknown value comes from a newer version and means even less headroom, so it counts as `Headroom::Exhausted`.
+fn parse_headroom(text: &str) -> Headroom {
+    Headroom::ALL
+        .into_iter()
+        .find(|headroom| encode_headroom(*headroom) == text)
+        .unwrap_or(Headroom::Exhausted)
+}
+
+fn invalid_value(key: &'static str, value: &str) -> MetadataError {
+    MetadataError::Invalid { key, value: value.chars().take(40).collect() }
+}
+
+fn parse_number<T: FromStr>(key: &'static str, value: &str) -> Result<T, MetadataError> {
+    value.parse().map_err(|_| invalid_value(key, value))
+}
+
+fn parse_state(text: &str) -> Result<MemberState, MetadataError> {
+    let states =
+        [MemberState::Recovering, MemberState::Joining, MemberState::Up, MemberState::Leaving];
+    let state = states.into_iter().find(|state| state.as_str() == text);
+    state.ok_or_else(|| invalid_value(STATE, text))
+}
+
+/// Encodes a list for gossip, with eight hexadecimal digits per entry.
+fn encode_list(list: impl ExactSizeIterator<Item = u32>) -> String {
+    let mut text = String::with_capacity(8 * list.len());
+    for entry in list.take(LINKS_MAX) {
+        // Writing to a string can't fail.
+        let _ = write!(text, "{entry:08x}");
+    }
+    text
+}
+
+fn parse_list<T: Ord>(
+    key: &'static str,
+    text: &str,
+    entry: impl Fn(u32) -> T,
+) -> Result<Vec<T>, MetadataError> {
+    let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !is_hex || !text.len().is_multiple_of(8) || text.len() > 8 * LINKS_MAX {
+        return Err(invalid_value(key, text));
+    }
+    let parse_entry = |offset: usize| u32::from_str_radix(&text[offset..offset + 8], 16);
+    let numbers: Result<Vec<u32>, _> = (0..text.len()).step_by(8).map(parse_entry).collect();
+    let mut list: Vec<T> =
+        numbers.map_err(|_| invalid_value(key, text))?.into_iter().map(entry).collect();
+    list.sort_unstable();
+    list.dedup();
+    Ok(list)
+}
+
+/// Returns `None` if a newer version uses another format.
+fn parse_member_digest(text: &str) -> Option<MemberDigest> {
+    let parse_hex = |digits: &str| u32::from_str_radix(digits, 16).ok();
+    let (count, hash_sum) = text.split_at_checked(8)?;
+    Some(MemberDigest { count: parse_hex(count)?, hash_sum: parse_hex(hash_sum)? })
+}
+
+fn parse_stable_memberships(text: &str) -> Result<BTreeSet<Names>, MetadataError> {
+    let lists = text.split(',').filter(|list| !list.is_empty());
+    let lists = lists.map(|list| parse_list(STABLE_MEMBERSHIPS, list, NameHash));
+    let stable = lists.collect::<Result<BTreeSet<Names>, _>>()?;
+    let name_count: usize = stable.iter().map(Vec::len).sum();
+    if name_count <= NAMES_MAX { Ok(stable) } else { Err(invalid_value(STABLE_MEMBERSHIPS, text)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn sample_metadata() -> MemberMetadata {
+        MemberMetadata {
+            incarnation: Incarnation(5 << 100),
+            client_url: "ws://a:8000".to_owned(),
+            state: MemberState::Up,
+            links: vec![NameHash(3), NameHash(0xffff_fff0)],
+            unlinked: None,
+            member_digest: None,
+            distrusted: vec![IncarnationHash(7)],
+            stable_memberships: BTreeSet::new(),
+            protocol: 1,
+            copies: 2,
+            slots: 16384,
+            weight: 3,
+            headroom: Headroom::Enough,
+            gatewayworker: None,
+            redis: None,
+            gateways: vec![],
+        }
+    }
+
+    fn parse_pairs(pairs: &BTreeMap<String, String>) -> Result<MemberMetadata, MetadataError> {
+        MemberMetadata::parse(|key| pairs.get(key).map(String::as_str))
+    }
+
+    #[test]
+    fn metadata_round_trips_and_unknown_keys_are_ignored() {
+        let mut pairs: BTreeMap<_, _> = sample_metadata().to_pairs().into_iter().collect();
+        pairs.insert("from-the-future".to_owned(), "x".to_owned());
+        assert_eq!(parse_pairs(&pairs), Ok(sample_metadata()));
+        pairs.remove(DISTRUSTED);
+        let without_distrusted = MemberMetadata { distrusted: vec![], ..sample_metadata() };
+        assert_eq!(parse_pairs(&pairs), Ok(without_distrusted), "older versions omit the key");
+    }
+
+    #[test]
+    fn headroom_round_trips_and_an_unknown_value_means_exhausted() {
+        for headroom in Headroom::ALL {
+            let metadata = MemberMetadata { headroom, ..sample_metadata() };
+            assert_eq!(parse_pairs(&metadata.to_pairs().into_iter().collect()), Ok(metadata));
+        }
+        let mut pairs: BTreeMap<_, _> = sample_metadata().to_pairs().into_iter().collect();
+        pairs.insert(HEADROOM.to_owned(), "from the future".to_owned());
+        assert_eq!(parse_pairs(&pairs).map(|metadata| metadata.headroom), Ok(Headroom::Exhausted));
+    }
+
+    #[test]
+    fn the_gatewayworker_and_redis_addresses_round_trip() {
+        let gatewayworker = Some("10.0.0.1:1236".parse().expect("an address"));
+        let metadata =
+            MemberMetadata { gatewayworker, redis: Some("n1:6379".into()), ..sample_metadata() };
+        let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
+        assert_eq!(parse_pairs(&pairs), Ok(metadata));
+        pairs.insert(GATEWAYWORKER.to_owned(), "from the future".to_owned());
+        assert_eq!(parse_pairs(&pairs).map(|metadata| metadata.gatewayworker), Ok(None));
+    }
+
+    #[test]
+    fn php_gateways_round_trip_and_invalid_addresses_are_skipped() {
+        let gateways = ["10.0.0.1:2900", "10.0.0.2:2900"].map(|it| it.parse().expect("an address"));
+        let metadata = MemberMetadata { gateways: gateways.to_vec(), ..sample_metadata() };
+        let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
+        assert_eq!(parse_pairs(&pairs), Ok(metadata));
+        pairs.insert(GATEWAYS.to_owned(), "10.0.0.1:2900,from the future,".to_owned());
+        assert_eq!(
+            parse_pairs(&pairs).map(|metadata| metadata.gateways),
+            Ok(gateways[..1].to_vec())
+        );
+    }
+
+    #[test]
+    fn the_list_of_missing_links_can_replace_the_list_of_links() {
+        let digest = MemberDigest::of([NameHash(2), NameHash(u32::MAX)].into_iter());
+        let (unlinked, digest) = (Some(vec![NameHash(9)]), Some(digest));
+        let both = MemberMetadata { unlinked, member_digest: digest, ..sample_metadata() };
+        let pairs: BTreeMap<_, _> = both.to_pairs().into_iter().collect();
+        assert_eq!(
+            (pairs[UNLINKED].as_str(), pairs[MEMBER_DIGEST].as_str()),
+            ("00000009", "0000000200000001")
+        );
+        assert_eq!(parse_pairs(&pairs), Ok(both.clone()));
+        assert_eq!(
+            both.links(),
+            Links::Only(both.links.clone()),
+            "the cluster has an older version"
+        );
+        let unlinked_only = MemberMetadata { links: vec![], ..both };
+        assert_eq!(unlinked_only.links(), Links::AllExcept(vec![NameHash(9)]));
+    }
+
+    #[test]
+    fn stable_memberships_are_gossiped_if_there_are_any() {
+        let lists = [vec![NameHash(1), NameHash(2), NameHash(3)], vec![NameHash(2)]];
+        let metadata = MemberMetadata { stable_memberships: lists.into(), ..sample_metadata() };
+        let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
+        assert_eq!(pairs[STABLE_MEMBERSHIPS], "000000010000000200000003,00000002");
+        assert_eq!(parse_pairs(&pairs), Ok(metadata));
+        let list = |first: usize| {
+            (first..first + LINKS_MAX).map(|name| format!("{name:08x}")).collect::<String>()
+        };
+        pairs.insert(STABLE_MEMBERSHIPS.to_owned(), format!("{},{}", list(0), list(1)));
+        let refused = parse_pairs(&pairs);
+        assert!(
+            matches!(refused, Err(MetadataError::Invalid { key: STABLE_MEMBERSHIPS, .. })),
+            "{refused:?}"
+        );
+    }
+
+    #[test]
+    fn the_encoding_matches_released_versions() {
+        let golden = include_str!("../../../tests/fixtures/golden/gossip-1.txt");
+        let golden = golden.lines().filter(|line| !line.starts_with('#'));
+        let golden: BTreeMap<String, String> = golden
+            .filter_map(|line| line.split_once(' '))
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect();
+        assert_eq!(parse_pairs(&golden), Ok(sample_metadata()));
+        assert_eq!(sample_metadata().to_pairs().into_iter().collect::<BTreeMap<_, _>>(), golden);
+        let states =
+            [MemberState::Joining, MemberState::Up, MemberState::Leaving].map(MemberState::as_str);
+        assert_eq!(states, ["joining", "up", "leaving"]);
+    }
+
+    #[test]
+    fn metadata_is_under_1_kib() {
+        let bytes: usize =
+            sample_metadata().to_pairs().iter().map(|(key, value)| key.len() + value.len()).sum();
+        assert!(bytes + URL_BYTES_MAX < 1_024, "{bytes} bytes of metadata");
+    }
+
+    #[test]
+    fn incomplete_metadata_is_an_error_that_names_the_missing_key() {
+        let mut pairs: BTreeMap<_, _> = sample_metadata().to_pairs().into_iter().collect();
+        pairs.remove(STATE);
+        assert_eq!(parse_pairs(&pairs), Err(MetadataError::Missing(STATE)));
+    }
+
+    #[test]
+    fn invalid_values_are_errors_not_panics() {
+        let cases = [
+            (LINKS, "abc"),
+            (DISTRUSTED, "0123456"),
+            (LINKS, "ééééaaaa"),
+            (STATE, "asleep"),
+            (WEIGHT, "0"),
+            (WEIGHT, "65"),
+            (SLOTS, "-1"),
+            (COPIES, "0"),
+            (INCARNATION, "7"),
+        ];
+        for (key, value) in cases {
+            let mut pairs: BTreeMap<_, _> = sample_metadata().to_pairs().into_iter().collect();
+            pairs.insert(key.to_owned(), value.to_owned());
+            let expected = MetadataError::Invalid { key, value: value.to_owned() };
+            assert_eq!(parse_pairs(&pairs), Err(expected));
+        }
+    }
+
+    #[test]
+    fn states_only_advance() {
+        let state = watch::Sender::new(MemberState::Joining);
+        advance_state(&state, MemberState::Leaving);
+        advance_state(&state, MemberState::Up);
+        assert_eq!(*state.borrow(), MemberState::Leaving);
+    }
+}

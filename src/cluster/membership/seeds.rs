@@ -1,0 +1,237 @@
+//! Resolves the addresses of the configured seeds. Host names are resolved periodically, because a seed may start late
+//! or move. IP addresses are used as they are.
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::config::MembershipConfig;
+use super::metadata::MemberState;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::tasks;
+
+/// Maximum number of seeds of a node; two or three are enough.
+pub const SEEDS_MAX: usize = 64;
+/// Maximum number of addresses used per host name: a Kubernetes headless service may list every node.
+pub const ADDRESSES_MAX: usize = 64;
+/// The interval between DNS lookups.
+pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between DNS lookups while the node isn't up yet. It is waiting for peers, whose addresses may be new.
+pub const STARTUP_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the seed names must resolve to only this node before it bootstraps a new cluster. Nodes that start together
+/// with it get their addresses at about the same time.
+pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
+/// The timeout of one DNS lookup.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A pending DNS lookup.
+pub type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+/// Resolves a `HOST:PORT`.
+pub type Resolver = Arc<dyn Fn(String) -> LookupFuture + Send + Sync>;
+
+/// Returns the operating system's resolver.
+pub fn system_resolver() -> Resolver {
+    Arc::new(|name| Box::pin(async move { Ok(tokio::net::lookup_host(name).await?.collect()) }))
+}
+
+/// Returns the node that responded at an address. A seed address can differ from the address that its node advertises.
+#[derive(Clone)]
+pub struct AddressLookup(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
+
+impl fmt::Debug for AddressLookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AnsweredAt")
+    }
+}
+
+/// A seed as configured.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Seed {
+    /// An IP address with a port.
+    Address(SocketAddr),
+    /// A `HOST:PORT` that must be resolved.
+    Name(String),
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::Name(name) => f.write_str(name),
+        }
+    }
+}
+
+impl FromStr for Seed {
+    type Err = ();
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if let Ok(address) = text.parse() {
+            return Ok(Self::Address(address));
+        }
+        let (host, port) = text.rsplit_once(':').ok_or(())?;
+        let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
+        let is_valid_host = (1..=253).contains(&host.len()) && host.bytes().all(allowed);
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
+        if is_valid_host && is_valid_port { Ok(Self::Name(text.to_owned())) } else { Err(()) }
+    }
+}
+
+/// The seed addresses resolved so far.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Seeds {
+    /// Addresses that aren't this node's own, sorted.
+    pub addresses: Vec<SocketAddr>,
+    /// Whether any seed is another node. A name that hasn't resolved yet counts as another node.
+    pub has_remote: bool,
+    /// The names that haven't resolved yet.
+    pub unresolved: Vec<String>,
+}
+
+impl Seeds {
+    /// Returns the seeds for whose addresses `is_present` is false. An unresolved name counts as one missing seed. A
+    /// host may have both an IPv4 and an IPv6 address, so only one address family counts, preferably that of
+    /// `own_address`.
+    pub(super) fn missing(
+        &self,
+        own_address: SocketAddr,
+        is_present: impl Fn(SocketAddr) -> bool,
+    ) -> Vec<String> {
+        let is_same_family = |address: &SocketAddr| address.is_ipv4() == own_address.is_ipv4();
+        let count_all = !self.addresses.iter().any(is_same_family);
+        let counted = self.addresses.iter().filter(|address| count_all || is_same_family(address));
+        let missing = counted.filter(|address| !is_present(**address));
+        missing.map(SocketAddr::to_string).chain(self.unresolved.iter().cloned()).collect()
+    }
+
+    /// The seeds before any name has been resolved.
+    pub(super) fn before_lookup(seeds: &[Seed], config: &MembershipConfig) -> Self {
+        let resolved = seeds.iter().map(|seed| match seed {
+            Seed::Address(address) => Some(vec![*address]),
+            Seed::Name(_) => None,
+        });
+        Self::from_lookups(seeds.iter().zip(resolved), config)
+    }
+
+    /// Combines the lookup results of all seeds. `None` means not resolved yet.
+    fn from_lookups<'a>(
+        resolved: impl Iterator<Item = (&'a Seed, Option<Vec<SocketAddr>>)>,
+        config: &MembershipConfig,
+    ) -> Self {
+        let mut seeds = Self::default();
+        for (seed, lookup_result) in resolved {
+            if lookup_result.is_none() {
+                seeds.unresolved.push(seed.to_string());
+            }
+            let addresses = lookup_result.into_iter().flatten().take(ADDRESSES_MAX);
+            seeds.addresses.extend(addresses.filter(|&address| !config.is_own_address(address)));
+        }
+        seeds.addresses.sort_unstable();
+        seeds.addresses.dedup();
+        seeds.has_remote = !seeds.addresses.is_empty() || !seeds.unresolved.is_empty();
+        seeds
+    }
+}
+
+/// Spawns the task that resolves the host names, if there are any. The receiver always has the latest addresses.
+/// `state` is this node's state.
+pub(super) fn spawn_resolver(
+    seeds: Vec<Seed>,
+    known: Seeds,
+    state: watch::Receiver<MemberState>,
+    config: &MembershipConfig,
+    stop: CancellationToken,
+) -> watch::Receiver<Seeds> {
+    let (tx, rx) = watch::channel(known);
+    if seeds.iter().any(|seed| matches!(seed, Seed::Name(_))) {
+        let config = config.clone();
+        tasks::spawn_background("seeds", async move {
+            stop.run_until_cancelled(resolve_loop(seeds, config, state, tx)).await;
+        });
+    }
+    rx
+}
+
+async fn resolve_loop(
+    seeds: Vec<Seed>,
+    config: MembershipConfig,
+    state: watch::Receiver<MemberState>,
+    tx: watch::Sender<Seeds>,
+) {
+    let mut resolved: Vec<Option<Vec<SocketAddr>>> = vec![None; seeds.len()];
+    let mut failed = vec![false; seeds.len()];
+    let mut alone_since = None;
+    loop {
+        let lookups = seeds.iter().map(|seed| resolve(seed, &config.resolver));
+        let results = futures_util::future::join_all(lookups).await;
+        for (index, results) in results.into_iter().enumerate() {
+            let failed_before = std::mem::replace(&mut failed[index], results.is_err());
+            match results {
+                Ok(addresses) => resolved[index] = Some(addresses),
+                // Keep the last result: a DNS outage must not remove a seed.
+                Err(error) if !failed_before => {
+                    tracing::warn!(seed = %seeds[index], %error, "seed.unresolved");
+                }
+                Err(_) => {}
+            }
+        }
+        let mut known = Seeds::from_lookups(seeds.iter().zip(resolved.iter().cloned()), &config);
+        if known.has_remote {
+            alone_since = None;
+        } else {
+            let since = alone_since.get_or_insert_with(Instant::now);
+            known.has_remote = since.elapsed() < BOOTSTRAP_DELAY;
+        }
+        tx.send_if_modified(|seeds| {
+            let changed = *seeds != known;
+            *seeds = known;
+            changed
+        });
+        let is_up = *state.borrow() >= MemberState::Up;
+        sleep(if is_up { LOOKUP_INTERVAL } else { STARTUP_LOOKUP_INTERVAL }).await;
+    }
+}
+
+async fn resolve(seed: &Seed, resolver: &Resolver) -> io::Result<Vec<SocketAddr>> {
+    match seed {
+        Seed::Address(address) => Ok(vec![*address]),
+        Seed::Name(name) => match timeout(LOOKUP_TIMEOUT, resolver(name.clone())).await {
+            Ok(Ok(addresses)) if addresses.is_empty() => Err(io::ErrorKind::NotFound.into()),
+            Ok(lookup_result) => lookup_result,
+            Err(_) => Err(io::ErrorKind::TimedOut.into()),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_host_counts_once() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let addresses = ["10.0.0.2:1", "10.0.0.3:1", "[fd00::2]:1", "[fd00::3]:1"].map(address);
+        let unresolved = vec!["n4:1".to_owned()];
+        let seeds = Seeds { addresses: addresses.to_vec(), has_remote: true, unresolved };
+        let missing =
+            seeds.missing(address("10.0.0.1:1"), |candidate| candidate == address("10.0.0.2:1"));
+        assert_eq!(missing, ["10.0.0.3:1", "n4:1"]);
+    }
+
+    #[test]
+    fn seeds_are_host_and_port() {
+        let parse = |text: &str| text.parse::<Seed>();
+        assert_eq!(parse("[::1]:7400"), Ok(Seed::Address(([0, 0, 0, 0, 0, 0, 0, 1], 7400).into())));
+        assert_eq!(parse("a.example:7400"), Ok(Seed::Name("a.example:7400".to_owned())));
+        for text in ["", "a", "a:", ":1", "a:0", "a:70000", "a b:1", "udp://a:1"] {
+            assert_eq!(parse(text), Err(()), "{text:?} was accepted");
+        }
+    }
+}

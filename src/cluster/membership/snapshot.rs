@@ -1,0 +1,172 @@
+//! The membership snapshot: the cluster at one moment, as read by the node, the links, the API and the state machines.
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::metadata::{MemberDigest, MemberMetadata, MemberState};
+use orbweb_ownership::quorum::Names;
+use orbweb_ownership::view::{Member, NameHash, View};
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::link::PROTOCOL_OF_REPLICA_SETS;
+use orbweb_protocol::reachability::DialTarget;
+use orbweb_runtime::memory::Headroom;
+
+/// A live node of this cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LiveMember {
+    /// Its name and incarnation.
+    pub id: NodeId,
+    /// The address at which peers reach it.
+    pub address: SocketAddr,
+    /// The metadata that it gossips about itself.
+    pub metadata: MemberMetadata,
+}
+
+impl LiveMember {
+    /// Converts the member to an entry of a view.
+    pub fn to_view_member(&self) -> Member {
+        Member { id: self.id.clone(), weight: self.metadata.weight }
+    }
+
+    /// Whether it runs an older version, which stores values without a history and a replica set.
+    pub fn is_older_version(&self) -> bool {
+        self.metadata.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
+    }
+
+    /// Whether it has finished joining.
+    pub fn has_joined(&self) -> bool {
+        self.metadata.state > MemberState::Joining
+    }
+}
+
+/// Computes the digest of the members that have finished joining.
+pub(super) fn member_digest(members: &[Arc<LiveMember>]) -> MemberDigest {
+    let joined = members.iter().filter(|member| member.has_joined());
+    MemberDigest::of(joined.map(|member| NameHash::of(&member.id.name)))
+}
+
+/// The members that a node knows, for comparison with those that a peer knows.
+pub(super) struct KnownMembers {
+    names: BTreeSet<NameHash>,
+    member_digest: MemberDigest,
+}
+
+impl KnownMembers {
+    pub(super) fn new(members: &[Arc<LiveMember>]) -> Self {
+        let names = members.iter().map(|member| NameHash::of(&member.id.name)).collect();
+        Self { names, member_digest: member_digest(members) }
+    }
+
+    /// Whether `member` counts, or is linked with, a member that isn't in this set.
+    pub(super) fn is_exceeded_by(&self, member: &LiveMember) -> bool {
+        member.metadata.member_digest.is_some_and(|theirs| theirs.exceeds(self.member_digest))
+            || member.metadata.links.iter().any(|link| !self.names.contains(link))
+    }
+}
+
+/// The cluster as membership sees it at one moment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Snapshot {
+    /// This node.
+    pub me: NodeId,
+    /// All live members, including this node, sorted by name. There is one incarnation per name.
+    pub members: Vec<Arc<LiveMember>>,
+    /// The members that count for the placement.
+    pub view: View,
+    /// Whether `partition` lets this node serve. It is false on the minority side of a network partition.
+    pub has_majority: bool,
+    /// With `partition = "majority"`, the stable memberships that this node counts.
+    pub stable_memberships: Option<BTreeSet<Names>>,
+    /// With `partition = "majority"`, the seeds that aren't in the view.
+    pub missing_seeds: Vec<String>,
+    /// The addresses to link with: those of the other live members, the seeds, and recently lost members.
+    pub dial_targets: Vec<DialTarget>,
+    /// For each live member without a link to this node: the linked peers that can relay to it, best first.
+    pub relays: BTreeMap<Incarnation, Vec<Incarnation>>,
+    /// The addresses of the configured seeds, without this node's own.
+    pub seeds: Vec<SocketAddr>,
+    /// The seed names that have never resolved.
+    pub unresolved_seeds: Vec<String>,
+    /// Whether there is a seed that isn't this node itself.
+    pub has_seeds: bool,
+    /// Whether there is a working link to a peer.
+    pub has_link: bool,
+    /// Incarnations that are confirmed dead. For a while, gossip that reports them as live is ignored.
+    pub dead: Vec<NodeId>,
+    /// Whether this node's own ticks were late. Its information may then be stale, so it declares no node dead.
+    pub stalled: bool,
+    /// The interval between gossip rounds. Information may be a few rounds old.
+    pub gossip_interval_ms: u64,
+    /// Whether gossip is running. If not, the snapshot shows the last known state, and the node isn't ready.
+    pub healthy: bool,
+    /// A live process that has this node's name and started later. The peers accept that process, so this node must
+    /// exit.
+    pub replaced_by: Option<Arc<LiveMember>>,
+}
+
+impl Snapshot {
+    /// This node, with the metadata that it gossips.
+    pub fn me(&self) -> Option<&LiveMember> {
+        self.member(self.me.incarnation)
+    }
+
+    /// The live member of this incarnation.
+    pub fn member(&self, node: Incarnation) -> Option<&LiveMember> {
+        self.members.iter().find(|member| member.id.incarnation == node).map(AsRef::as_ref)
+    }
+
+    /// Whether any member, including this node, is still looking for data newer than its own.
+    pub fn has_recovering(&self) -> bool {
+        self.in_state(MemberState::Recovering).next().is_some()
+    }
+
+    /// The members that are joining, which may include this node.
+    pub fn joining(&self) -> impl Iterator<Item = &LiveMember> {
+        self.in_state(MemberState::Joining)
+    }
+
+    /// The members that have announced that they are leaving, which may include this node.
+    pub fn leaving(&self) -> impl Iterator<Item = &LiveMember> {
+        self.in_state(MemberState::Leaving)
+    }
+
+    /// Whether this node is joining and doesn't know all members yet: a known member counts, or is linked with, an
+    /// unknown one. A joining node discovers the members one at a time.
+    pub fn is_incomplete(&self) -> bool {
+        if self.me().is_none_or(|me| me.metadata.state != MemberState::Joining) {
+            return false;
+        }
+        let known = KnownMembers::new(&self.members);
+        self.members.iter().any(|member| known.is_exceeded_by(member))
+    }
+
+    /// The effective replication factor: the smallest value configured on a live member. Joining members count only if
+    /// there are no others, because they own nothing yet and may never finish joining. Leaving members still own slots,
+    /// so they count.
+    pub fn replication_factor(&self) -> u8 {
+        let smallest = |is_joining: bool| {
+            let members = self.members.iter().map(|member| &member.metadata);
+            let members =
+                members.filter(|metadata| (metadata.state <= MemberState::Joining) == is_joining);
+            members.map(|metadata| metadata.copies).min()
+        };
+        smallest(false).or_else(|| smallest(true)).unwrap_or(1)
+    }
+
+    /// The members that have little or no memory for more data.
+    pub fn headrooms(&self) -> BTreeMap<Incarnation, Headroom> {
+        let headrooms =
+            self.members.iter().map(|member| (member.id.incarnation, member.metadata.headroom));
+        headrooms.filter(|(_, headroom)| *headroom != Headroom::Enough).collect()
+    }
+
+    /// The names of the leaving members.
+    pub fn leaving_names(&self) -> Vec<NodeName> {
+        self.leaving().map(|member| member.id.name.clone()).collect()
+    }
+
+    fn in_state(&self, state: MemberState) -> impl Iterator<Item = &LiveMember> {
+        let members = self.members.iter().map(AsRef::as_ref);
+        members.filter(move |member: &&LiveMember| member.metadata.state == state)
+    }
+}

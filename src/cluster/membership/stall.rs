@@ -1,0 +1,116 @@
+//! Detects stalls of this process. After a process was paused for a while, all its peers seem silent to it, although
+//! they are alive. So a node whose own ticks are late suspects itself, not its peers, for a grace period.
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::time::Millis;
+
+/// How often the detector expects to be called, in milliseconds.
+pub const TICK_MS: u64 = 50;
+/// A tick that is delayed by more than this is a stall. Schedulers under load stay well below it.
+pub const STALL_THRESHOLD_MS: u64 = 150;
+/// The maximum grace period after one stall, not counting the gossip rounds below.
+pub const GRACE_MS_MAX: u64 = 2_000;
+/// Number of gossip rounds until this node has received heartbeats from all peers again.
+const GRACE_ROUNDS: u64 = 3;
+
+/// Detects from the times at which it is called whether this process was stalled.
+#[derive(Clone, Debug)]
+pub struct StallDetector {
+    gossip_interval_ms: u64,
+    last_tick: Option<Millis>,
+    stalled_until: Millis,
+    outage_grace_until: Millis,
+}
+
+impl StallDetector {
+    /// Creates the detector of a process that hasn't stalled yet.
+    pub fn new(gossip_interval_ms: u64) -> Self {
+        Self {
+            gossip_interval_ms,
+            last_tick: None,
+            stalled_until: Millis(0),
+            outage_grace_until: Millis(0),
+        }
+    }
+
+    /// Whether this process is stalled, or was stalled so recently that it can't judge its peers yet. Must be called at
+    /// least every [`TICK_MS`].
+    pub fn observe(&mut self, now: Millis) -> bool {
+        let delay_ms = self.last_tick.map_or(0, |last| now.since(last).saturating_sub(TICK_MS));
+        self.last_tick = Some(now);
+        if delay_ms > self.gossip_interval_ms.max(STALL_THRESHOLD_MS) {
+            self.record_outage(now, delay_ms);
+        } else if delay_ms > STALL_THRESHOLD_MS {
+            // The process didn't miss a whole round, so its peers don't seem silent to it.
+            self.stalled_until = self.stalled_until.max(now + delay_ms);
+        }
+        now < self.stalled_until && !without(Rule::DetectOwnStall)
+    }
+
+    /// The end of the grace period after a stall longer than a gossip round. A shorter stall makes no peer seem silent.
+    pub fn outage_grace_until(&self) -> Millis {
+        self.outage_grace_until
+    }
+
+    /// Records that this process received no gossip for the last `outage_ms`, and starts a grace period.
+    pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
+        let grace_ms = outage_ms.min(GRACE_MS_MAX) + GRACE_ROUNDS * self.gossip_interval_ms;
+        self.outage_grace_until = self.outage_grace_until.max(now + grace_ms);
+        self.stalled_until = self.stalled_until.max(self.outage_grace_until);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctual_ticks_are_not_a_stall() {
+        let mut detector = StallDetector::new(100);
+        let late_but_not_too_late = TICK_MS + STALL_THRESHOLD_MS;
+        for tick in 0..100 {
+            assert!(!detector.observe(Millis(tick * late_but_not_too_late)));
+        }
+    }
+
+    #[test]
+    fn the_grace_period_is_the_tick_delay_plus_three_rounds() {
+        let mut detector = StallDetector::new(100);
+        detector.observe(Millis(1_000));
+        assert!(detector.observe(Millis(1_750)), "700 ms late");
+        let mut now = Millis(1_750);
+        while detector.observe(now + TICK_MS) {
+            now = now + TICK_MS;
+        }
+        assert_eq!(now + TICK_MS, Millis(1_750 + 700 + 300));
+    }
+
+    #[test]
+    fn the_grace_period_of_a_stall_shorter_than_a_round_is_only_the_tick_delay() {
+        let mut detector = StallDetector::new(5_000);
+        detector.observe(Millis(1_000));
+        assert!(detector.observe(Millis(1_350)), "300 ms late");
+        assert!(detector.observe(Millis(1_500)));
+        assert!(!detector.observe(Millis(1_650)));
+        assert_eq!(detector.outage_grace_until(), Millis(0), "the node kept serving");
+        assert!(detector.observe(Millis(8_000)), "more than a round late");
+        for tick in 1..=(GRACE_MS_MAX + 3 * 5_000) / TICK_MS {
+            let is_over = tick * TICK_MS == GRACE_MS_MAX + 3 * 5_000;
+            assert_eq!(detector.observe(Millis(8_000 + tick * TICK_MS)), !is_over);
+        }
+    }
+
+    #[test]
+    fn the_grace_period_of_a_long_stall_is_capped() {
+        let mut detector = StallDetector::new(100);
+        detector.observe(Millis(0));
+        let resumed = Millis(3_600_000);
+        assert!(detector.observe(resumed));
+        let grace_end = resumed + GRACE_MS_MAX + 300;
+        let mut now = resumed;
+        while now + TICK_MS < grace_end {
+            now = now + TICK_MS;
+            assert!(detector.observe(now));
+        }
+        assert!(!detector.observe(grace_end));
+    }
+}

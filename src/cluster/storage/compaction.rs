@@ -1,0 +1,176 @@
+//! Log compaction: tracks which slots need each segment file, and picks the slots to rewrite so that the oldest file
+//! can be deleted.
+//!
+//! A slot needs all files from the one in which its data starts. So the oldest file is deleted once all slots that
+//! start there have been rewritten at the end of the log. That takes space before it frees any. So not too many slots
+//! may start in one file, and the last free space of a volume is reserved for compaction.
+use std::collections::BTreeMap;
+
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::ids::Slot;
+
+/// The size at which the log rolls over to a new file. Each file is read as a whole.
+pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
+/// After this long, the live data in a file is rewritten, so that expired payloads are deleted.
+const SEGMENT_AGE_MAX_MS: u64 = 3_600_000;
+
+/// A file of the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SegmentFile {
+    pub(super) bytes: u64,
+    /// The cluster time at which the file was created.
+    pub(super) created_at_ms: u64,
+}
+
+/// The segment files of a log, and the file in which each slot starts.
+#[derive(Debug)]
+pub(super) struct SegmentIndex {
+    pub(super) segments: BTreeMap<u64, SegmentFile>,
+    /// The file in which each slot's data starts. The slot needs no earlier file.
+    first_segments: BTreeMap<Slot, u64>,
+    /// Files of earlier runs that no slot needs.
+    pub(super) unneeded: Vec<u64>,
+    /// The approximate size of the live data.
+    live_bytes: u64,
+    /// The volume's free space at the last check. Only a write updates it, because the check may block.
+    pub(super) free_bytes: u64,
+    /// The last file at the time when slots were last moved out of a file in which too many start.
+    last_spread_segment: u64,
+    /// [`SEGMENT_BYTES`], or less in tests.
+    pub(super) segment_bytes: u64,
+}
+
+impl SegmentIndex {
+    /// Indexes the files of earlier runs, from which `on_disk` was read. `next` is the first file that this run writes.
+    pub(super) fn new(files: &[u64], next: u64, on_disk: &RecoveredState) -> Self {
+        let sizes = on_disk.files();
+        let segment_file = |number: &u64| {
+            (
+                *number,
+                SegmentFile { bytes: sizes.get(number).copied().unwrap_or(0), created_at_ms: 0 },
+            )
+        };
+        let ranges: Vec<(u64, u64)> =
+            on_disk.required_files().filter_map(|(_, ranges)| ranges).collect();
+        let is_needed =
+            |file: &u64| ranges.iter().any(|(first, last)| (first..=last).contains(&file));
+        Self {
+            segments: files.iter().map(segment_file).collect(),
+            first_segments: on_disk
+                .required_files()
+                .map(|(slot, ranges)| (slot, ranges.map_or(next, |ranges| ranges.0)))
+                .collect(),
+            unneeded: sizes.keys().copied().filter(|file| !is_needed(file)).collect(),
+            live_bytes: 0,
+            free_bytes: u64::MAX,
+            last_spread_segment: next,
+            segment_bytes: SEGMENT_BYTES,
+        }
+    }
+
+    /// The slots that have data in the log.
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.first_segments.keys().copied()
+    }
+
+    /// The total size of all files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.segments.values().map(|segment| segment.bytes).sum()
+    }
+
+    /// Sets the approximate size of the live data.
+    pub(super) fn set_live_bytes(&mut self, bytes: u64) {
+        self.live_bytes = bytes;
+    }
+
+    /// Records that a file has data of a slot, and whether that is a snapshot that supersedes all earlier data.
+    pub(super) fn record_slot(&mut self, slot: Slot, file: u64, is_snapshot: bool) {
+        let first_segment = self.first_segments.entry(slot).or_insert(file);
+        *first_segment = if is_snapshot { file } else { *first_segment };
+    }
+
+    /// The files that no slot needs any more, except the last one.
+    pub(super) fn obsolete(&self) -> Vec<u64> {
+        let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
+        let first = self.first_segments.values().min().map_or(last, |first| last.min(*first));
+        self.segments.range(..first).map(|(number, _)| *number).collect()
+    }
+
+    /// Takes the files of earlier runs that no slot needs, such as those of a run that was killed.
+    pub(super) fn take_unneeded(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.unneeded)
+    }
+
+    /// Retains all files of earlier runs until every slot is rewritten, because a power loss may still change the last
+    /// one.
+    pub(super) fn retain_all(&mut self) {
+        let first = self.segments.first_key_value().map_or(0, |(first, _)| *first);
+        self.first_segments.values_mut().for_each(|first_segment| *first_segment = first);
+        self.unneeded.clear();
+    }
+
+    /// The slots whose data starts in the oldest file.
+    pub(super) fn oldest_slots(&self) -> Vec<Slot> {
+        self.slots_in_oldest().collect()
+    }
+
+    fn slots_in_oldest(&self) -> impl Iterator<Item = Slot> {
+        let oldest = self.segments.first_key_value().map_or(0, |(oldest, _)| *oldest);
+        self.first_segments
+            .iter()
+            .filter(move |(_, first_segment)| **first_segment == oldest)
+            .map(|(slot, _)| *slot)
+    }
+
+    /// The estimated bytes to write before the oldest file can be deleted.
+    fn compaction_cost(&self) -> u64 {
+        self.live_bytes * self.slots_in_oldest().count() as u64
+            / self.first_segments.len().max(1) as u64
+    }
+
+    /// Whether so much is obsolete that rewriting the oldest slots frees more space than it takes.
+    fn is_worth_compacting(&self) -> bool {
+        let threshold = (self.live_bytes / 4).clamp(self.segment_bytes / 16, self.segment_bytes);
+        self.bytes() > self.live_bytes + threshold
+    }
+
+    /// How much more free space a write needs; `None` if there is enough. Some space is reserved, so that the log can
+    /// be compacted when data has expired.
+    pub(super) fn space_shortfall(&self) -> Option<u64> {
+        let reserved = (self.compaction_cost() + self.segment_bytes / 4).min(self.bytes());
+        (self.free_bytes < reserved).then(|| reserved - self.free_bytes)
+    }
+
+    /// Returns the slots to rewrite at this cluster time. Compaction is due if the log is more than twice as large as
+    /// the live data, the volume is low on space, the oldest file is old, or too many slots start in it.
+    pub(super) fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
+        let Some((_, segment)) = self.segments.first_key_value() else { return vec![] };
+        let headroom = 2 * self.segment_bytes;
+        let too_old = cluster_time_ms.saturating_sub(segment.created_at_ms) >= SEGMENT_AGE_MAX_MS;
+        let too_large = self.bytes() > 2 * self.live_bytes + headroom;
+        let low_on_space =
+            self.is_worth_compacting() && self.free_bytes < self.compaction_cost() + headroom;
+        match too_old || too_large || low_on_space {
+            true => self.oldest_slots(),
+            false => self.slots_to_spread(),
+        }
+    }
+
+    /// If too many slots start in the oldest file, returns some of them, once for each new file.
+    fn slots_to_spread(&mut self) -> Vec<Slot> {
+        let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
+        let (cost, segment) = (self.compaction_cost(), self.segment_bytes);
+        let cost_max = if self.free_bytes < 4 * segment { segment / 2 } else { 2 * segment };
+        if last <= self.last_spread_segment || cost <= cost_max {
+            return vec![];
+        }
+        self.last_spread_segment = last;
+        let mut slots = self.oldest_slots();
+        let moved = slots.len() as u64 * (segment / 2) / cost;
+        slots.truncate(moved.max(1) as usize);
+        slots
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,221 @@
+//! The data directory on disk: its lock, and the segment files of the log.
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::statvfs;
+use rustix::io::Errno;
+
+use super::{DataDirError, LogFiles};
+use orbweb_runtime::files::open_file;
+
+/// The name of the lock file, which keeps a second node out.
+const LOCK_FILE: &str = "lock";
+const EXTENSION: &str = "orbweb";
+
+/// The path of a segment file in a directory.
+pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:010}.{EXTENSION}"))
+}
+
+/// A directory with the files of one node.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    active_file: Option<File>,
+    /// Whether the directory entry of the open file has not been synced yet.
+    needs_dir_sync: bool,
+    /// Whether the file system supports fsync on directories.
+    supports_dir_sync: bool,
+    /// While this is open, no other node can use the directory. `None` if the directory is only read, or can't be
+    /// written.
+    lock: Option<File>,
+}
+
+impl DataDir {
+    /// Returns a handle for reading a directory, without creating or locking it.
+    pub(super) fn read_only(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            active_file: None,
+            needs_dir_sync: false,
+            supports_dir_sync: true,
+            lock: None,
+        }
+    }
+
+    /// Opens a directory for a node, and creates it if it is missing. Only its owner can read it. If the disk has
+    /// failed since an earlier run, the directory can still be read.
+    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+        let mut dir = Self::read_only(path);
+        match dir.create_dir().and_then(|()| dir.lock()) {
+            Ok(()) => Ok(dir),
+            Err(cause) if cause.kind() == ErrorKind::WouldBlock => {
+                Err(DataDirError::Locked(path.to_owned()))
+            }
+            Err(cause) if dir.is_usable_read_only(&cause) => Ok(dir),
+            Err(cause) => Err(DataDirError::Io { path: path.to_owned(), cause }),
+        }
+    }
+
+    /// Creates the directory and its ancestors durably.
+    fn create_dir(&mut self) -> io::Result<()> {
+        let path = std::path::absolute(&self.path)?;
+        let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.exists()).collect();
+        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        for parent in missing.into_iter().filter_map(Path::parent) {
+            match self.sync_dir(parent) {
+                // A user may be allowed to write to a directory but not to read it.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                synced => synced?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the lock, which keeps other nodes out.
+    fn lock(&mut self) -> io::Result<()> {
+        let path = self.path.join(LOCK_FILE);
+        let lock = match open_file(OpenOptions::new().create(true).append(true).mode(0o600), &path)
+        {
+            Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
+                open_file(File::options().read(true), &path).map_err(|_| error)?
+            }
+            opened => opened?,
+        };
+        lock.try_lock()?;
+        self.lock = Some(lock);
+        Ok(())
+    }
+
+    /// Whether a node still uses the directory after this write error: the disk has failed, and the directory has data.
+    /// With any other error, or without data, the directory never worked, and only the operator can fix that.
+    pub(super) fn is_usable_read_only(&self, error: &io::Error) -> bool {
+        let kinds =
+            [ErrorKind::ReadOnlyFilesystem, ErrorKind::StorageFull, ErrorKind::QuotaExceeded];
+        let disk_failed = kinds.contains(&error.kind()) || has_errno(error, Errno::IO);
+        disk_failed && self.list().is_ok_and(|files| !files.is_empty())
+    }
+
+    /// Fails if a node couldn't open the lock file, which may belong to another user. Changes nothing.
+    pub(super) fn check_lock(&self) -> io::Result<()> {
+        match open_file(OpenOptions::new().append(true), &self.path.join(LOCK_FILE)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Syncs a directory, which makes new entries and deletions durable. Some file systems don't support that, such as
+    /// directories that a virtual machine shares with its host.
+    fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
+        if !self.supports_dir_sync {
+            return Ok(());
+        }
+        let synced = File::open(dir)?.sync_all();
+        let unsupported = [Errno::INVAL, Errno::BADF, Errno::OPNOTSUPP, Errno::NOSYS];
+        match synced {
+            Err(error) if unsupported.iter().any(|it| has_errno(&error, *it)) => {
+                tracing::warn!(folder = %dir.display(), %error, "data.names_not_synced");
+                self.supports_dir_sync = false;
+                Ok(())
+            }
+            synced => synced,
+        }
+    }
+}
+
+impl LogFiles for DataDir {
+    fn list(&self) -> io::Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|it| it == EXTENSION) {
+                numbers
+                    .extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()));
+            }
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    fn read(&self, number: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let path = segment_path(&self.path, number);
+        open_file(File::options().read(true), &path)?.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn create(&mut self, number: u64) -> io::Result<()> {
+        if self.lock.is_none() {
+            self.lock()?;
+        }
+        let mut options = OpenOptions::new();
+        self.active_file = Some(
+            options
+                .append(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(segment_path(&self.path, number))?,
+        );
+        self.needs_dir_sync = true;
+        Ok(())
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.active_file.as_mut().ok_or(io::ErrorKind::NotFound)?.write_all(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.active_file.as_ref().ok_or(io::ErrorKind::NotFound)?.sync_data()?;
+        if self.needs_dir_sync {
+            let dir = self.path.clone();
+            self.sync_dir(&dir)?;
+            self.needs_dir_sync = false;
+        }
+        Ok(())
+    }
+
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
+        open_file(OpenOptions::new().write(true), &segment_path(&self.path, number))?.set_len(bytes)
+    }
+
+    fn sync_file(&mut self, number: u64) -> io::Result<()> {
+        open_file(File::options().read(true), &segment_path(&self.path, number))?.sync_all()
+    }
+
+    fn delete(&mut self, number: u64) -> io::Result<()> {
+        match fs::remove_file(segment_path(&self.path, number)) {
+            // It was already deleted.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        // Some file systems don't report their size.
+        let stats = statvfs(&self.path).ok().filter(|volume| volume.f_blocks > 0);
+        stats.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+    }
+}
+
+fn has_errno(error: &io::Error, errno: Errno) -> bool {
+    error.raw_os_error() == Some(errno.raw_os_error())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_that_does_not_support_fsync_is_still_used() {
+        let proc = Path::new("/proc/self");
+        let error = File::open(proc)
+            .and_then(|it| it.sync_all())
+            .expect_err("procfs doesn't support fsync");
+        assert!(has_errno(&error, Errno::INVAL), "{error}");
+        let mut dir = DataDir::read_only(proc);
+        dir.sync_dir(proc).expect("the node continues");
+        assert!(!dir.supports_dir_sync, "the warning is logged only once");
+    }
+}

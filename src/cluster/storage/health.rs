@@ -1,0 +1,160 @@
+//! The health of disk writes, for the status, for Prometheus, and for the readiness of a node that depends on its disk.
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use tokio::sync::watch;
+
+use super::cluster_clock::ClusterClock;
+use orbweb_protocol::ids::NodeName;
+use orbweb_runtime::tasks::lock;
+
+/// The result of the last write.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+enum LastWrite {
+    /// Nothing was written since the start.
+    #[default]
+    None,
+    Done,
+    /// It failed, or hangs, for this reason.
+    Failed(String),
+}
+
+/// The state and statistics of a node's disk writes.
+#[derive(Debug)]
+pub struct DiskHealth {
+    /// The cluster clock.
+    pub clock: Arc<ClusterClock>,
+    /// The name of the node that wrote the directory before, if it differs from this node's.
+    pub former_name: Option<NodeName>,
+    /// The sync interval. If it is zero, the node acknowledges only what is on disk.
+    sync_interval: Duration,
+    last_write: watch::Sender<LastWrite>,
+    /// The cluster time at which the disk was last up to date.
+    synced_ms: AtomicU64,
+    written_bytes: AtomicU64,
+    failures: AtomicU64,
+    /// Why the data of an earlier run isn't restored yet.
+    restore_blocker: Mutex<Option<String>>,
+}
+
+impl DiskHealth {
+    /// Creates the state for a disk that hasn't been written yet. If the sync interval is zero, the node acknowledges
+    /// only what is on disk.
+    pub fn new(
+        clock: Arc<ClusterClock>,
+        sync_interval: Duration,
+        former_name: Option<NodeName>,
+    ) -> Self {
+        let [synced_ms, written_bytes, failures] = [0; 3].map(AtomicU64::new);
+        let (last_write, restore_blocker) = (watch::Sender::default(), Mutex::default());
+        Self {
+            clock,
+            former_name,
+            sync_interval,
+            last_write,
+            synced_ms,
+            written_bytes,
+            failures,
+            restore_blocker,
+        }
+    }
+
+    /// Records the cluster time at which the disk was up to date, and the bytes written since the start.
+    pub fn record_sync(&self, cluster_time_ms: u64, written_bytes: u64) {
+        self.synced_ms.fetch_max(cluster_time_ms, Ordering::Relaxed);
+        self.written_bytes.store(written_bytes, Ordering::Relaxed);
+    }
+
+    /// Records a successful write. Returns whether the previous one had failed.
+    pub fn record_success(&self) -> bool {
+        matches!(self.last_write.send_replace(LastWrite::Done), LastWrite::Failed(_))
+    }
+
+    /// Records a failed write.
+    pub fn record_failure(&self, cause: &dyn fmt::Display) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.last_write.send_replace(LastWrite::Failed(cause.to_string()));
+    }
+
+    /// Records that a write hangs. It may still complete.
+    pub fn record_hang(&self) {
+        self.last_write.send_replace(LastWrite::Failed("a write hangs".to_owned()));
+    }
+
+    /// How many seconds the disk lags behind memory.
+    pub fn lag_s(&self) -> u64 {
+        self.clock.now_ms().saturating_sub(self.synced_ms.load(Ordering::Relaxed)) / 1_000
+    }
+
+    /// By how many seconds the lag exceeds the sync interval.
+    pub fn excess_lag_s(&self) -> u64 {
+        self.lag_s().saturating_sub(self.sync_interval.as_secs())
+    }
+
+    /// Returns the disk error, if it prevents the node from acknowledging new data.
+    pub fn blocking_error(&self) -> Option<String> {
+        match &*self.last_write.borrow() {
+            LastWrite::Failed(cause) if self.sync_interval.is_zero() => {
+                Some(format!("`data_dir` can't be written: {cause}"))
+            }
+            _ => None,
+        }
+    }
+
+    /// Records why the data of an earlier run isn't restored yet; `None` once it is.
+    pub fn set_restore_blocker(&self, reason: Option<String>) {
+        *lock(&self.restore_blocker) = reason;
+    }
+
+    /// Describes which nodes this one waits for before it restores the data of an earlier run.
+    pub fn restore_blocker(&self) -> Option<String> {
+        lock(&self.restore_blocker).clone()
+    }
+
+    /// Waits for a successful write, if the node acknowledges only what is on disk.
+    pub async fn wait_until_writable(&self) {
+        if self.sync_interval.is_zero() {
+            let mut last = self.last_write.subscribe();
+            // `self` holds the sender, so this returns only after a successful write.
+            let _written = last.wait_for(|last| *last == LastWrite::Done).await;
+        }
+    }
+}
+
+/// Exports a node's disk metrics to Prometheus.
+#[derive(Debug)]
+pub struct HealthMetrics(pub Arc<DiskHealth>);
+
+impl Collector for HealthMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let counters = [
+            (
+                "orbweb_data_written_bytes",
+                "bytes that the node has written to data_dir since its start",
+                &self.0.written_bytes,
+            ),
+            (
+                "orbweb_data_failures",
+                "writes to data_dir that failed; if it grows, the disk is full or broken: the log names the cause",
+                &self.0.failures,
+            ),
+        ];
+        for (name, help, value) in counters {
+            let counter = ConstCounter::new(value.load(Ordering::Relaxed));
+            let kind = counter.metric_type();
+            counter.encode(encoder.encode_descriptor(name, help, None, kind)?)?;
+        }
+        let lag = ConstGauge::new(i64::try_from(self.0.lag_s()).unwrap_or(i64::MAX));
+        let (name, help) = (
+            "orbweb_data_behind_seconds",
+            "seconds since data_dir was last up to date; over 10: the node can't write",
+        );
+        lag.encode(encoder.encode_descriptor(name, help, None, lag.metric_type())?)
+    }
+}

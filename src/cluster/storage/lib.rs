@@ -1,0 +1,168 @@
+//! The data directory, in which a node persists its data in case all nodes of its cluster are down at once.
+//! [`orbweb_protocol::disk`] defines the file format.
+//!
+//! The state machines journal their changes. The node periodically writes and syncs the journal, after the changes were
+//! acknowledged. At its next start it reads the directory, and later rewrites everything.
+//!
+//! - `directory`: the files on disk, and the lock.
+//! - [`log`]: the segmented log: what is written to which file, and which files can be deleted.
+//! - `compaction`: which slots need each file, and which are rewritten so that files can be deleted.
+//! - `contents`: reads the files of an earlier run.
+//! - [`secret_fingerprints`]: checks which cluster the data belongs to.
+//! - [`storage`]: the abstraction over disks and blocking I/O.
+//! - [`dry_run`]: storage for a dry run, which changes nothing.
+//! - [`health`]: the status and metrics of disk writes.
+//! - [`inspect`]: a human-readable summary of a directory.
+//! - [`cluster_clock`]: the cluster time, by which data ages while a node is down.
+#![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod cluster_clock;
+mod compaction;
+mod contents;
+mod directory;
+pub mod dry_run;
+pub mod health;
+pub mod inspect;
+pub mod log;
+pub mod secret_fingerprints;
+pub mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+pub use contents::DataDirContents;
+pub use directory::{DataDir, segment_path};
+use orbweb_protocol::disk::SegmentError;
+
+/// Numbered segment files, of which only the last is written. The simulations supply their own implementation.
+pub trait LogFiles {
+    /// Returns the numbers of all files, in ascending order.
+    fn list(&self) -> io::Result<Vec<u64>>;
+    /// Reads a whole file.
+    fn read(&self, number: u64) -> io::Result<Vec<u8>>;
+    /// Creates a file with a new, higher number.
+    fn create(&mut self, number: u64) -> io::Result<()>;
+    /// Appends to the last file. A power loss can undo that.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Blocks until everything that was appended is durable.
+    fn sync(&mut self) -> io::Result<()>;
+    /// Truncates a file to `bytes`. A power loss can undo that.
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()>;
+    /// Blocks until an earlier file is durable: both its bytes and its length.
+    fn sync_file(&mut self, number: u64) -> io::Result<()>;
+    /// Deletes a file. A power loss can undo that.
+    fn delete(&mut self, number: u64) -> io::Result<()>;
+    /// The free space in bytes, or `u64::MAX` if it is unknown.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+impl<F: LogFiles + ?Sized> LogFiles for Box<F> {
+    fn list(&self) -> io::Result<Vec<u64>> {
+        (**self).list()
+    }
+
+    fn read(&self, number: u64) -> io::Result<Vec<u8>> {
+        (**self).read(number)
+    }
+
+    fn create(&mut self, number: u64) -> io::Result<()> {
+        (**self).create(number)
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        (**self).append(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        (**self).sync()
+    }
+
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
+        (**self).truncate(number, bytes)
+    }
+
+    fn sync_file(&mut self, number: u64) -> io::Result<()> {
+        (**self).sync_file(number)
+    }
+
+    fn delete(&mut self, number: u64) -> io::Result<()> {
+        (**self).delete(number)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        (**self).free_bytes()
+    }
+}
+
+/// Why a data directory can't be used.
+#[derive(Debug, Error)]
+pub enum DataDirError {
+    /// It can't be read or written.
+    #[error("`data_dir` {}: {cause}", .path.display())]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The I/O error.
+        cause: io::Error,
+    },
+    /// Another process holds its lock.
+    #[error("`data_dir` {} is in use by another node: give each node its own directory", .0.display())]
+    Locked(PathBuf),
+    /// It has the data of another cluster.
+    #[error(
+        "`data_dir` {} belongs to the cluster {cluster:?} with {slots} slots: use another directory, or delete it", .path.display()
+    )]
+    OtherCluster {
+        /// The directory.
+        path: PathBuf,
+        /// The name of that cluster.
+        cluster: String,
+        /// Its number of slots.
+        slots: u16,
+    },
+    /// It has the data of a cluster with another secret.
+    #[error(
+        "`data_dir` {} has the data of a cluster with another secret: use another directory, or delete it; if this cluster had that secret before, start once with it as `previous_secret`", .0.display()
+    )]
+    OtherSecret(PathBuf),
+    /// The node has stopped, and its last write has failed.
+    #[error("`data_dir` {} is missing the latest changes, because a write failed: {cause}", .path.display())]
+    Incomplete {
+        /// The directory.
+        path: PathBuf,
+        /// The I/O error.
+        cause: io::Error,
+    },
+    /// A newer version wrote it.
+    #[error("`data_dir` {}: {error}", .path.display())]
+    UnsupportedFormat {
+        /// The file.
+        path: PathBuf,
+        /// The error, which names the format version.
+        error: SegmentError,
+    },
+}
+
+impl DataDirError {
+    /// Whether the error is permanent: only the operator can fix it.
+    pub fn is_permanent(&self) -> bool {
+        match self {
+            Self::Io { cause, .. } => {
+                use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+                [PermissionDenied, ReadOnlyFilesystem].contains(&cause.kind())
+            }
+            // The previous process may still be running.
+            Self::Locked(_) | Self::Incomplete { .. } => false,
+            Self::OtherCluster { .. } | Self::OtherSecret(_) | Self::UnsupportedFormat { .. } => {
+                true
+            }
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! The append-only log of a node's data, as a sequence of segment files. It decides what is written to which file, and
+//! which files can be deleted. It never changes bytes that were synced, so a power loss at any point leaves a readable
+//! log.
+use std::io::{self, ErrorKind};
+
+use super::LogFiles;
+use super::compaction::{SegmentFile, SegmentIndex};
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append};
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::mutant::{Rule, without};
+
+/// The buffer size at which records are handed to the OS.
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
+
+/// A failed write. Its records are not on disk, or only in part.
+#[derive(Debug)]
+pub struct WriteError {
+    /// The slots that must be rewritten.
+    pub slots: Vec<Slot>,
+    /// The I/O error.
+    pub cause: io::Error,
+}
+
+/// A node's segmented on-disk log.
+#[derive(Debug)]
+pub struct DiskLog<F> {
+    files: F,
+    header: SegmentHeader,
+    /// The members as recorded in the last file.
+    members: Option<Members>,
+    index: SegmentIndex,
+    /// Whether the last file can be appended to.
+    appendable: bool,
+    /// The last file of an earlier run, which may have been killed before it synced that file.
+    unsynced: Option<u64>,
+    next_number: u64,
+    written_bytes: u64,
+}
+
+impl<F: LogFiles> DiskLog<F> {
+    /// Continues the log after the existing files, from which `on_disk` was read. Their slots must be rewritten: see
+    /// [`DiskLog::slots`].
+    pub fn new(files: F, header: SegmentHeader, on_disk: &RecoveredState) -> io::Result<Self> {
+        let existing = files.list()?;
+        let next_number = existing.last().map_or(1, |last| last + 1);
+        let index = SegmentIndex::new(&existing, next_number, on_disk);
+        let (members, appendable, written_bytes) = (None, false, 0);
+        let header = SegmentHeader { run: next_number, ..header };
+        let unsynced = existing.last().copied();
+        Ok(Self { files, header, members, index, appendable, unsynced, next_number, written_bytes })
+    }
+
+    /// Sets a smaller segment size.
+    #[cfg(test)]
+    pub(super) fn with_segment_bytes(mut self, bytes: u64) -> Self {
+        self.index.segment_bytes = bytes;
+        self
+    }
+
+    /// The slots that have data in the log.
+    pub fn slots(&self) -> Vec<Slot> {
+        self.index.slots().collect()
+    }
+
+    /// The bytes written since the start.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// The total size of all files.
+    pub fn bytes(&self) -> u64 {
+        self.index.bytes()
+    }
+
+    /// Sets the approximate size of the node's live data.
+    pub fn set_live_bytes(&mut self, bytes: u64) {
+        self.index.set_live_bytes(bytes);
+    }
+
+    /// Writes and syncs records, together with the cluster time `cluster_time_ms` and the members.
+    pub fn write(
+        &mut self,
+        records: Vec<Record>,
+        cluster_time_ms: u64,
+        members: &Members,
+    ) -> Result<(), WriteError> {
+        if self.unsynced.take().is_some_and(|last| self.files.sync_file(last).is_err()) {
+            self.index.retain_all();
+        }
+        let unneeded = self.index.take_unneeded();
+        if !unneeded.is_empty() {
+            // The members and the cluster time must outlive these files. A full disk has space for them only after the
+            // files are deleted.
+            match self.write_or_roll_back(vec![], cluster_time_ms, members) {
+                Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
+                    self.index.unneeded = unneeded
+                }
+                _ => unneeded.into_iter().for_each(|file| self.delete(file)),
+            }
+        }
+        self.write_or_roll_back(records, cluster_time_ms, members)
+    }
+
+    fn write_or_roll_back(
+        &mut self,
+        records: Vec<Record>,
+        cluster_time_ms: u64,
+        members: &Members,
+    ) -> Result<(), WriteError> {
+        let slots = records.iter().filter_map(slot_of).map(|(slot, _)| slot);
+        let mut slots: Vec<Slot> = slots.collect();
+        self.try_write(records, cluster_time_ms, members).map_err(|cause| {
+            if self.abandon_file().is_err() {
+                // Start a new run, because nothing may continue a file that is possibly corrupt.
+                self.header.run = self.next_number;
+                slots.extend(self.slots());
+            }
+            WriteError { slots, cause }
+        })
+    }
+
+    /// Abandons the last file, and truncates it to its last synced length. A failed sync is never retried on the same
+    /// file, because the OS may have discarded the pages that it couldn't write.
+    fn abandon_file(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.appendable)
+            && let Some((&last, &SegmentFile { bytes, .. })) = self.index.segments.last_key_value()
+        {
+            if bytes > 0 {
+                self.files.truncate(last, bytes)?;
+                // The next file continues this one. If the truncated bytes reappeared, everything after them would be
+                // ignored.
+                return if without(Rule::DurableTruncation) {
+                    Ok(())
+                } else {
+                    self.files.sync_file(last)
+                };
+            }
+            self.index.segments.remove(&last);
+            self.files.delete(last)?;
+        }
+        Ok(())
+    }
+
+    fn try_write(
+        &mut self,
+        records: Vec<Record>,
+        cluster_time_ms: u64,
+        members: &Members,
+    ) -> io::Result<()> {
+        self.index.free_bytes = self.files.free_bytes();
+        if let Some(shortfall) = self.index.space_shortfall() {
+            let cause =
+                format!("the volume is full: {} MB more are needed", shortfall.div_ceil(1_000_000));
+            return Err(io::Error::new(ErrorKind::StorageFull, cause));
+        }
+        let mut bytes = Vec::new();
+        let add =
+            |bytes: &mut Vec<u8>, record: &Record| append(bytes, record).map_err(io::Error::other);
+        let last = self.index.segments.last_key_value().filter(|_| self.appendable);
+        if last.is_none_or(|(_, segment)| segment.bytes >= self.index.segment_bytes) {
+            self.appendable = false;
+            self.files.create(self.next_number)?;
+            self.index
+                .segments
+                .insert(self.next_number, SegmentFile { bytes: 0, created_at_ms: cluster_time_ms });
+            (self.appendable, self.next_number) = (true, self.next_number + 1);
+            add(
+                &mut bytes,
+                &Record::Header(SegmentHeader {
+                    format: FORMAT,
+                    cluster_time_ms,
+                    ..self.header.clone()
+                }),
+            )?;
+            self.members = None;
+        }
+        if self.members.as_ref() != Some(members) {
+            members.records().iter().try_for_each(|record| add(&mut bytes, record))?;
+        }
+        add(&mut bytes, &Record::ClusterTime { ms: cluster_time_ms })?;
+        let (mut length, mut written_slots) = (0, Vec::new());
+        for record in records {
+            written_slots.extend(slot_of(&record));
+            add(&mut bytes, &record)?;
+            if bytes.len() >= WRITE_BUFFER_BYTES {
+                self.files.append(&bytes)?;
+                length += bytes.len() as u64;
+                bytes.clear();
+            }
+        }
+        self.files.append(&bytes)?;
+        self.files.sync()?;
+        length += bytes.len() as u64;
+        self.record_sync(length, written_slots, members);
+        Ok(())
+    }
+
+    /// Records what was synced, and deletes obsolete files.
+    fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, bool)>, members: &Members) {
+        self.members = Some(members.clone());
+        self.written_bytes += length;
+        let Some((&last, segment)) = self.index.segments.iter_mut().next_back() else { return };
+        segment.bytes += length;
+        written_slots
+            .into_iter()
+            .for_each(|(slot, is_snapshot)| self.index.record_slot(slot, last, is_snapshot));
+        self.index.obsolete().into_iter().for_each(|file| self.delete(file));
+        self.index.free_bytes = self.files.free_bytes();
+    }
+
+    fn delete(&mut self, file: u64) {
+        if let Err(error) = self.files.delete(file) {
+            // The next start reads it again, which is harmless: later files have newer snapshots of the same slots.
+            tracing::warn!(file, %error, "data.file_stays");
+        }
+        self.index.segments.remove(&file);
+    }
+
+    /// Returns the slots to rewrite so that the oldest file can be deleted, if compaction is due at the cluster time
+    /// `cluster_time_ms`.
+    pub fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
+        let slots = self.index.slots_to_compact(cluster_time_ms);
+        self.roll_over_for(&slots);
+        slots
+    }
+
+    /// Returns the slots to rewrite so that the oldest file can be deleted, whatever its size and age.
+    pub fn force_compaction(&mut self) -> Vec<Slot> {
+        let slots = self.index.oldest_slots();
+        self.roll_over_for(&slots);
+        slots
+    }
+
+    /// The slots to rewrite first if there are many: they free space soonest.
+    pub fn priority_slots(&self) -> Vec<Slot> {
+        self.index.oldest_slots()
+    }
+
+    /// Rolls over to a new file if necessary: a file can't be deleted if these slots are rewritten into it.
+    fn roll_over_for(&mut self, slots: &[Slot]) {
+        self.appendable &= slots.is_empty() || self.index.segments.len() > 1;
+    }
+}
+
+fn is_disk_full(cause: &io::Error) -> bool {
+    [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&cause.kind())
+}
+
+/// Returns the slot of a record, and whether the record starts a full snapshot of it.
+fn slot_of(record: &Record) -> Option<(Slot, bool)> {
+    match record {
+        Record::Slot { part, snapshot, .. } => Some((snapshot.slot, *part == 0)),
+        Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, false)),
+        Record::Merged { snapshot, .. } => Some((snapshot.slot, false)),
+        Record::Header(_)
+        | Record::Members { .. }
+        | Record::ClusterTime { .. }
+        | Record::CleanShutdown => None,
+    }
+}

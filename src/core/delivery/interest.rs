@@ -1,0 +1,254 @@
+//! This node's interest: the channels that local clients subscribe to, with their subscribers and how far each stream
+//! has been delivered. The router maintains it and reports it to the owners.
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use smallvec::SmallVec;
+
+use super::channel_stats::TopChannels;
+use super::event::{RequestId, ShardId};
+use orbweb_ownership::subscribers::{interest_digest, positions_digest};
+use orbweb_ownership::user::combine_user_digests;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{ClientId, Position, Slot};
+use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::peer::{ChannelInterest, ChannelSummary};
+use orbweb_protocol::small_map::SmallMap;
+
+/// The maximum number of channels in a search result for the server API.
+pub const SEARCH_RESULTS_MAX: usize = 10_000;
+
+/// Shards with subscribers.
+pub type Shards = SmallVec<[ShardId; 4]>;
+
+/// A local subscriber.
+#[derive(Clone, Debug)]
+pub struct Subscriber {
+    /// The shard of its connection.
+    pub shard: ShardId,
+    /// The client's presence information.
+    pub info: Option<Box<ClientInfo>>,
+}
+
+/// A client whose subscription the owner hasn't confirmed yet.
+#[derive(Clone, Debug)]
+pub struct PendingSubscriber {
+    /// The number of the query to the owner.
+    pub query_id: u64,
+    /// The request that waits for the response.
+    pub request: RequestId,
+    /// The client's presence information.
+    pub info: Option<Box<ClientInfo>>,
+}
+
+/// The local interest in one channel.
+#[derive(Debug, Default)]
+pub struct Interest {
+    /// The channel's options.
+    pub options: ChannelOptions,
+    /// The clients that receive its deliveries.
+    pub subscribers: SmallMap<ClientId, Subscriber>,
+    /// The clients whose subscriptions the owner hasn't confirmed yet.
+    pub pending: SmallMap<ClientId, PendingSubscriber>,
+    /// How far the stream has been delivered; `None` for ephemeral channels and before the owner's first response.
+    pub position: Option<Position>,
+    /// For an ephemeral channel: the position of the last publication with an idempotency key. After an owner fails,
+    /// its successor may resend that publication.
+    pub last_keyed_position: Option<Box<Position>>,
+    /// Whether clients that learn epochs from publications may not know the position's epoch.
+    pub epoch_unannounced: bool,
+    /// The pending query for missed publications, if any.
+    pub catch_up_query: Option<u64>,
+    /// For an inbox or a status channel: the fingerprint of the user state that local subscribers last received.
+    pub user_digest: Option<u64>,
+    /// The pending query for the user state, if any.
+    pub user_query: Option<u64>,
+    shards: SmallVec<[(ShardId, u32); 2]>,
+}
+
+impl Interest {
+    /// Adds a subscriber.
+    pub fn add(&mut self, client: ClientId, subscriber: Subscriber) {
+        let shard = subscriber.shard;
+        if self.subscribers.insert(client, subscriber).is_some() {
+            return;
+        }
+        match self.shards.iter_mut().find(|(id, _)| *id == shard) {
+            Some((_, count)) => *count += 1,
+            None => self.shards.push((shard, 1)),
+        }
+    }
+
+    /// Removes a subscriber.
+    pub fn remove(&mut self, client: ClientId) {
+        let Some(removed) = self.subscribers.remove(&client) else { return };
+        if let Some((_, count)) = self.shards.iter_mut().find(|(id, _)| *id == removed.shard) {
+            *count -= 1;
+        }
+        self.shards.retain(|(_, count)| *count > 0);
+    }
+
+    /// The shards that have subscribers.
+    pub fn shards(&self) -> Shards {
+        self.shards.iter().map(|(shard, _)| *shard).collect()
+    }
+
+    /// Whether the channel has neither active nor pending local subscribers.
+    pub fn is_empty(&self) -> bool {
+        self.subscribers.is_empty() && self.pending.is_empty()
+    }
+
+    /// The clients in presence, including pending subscribers. Their queries reach the owner before this interest does,
+    /// and the owner must not remove them again.
+    fn presence(&self) -> BTreeMap<ClientId, &ClientInfo> {
+        let active = self.subscribers.iter().filter_map(|(c, s)| Some((*c, s.info.as_deref()?)));
+        let pending = self.pending.iter().filter_map(|(c, p)| Some((*c, p.info.as_deref()?)));
+        active.chain(pending).collect()
+    }
+
+    fn present_clients(&self) -> Vec<ClientId> {
+        self.presence().into_keys().collect()
+    }
+}
+
+/// The local interest in all channels, by slot.
+#[derive(Debug, Default)]
+pub struct Interests {
+    slots: BTreeMap<Slot, SmallMap<Channel, Box<Interest>>>,
+    channels: u64,
+}
+
+impl Interests {
+    /// Returns a channel's interest, if any.
+    pub fn get(&self, slot: Slot, channel: &Channel) -> Option<&Interest> {
+        self.slots.get(&slot)?.get(channel).map(Box::as_ref)
+    }
+
+    /// Returns a channel's interest mutably, if any.
+    pub fn get_mut(&mut self, slot: Slot, channel: &Channel) -> Option<&mut Interest> {
+        self.slots.get_mut(&slot)?.get_mut(channel).map(Box::as_mut)
+    }
+
+    /// Returns a channel's interest, creating it if needed.
+    pub fn entry(&mut self, slot: Slot, channel: &Channel) -> &mut Interest {
+        let slot = self.slots.entry(slot).or_default();
+        if !slot.contains_key(channel) {
+            self.channels += 1;
+        }
+        slot.get_or_default(channel.clone())
+    }
+
+    /// Removes a channel and returns its interest.
+    pub fn remove(&mut self, slot: Slot, channel: &Channel) -> Option<Box<Interest>> {
+        let channels = self.slots.get_mut(&slot)?;
+        let interest = channels.remove(channel);
+        self.channels -= u64::from(interest.is_some());
+        if channels.is_empty() {
+            self.slots.remove(&slot);
+        }
+        interest
+    }
+
+    /// How many channels have local subscribers.
+    pub fn channels(&self) -> u64 {
+        self.channels
+    }
+
+    /// Iterates over the channels after `last`, or over all channels.
+    pub fn iter_after(
+        &self,
+        last: Option<&(Slot, Channel)>,
+    ) -> impl Iterator<Item = (Slot, &Channel, &Interest)> {
+        let same_slot = last.and_then(|(slot, channel)| {
+            let channels = self.slots.get(slot)?.iter_after(channel);
+            Some(channels.map(|(channel, interest)| (*slot, channel, &**interest)))
+        });
+        let first = last.map_or(Bound::Unbounded, |(slot, _)| Bound::Excluded(*slot));
+        let later_slots = self.slots.range((first, Bound::Unbounded));
+        let later_slots = later_slots.flat_map(|(slot, channels)| {
+            channels.iter().map(|(channel, interest)| (*slot, channel, &**interest))
+        });
+        same_slot.into_iter().flatten().chain(later_slots)
+    }
+
+    /// Records the subscriber counts of a slot's channels, except inboxes and status channels. Returns the number of
+    /// channels scanned.
+    pub fn collect_stats(&self, slot: Slot, by_subscribers: &mut TopChannels) -> usize {
+        let mut scanned = 0;
+        for (channel, interest) in self.iter_slot(slot) {
+            scanned += 1;
+            if channel.user().is_none() {
+                by_subscribers.record(interest.subscribers.len() as u64, channel, 0);
+            }
+        }
+        scanned
+    }
+
+    /// Whether this node waits for a response that sets the position of a channel's subscribers.
+    pub fn awaits_position(&self, slot: Slot, channel: &Channel) -> bool {
+        let interest = self.get(slot, channel);
+        interest.is_some_and(|i| !i.pending.is_empty() || i.catch_up_query.is_some())
+    }
+
+    /// The search result for exactly this channel; empty if it has no local subscribers.
+    pub fn search_exact(&self, slot: Slot, channel: &Channel) -> Vec<ChannelSummary> {
+        let clients = self.get(slot, channel).map_or(0, |interest| interest.subscribers.len());
+        let clients = u32::try_from(clients).unwrap_or(u32::MAX);
+        let found = ChannelSummary { channel: channel.clone(), clients };
+        Some(found).filter(|found| found.clients > 0).into_iter().collect()
+    }
+
+    /// Whether there is no local interest in any channel of the slot.
+    pub fn is_empty(&self, slot: Slot) -> bool {
+        !self.slots.contains_key(&slot)
+    }
+
+    /// The channels of a slot that have a position and aren't already catching up.
+    pub fn resumable_channels(&self, slot: Slot) -> Vec<Channel> {
+        let channels = self.slots.get(&slot).into_iter().flatten();
+        let resumable =
+            channels.filter(|(_, i)| i.position.is_some() && i.catch_up_query.is_none());
+        resumable.map(|(channel, _)| channel.clone()).collect()
+    }
+
+    /// The interest in a slot, in the form that is sent to its owner.
+    pub fn for_slot(&self, slot: Slot) -> Vec<ChannelInterest> {
+        let channels = self.iter_slot(slot);
+        channels
+            .map(|(channel, interest)| ChannelInterest {
+                channel: channel.clone(),
+                options: interest.options,
+                position: interest.position,
+                present: interest.presence().into_values().cloned().collect(),
+            })
+            .collect()
+    }
+
+    /// The fingerprint of [`Interests::for_slot`] without positions.
+    pub fn digest(&self, slot: Slot) -> u64 {
+        interest_digest(self.iter_slot(slot).map(|(channel, i)| (channel, i.present_clients())))
+    }
+
+    /// The inboxes and status channels of a slot.
+    pub fn user_channels(&self, slot: Slot) -> Vec<Channel> {
+        let channels = self.iter_slot(slot).map(|(channel, _)| channel);
+        let user_channels = channels.filter(|channel| channel.user().is_some());
+        user_channels.cloned().collect()
+    }
+
+    /// The fingerprint of the slot's stream positions and user states; `None` while a channel is catching up.
+    pub fn positions_digest(&self, slot: Slot) -> Option<u64> {
+        if self.iter_slot(slot).any(|(_, interest)| interest.catch_up_query.is_some()) {
+            return None;
+        }
+        let positions = self.iter_slot(slot).filter_map(|(c, i)| Some((c, i.position?)));
+        let users = self.iter_slot(slot);
+        let users = users.map(|(c, i)| (c, i.user_digest.unwrap_or(0)));
+        Some(combine_user_digests(positions_digest(positions), users))
+    }
+
+    fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = (&Channel, &Interest)> {
+        let channels = self.slots.get(&slot).into_iter().flatten();
+        channels.map(|(channel, interest)| (channel, &**interest))
+    }
+}

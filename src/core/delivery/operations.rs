@@ -1,0 +1,466 @@
+//! The retransmission queues for operations of local clients. Each operation gets a sequence number and stays queued
+//! until the owner responds. The router resends operations in order when the owner changes or doesn't respond.
+use std::collections::{BTreeSet, VecDeque};
+
+use super::event::RequestId;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Operation, OperationBody};
+use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
+
+/// The maximum number of pending operations, over all slots.
+pub const OPERATIONS_MAX: usize = 65_536;
+/// The maximum number of pending operations per slot, so that a hot slot can't starve the others.
+pub const SLOT_OPERATIONS_MAX: usize = 8_192;
+/// The maximum payload bytes of all pending operations.
+pub const OPERATION_BYTES_MAX: usize = 128 << 20;
+/// How long an operation may stay pending.
+pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
+/// The delay before the first retry of an unanswered operation. It doubles with each retry.
+pub const INITIAL_BACKOFF_MS: u64 = 250;
+
+/// The minimum interval between two rewinds to the same number.
+const REWIND_INTERVAL_MS: u64 = 100;
+
+/// The channel that a request addresses at its owner.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    /// The channel's slot.
+    pub slot: Slot,
+    /// The channel.
+    pub channel: Channel,
+    /// The channel's options on this node.
+    pub options: ChannelOptions,
+}
+
+/// An operation that waits for the owner's response.
+#[derive(Debug)]
+pub struct PendingOperation {
+    number: u64,
+    /// The request to reply to.
+    pub request: RequestId,
+    to: Destination,
+    body: OperationBody,
+    started_at: Millis,
+    was_sent: bool,
+    /// Whether it was sent to more than one node.
+    pub was_rerouted: bool,
+}
+
+/// The operations of one slot.
+#[derive(Debug, Default)]
+struct Queue {
+    last_number: u64,
+    pending: VecDeque<PendingOperation>,
+    owner: Option<Incarnation>,
+    /// When the first pending operation was last sent, or became the first.
+    sent_at: Millis,
+    backoff_ms: u64,
+    /// Whether the last retry was a probe: only the first and the last operation were resent.
+    probed: bool,
+    /// Whether the owner has responded to an operation since the last retry.
+    got_response: bool,
+    /// The number and time of the last rewind. One lost frame causes many responses, which must trigger only one
+    /// rewind.
+    last_rewind: Option<(u64, Millis)>,
+}
+
+/// The queues of the slots that ever had an operation, by slot.
+#[derive(Debug, Default)]
+struct Queues(Vec<Option<Box<Queue>>>);
+
+impl Queues {
+    fn get(&self, slot: Slot) -> Option<&Queue> {
+        self.0.get(slot.index())?.as_deref()
+    }
+
+    fn get_mut(&mut self, slot: Slot) -> Option<&mut Queue> {
+        self.0.get_mut(slot.index())?.as_deref_mut()
+    }
+
+    /// Returns the queue of a slot, creating it if needed.
+    fn get_or_insert(&mut self, slot: Slot) -> &mut Queue {
+        self.0.resize_with(self.0.len().max(slot.index() + 1), || None);
+        self.0[slot.index()].get_or_insert_default()
+    }
+}
+
+/// Which of a slot's operations are sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OperationsToSend {
+    /// All from this number on.
+    From(u64),
+    /// The first and the last, as a probe. An owner that misses any operation reports the gap. An owner that only waits
+    /// for its followers isn't loaded with all the others.
+    FirstAndLast,
+}
+
+/// The pending operations of local clients, by slot.
+#[derive(Debug)]
+pub struct Operations {
+    queues: Queues,
+    /// The slots with pending operations.
+    pending_slots: BTreeSet<Slot>,
+    len: usize,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Default for Operations {
+    fn default() -> Self {
+        let (queues, pending_slots) = (Queues::default(), BTreeSet::new());
+        Self { queues, pending_slots, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
+    }
+}
+
+impl Operations {
+    /// Queues an operation and returns its sequence number, or `None` if a limit is reached.
+    pub fn try_push(
+        &mut self,
+        request: RequestId,
+        to: Destination,
+        body: OperationBody,
+        now: Millis,
+    ) -> Option<u64> {
+        let (slot, bytes) = (to.slot, body.len());
+        let queue = self.queues.get_or_insert(slot);
+        if self.len >= OPERATIONS_MAX
+            || queue.pending.len() >= SLOT_OPERATIONS_MAX
+            || self.bytes + bytes > self.bytes_max
+        {
+            return None;
+        }
+        (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
+        if queue.pending.is_empty() {
+            (queue.sent_at, queue.backoff_ms, queue.owner) = (now, INITIAL_BACKOFF_MS, None);
+            queue.pending.reserve_exact(1);
+        }
+        self.pending_slots.insert(slot);
+        queue.last_number += 1;
+        let number = queue.last_number;
+        queue.pending.push_back(PendingOperation {
+            number,
+            request,
+            to,
+            body,
+            started_at: now,
+            was_sent: false,
+            was_rerouted: false,
+        });
+        Some(number)
+    }
+
+    /// Removes an operation that was answered. Only a response to the first one resets the retry timer: an owner may
+    /// keep responding to later ones for as long as clients send more.
+    pub fn complete(&mut self, slot: Slot, number: u64, now: Millis) -> Option<PendingOperation> {
+        let queue = self.queues.get_mut(slot)?;
+        let index = queue.pending.iter().position(|pending| pending.number == number)?;
+        let pending = queue.pending.remove(index)?;
+        queue.got_response = true;
+        if index == 0 {
+            (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
+        }
+        if queue.pending.is_empty() {
+            // Free the allocation: over all slots it would add up to megabytes, which memory accounting doesn't cover.
+            queue.pending = VecDeque::new();
+            self.pending_slots.remove(&slot);
+        }
+        (self.len, self.bytes) = (self.len - 1, self.bytes - pending.body.len());
+        Some(pending)
+    }
+
+    /// Returns the selected operations of a slot, and marks them as sent to `owner`.
+    pub fn prepare_send(
+        &mut self,
+        slot: Slot,
+        range: OperationsToSend,
+        epoch: Epoch,
+        owner: Incarnation,
+        now: Millis,
+    ) -> Vec<Operation> {
+        let Some(queue) = self.queues.get_mut(slot) else { return vec![] };
+        let owner_changed = queue.owner.replace(owner).is_some_and(|previous| previous != owner);
+        if owner_changed && without(Rule::RetryKeepsNumber) {
+            for pending in &mut queue.pending {
+                queue.last_number += 1;
+                pending.number = queue.last_number;
+            }
+        }
+        if owner_changed {
+            for pending in queue.pending.iter_mut().filter(|pending| pending.was_sent) {
+                pending.was_rerouted = true;
+            }
+        }
+        let lowest = queue.pending.front().map_or(queue.last_number + 1, |first| first.number);
+        let highest = queue.pending.back().map_or(0, |last| last.number);
+        if !matches!(range, OperationsToSend::From(number) if number > lowest) {
+            queue.sent_at = now;
+        }
+        // After a stall of this process, owners may have forgotten that they applied an operation.
+        let unexpired =
+            queue.pending.iter_mut().filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
+        let due = unexpired.filter(|pending| match range {
+            OperationsToSend::From(number) => pending.number >= number,
+            OperationsToSend::FirstAndLast => pending.number == lowest || pending.number == highest,
+        });
+        due.map(|pending| {
+            pending.was_sent = true;
+            Operation {
+                slot,
+                epoch,
+                lowest_pending: lowest,
+                number: pending.number,
+                channel: pending.to.channel.clone(),
+                options: pending.to.options,
+                body: pending.body.clone(),
+            }
+        })
+        .collect()
+    }
+
+    /// Whether to resend from `number`, which `owner` reports as missing. Returns true only once, until `REWIND_INTERVAL_MS` has
+    /// passed or the owner reports another number.
+    pub fn rewind(&mut self, slot: Slot, number: u64, owner: Incarnation, now: Millis) -> bool {
+        let Some(queue) = self.queues.get_mut(slot) else { return false };
+        let is_duplicate = queue
+            .last_rewind
+            .is_some_and(|(from, at)| from == number && now.since(at) < REWIND_INTERVAL_MS);
+        if queue.owner != Some(owner) || is_duplicate {
+            return false;
+        }
+        queue.last_rewind = Some((number, now));
+        true
+    }
+
+    /// The node to which a slot's operations were last sent; `None` if none are pending.
+    pub fn owner(&self, slot: Slot) -> Option<Incarnation> {
+        self.queues.get(slot).filter(|queue| !queue.pending.is_empty())?.owner
+    }
+
+    /// The slots with pending operations.
+    pub fn slots(&self) -> Vec<Slot> {
+        self.pending_slots.iter().copied().collect()
+    }
+
+    /// The slots whose retry timer has fired, and which operations to resend: first the first and the last, then all if
+    /// the owner has answered those but not the others.
+    pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
+        let mut retries = Vec::new();
+        for slot in &self.pending_slots {
+            let Some(queue) = self.queues.get_mut(*slot) else { continue };
+            if now.since(queue.sent_at) >= queue.backoff_ms {
+                let all =
+                    queue.backoff_ms < INITIAL_BACKOFF_MS || (queue.probed && queue.got_response);
+                (queue.probed, queue.got_response) = (!all, false);
+                queue.backoff_ms = (queue.backoff_ms * 2).min(OPERATION_TIMEOUT_MS);
+                queue.sent_at = now;
+                retries.push((
+                    *slot,
+                    if all { OperationsToSend::From(0) } else { OperationsToSend::FirstAndLast },
+                ));
+            }
+        }
+        retries
+    }
+
+    /// Schedules a retry of a slot's operations in `ms` milliseconds.
+    pub fn retry_in(&mut self, slot: Slot, ms: u64, now: Millis) {
+        if let Some(queue) = self.queues.get_mut(slot) {
+            (queue.sent_at, queue.backoff_ms) = (now, ms);
+        }
+    }
+
+    /// Removes and returns the operations that have timed out.
+    pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
+        let mut expired = Vec::new();
+        let queues = &mut self.queues;
+        self.pending_slots.retain(|slot| {
+            let Some(queue) = queues.get_mut(*slot) else { return false };
+            let before = expired.len();
+            while queue
+                .pending
+                .front()
+                .is_some_and(|p| now.since(p.started_at) >= OPERATION_TIMEOUT_MS)
+            {
+                expired.extend(queue.pending.pop_front());
+            }
+            if expired.len() > before {
+                // The owner may have been waiting for one of them, and so have accepted none of the later ones.
+                (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
+            }
+            !queue.pending.is_empty()
+        });
+        self.len -= expired.len();
+        self.bytes -= expired.iter().map(|pending| pending.body.len()).sum::<usize>();
+        expired
+    }
+
+    /// The payload bytes of all pending operations.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Sets the node's memory limit for retained data. Pending operations may use an eighth of it.
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.bytes_max = OPERATION_BYTES_MAX.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX));
+    }
+
+    /// The number of pending operations.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether no operation is pending.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::event::ShardId;
+    use orbweb_protocol::message::Message;
+
+    const OWNER: Incarnation = Incarnation(5);
+
+    fn push(operations: &mut Operations, now: Millis) -> Option<u64> {
+        push_to(operations, Slot(1), &Arc::default(), now)
+    }
+
+    fn push_to(
+        operations: &mut Operations,
+        slot: Slot,
+        message: &Arc<Message>,
+        now: Millis,
+    ) -> Option<u64> {
+        let request = RequestId { shard: ShardId(0), number: 1 };
+        let channel = Channel::parse("c").expect("a valid name");
+        let to = Destination { slot, channel, options: ChannelOptions::default() };
+        let body = OperationBody::Publish { message: message.clone(), key: None };
+        operations.try_push(request, to, body, now)
+    }
+
+    fn sent(operations: &mut Operations, from: u64) -> Vec<(u64, u64)> {
+        let sent = operations.prepare_send(
+            Slot(1),
+            OperationsToSend::From(from),
+            Epoch::NONE,
+            OWNER,
+            Millis(0),
+        );
+        sent.iter().map(|operation| (operation.number, operation.lowest_pending)).collect()
+    }
+
+    #[test]
+    fn unanswered_operations_are_resent_in_order() {
+        let mut operations = Operations::default();
+        for number in 1..=3 {
+            assert_eq!(push(&mut operations, Millis(0)), Some(number));
+        }
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_none());
+        assert_eq!(sent(&mut operations, 0), [(2, 2), (3, 2)]);
+        assert_eq!(operations.owner(Slot(1)), Some(OWNER));
+        assert!(operations.due_retries(Millis(INITIAL_BACKOFF_MS - 1)).is_empty());
+        assert_eq!(
+            operations.due_retries(Millis(INITIAL_BACKOFF_MS)),
+            [(Slot(1), OperationsToSend::FirstAndLast)]
+        );
+        assert!(operations.due_retries(Millis(2 * INITIAL_BACKOFF_MS)).is_empty());
+    }
+
+    #[test]
+    fn a_retry_sends_the_first_and_last_then_all_if_only_those_are_answered() {
+        let mut operations = Operations::default();
+        assert!((0..5).all(|_| push(&mut operations, Millis(0)).is_some()));
+        let (mut now, mut sent) = (Millis(0), Vec::new());
+        for answered in [false, true, false] {
+            now = now + 4 * INITIAL_BACKOFF_MS;
+            for (slot, range) in operations.due_retries(now) {
+                let due = operations.prepare_send(slot, range, Epoch::NONE, OWNER, now);
+                sent.push(due.iter().map(|operation| operation.number).collect::<Vec<_>>());
+            }
+            if answered {
+                assert!(operations.complete(Slot(1), 1, now).is_some());
+            }
+        }
+        assert_eq!(sent, [vec![1, 5], vec![1, 5], vec![2, 3, 4, 5]]);
+    }
+
+    #[test]
+    fn the_first_operation_is_resent_even_if_later_ones_are_answered() {
+        let mut operations = Operations::default();
+        push(&mut operations, Millis(0));
+        let retries = (1..=INITIAL_BACKOFF_MS).map(|ms| {
+            let now = Millis(ms);
+            let number = push(&mut operations, now).expect("the queue isn't full");
+            operations.prepare_send(
+                Slot(1),
+                OperationsToSend::From(number),
+                Epoch::NONE,
+                OWNER,
+                now,
+            );
+            assert!(operations.complete(Slot(1), number, now).is_some());
+            operations.due_retries(now)
+        });
+        assert_eq!(retries.last(), Some(vec![(Slot(1), OperationsToSend::FirstAndLast)]));
+    }
+
+    #[test]
+    fn a_timed_out_operation_is_removed_and_never_resent() {
+        let mut operations = Operations::default();
+        push(&mut operations, Millis(0));
+        push(&mut operations, Millis(1));
+        (0..OPERATION_TIMEOUT_MS).for_each(|ms| drop(operations.due_retries(Millis(ms))));
+        assert_eq!(operations.expire(Millis(OPERATION_TIMEOUT_MS)).len(), 1);
+        assert_eq!(sent(&mut operations, 0), [(2, 2)]);
+        let retries = operations.due_retries(Millis(OPERATION_TIMEOUT_MS + INITIAL_BACKOFF_MS));
+        assert_eq!(
+            retries,
+            [(Slot(1), OperationsToSend::FirstAndLast)],
+            "the remaining operation is retried soon"
+        );
+    }
+
+    #[test]
+    fn one_slot_cannot_use_up_the_capacity_of_others() {
+        let mut operations = Operations::default();
+        while push(&mut operations, Millis(0)).is_some() {}
+        assert_eq!(operations.len(), SLOT_OPERATIONS_MAX);
+        assert!(push_to(&mut operations, Slot(2), &Arc::default(), Millis(0)).is_some());
+    }
+
+    #[test]
+    fn the_total_count_is_limited_and_responses_free_capacity() {
+        let mut operations = Operations::default();
+        let empty = Arc::default();
+        let mut slots = (0..OPERATIONS_MAX).map(|n| Slot((n % 1024) as u16));
+        assert!(slots.all(|slot| push_to(&mut operations, slot, &empty, Millis(0)).is_some()));
+        assert_eq!(push_to(&mut operations, Slot(1024), &empty, Millis(0)), None);
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
+        assert_eq!(push_to(&mut operations, Slot(1024), &empty, Millis(0)), Some(1));
+    }
+
+    #[test]
+    fn total_payload_bytes_are_limited_and_freed_on_completion_or_timeout() {
+        let mut operations = Operations::default();
+        let data = vec![b' '; OPERATION_BYTES_MAX / 4].into();
+        let quarter = Arc::new(Message { data, ..Message::default() });
+        for n in 1..=4 {
+            assert_eq!(push_to(&mut operations, Slot(n), &quarter, Millis(0)), Some(1));
+        }
+        let one = Arc::new(Message { data: vec![b' '].into(), ..Message::default() });
+        assert_eq!(push_to(&mut operations, Slot(5), &one, Millis(0)), None);
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
+        assert!(push_to(&mut operations, Slot(5), &one, Millis(0)).is_some());
+        assert_eq!(operations.expire(Millis(OPERATION_TIMEOUT_MS)).len(), 4);
+        for n in 1..=4 {
+            assert!(push_to(&mut operations, Slot(n), &quarter, Millis(0)).is_some());
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The router sends requests of local clients to the owners of their channels, and deliveries from the owners to the
+//! shards with subscribers. It retries when an owner changes or doesn't respond. This file only dispatches each event
+//! to the responsible submodule.
+mod anti_entropy;
+mod await_applied;
+mod context;
+mod control;
+mod positions;
+mod queries;
+mod reads;
+mod responses;
+mod search;
+mod submit;
+mod subscriptions;
+mod users;
+
+use bytes::Bytes;
+
+use super::event::{DeliveryBody, Request, RequestKind};
+use super::interest::Interests;
+use super::operations::{Destination, Operations, OperationsToSend};
+use await_applied::ApplyWaits;
+pub use context::Context;
+use control::ControlCommands;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
+use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::peer::{ControlCommand, PeerFrame, Query, RangeTerm};
+use queries::{Purpose, Queries};
+pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
+use reads::Reads;
+use search::{SearchTarget, Searches};
+use subscriptions::Subscriptions;
+
+/// The delay before retrying a request to a node that responded that it isn't the owner, or isn't ready.
+const NOT_OWNER_BACKOFF_MS: u64 = 50;
+
+/// Routes requests to owners, and deliveries to shards.
+#[derive(Debug, Default)]
+pub struct Router {
+    subscriptions: Subscriptions,
+    pub(super) operations: Operations,
+    pub(super) queries: Queries,
+    reads: Reads,
+    apply_waits: ApplyWaits,
+    pub(super) control: ControlCommands,
+    pub(super) searches: Searches,
+}
+
+impl Router {
+    /// The channels that local clients subscribe to.
+    pub fn interests(&self) -> &Interests {
+        &self.subscriptions.interests
+    }
+
+    /// Sets the node's memory limit for retained data, in bytes.
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.operations.set_memory_limit(bytes);
+        self.queries.set_memory_limit(bytes);
+    }
+
+    /// Whether no request is pending.
+    pub fn is_idle(&self) -> bool {
+        self.operations.is_empty()
+            && self.queries.is_empty()
+            && self.apply_waits.is_idle()
+            && self.control.is_idle()
+            && self.searches.is_empty()
+    }
+
+    /// Handles a request from a client or the server API.
+    pub fn handle_request(&mut self, request: Request, context: &mut Context<'_>) {
+        let Request { id, channel, options, kind } = request;
+        let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
+        let slot = match context.slot_for(&channel, &kind) {
+            Ok(slot) => slot,
+            Err(code) => return context.fail(id, code),
+        };
+        let to = Destination { slot, channel, options };
+        match kind {
+            RequestKind::Unsubscribe { client } => {
+                subscriptions.unsubscribe(to.slot, to.channel, client, queries, context);
+            }
+            RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
+            RequestKind::Subscribe { client, info, recover } => {
+                let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
+                let query = Query::Subscribe { info, recover };
+                subscriptions.subscribe(id, client, to, query, queries, context);
+            }
+            RequestKind::Read(query @ Query::Values(_)) => {
+                queries.submit_or_fail(id, to, query, Purpose::Reply(id), context);
+            }
+            RequestKind::Read(query) => self.reads.read(id, to, query, queries, context),
+            RequestKind::Fanout(message) => {
+                // The owner responds once it has accepted the publication. The router resends it only if an owner has
+                // reported that it didn't accept it.
+                queries.submit_or_fail(id, to, Query::Fanout(message), Purpose::Reply(id), context);
+            }
+            RequestKind::AwaitApplied(channel) => {
+                let purpose = Purpose::AwaitApplied { request: id, channel };
+                queries.submit_or_fail(id, to, Query::Gateways, purpose, context);
+            }
+            RequestKind::Echo { remote_id } => {
+                let interests = &subscriptions.interests;
+                self.apply_waits.handle_echo(id.shard, remote_id, interests, queries, context);
+            }
+            RequestKind::Control(command) => {
+                self.control.submit(id, options, command, queries, context)
+            }
+            RequestKind::ControlDone { remote_id, connections } => {
+                self.control.handle_shard_done(id.shard, remote_id, connections, context);
+            }
+        }
+    }
+
+    /// Handles a frame from an owner. Returns the frame if it isn't for the router.
+    pub fn handle(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        context: &mut Context<'_>,
+    ) -> Option<PeerFrame> {
+        let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
+        match frame {
+            PeerFrame::Result { slot, number, outcome } => {
+                self.operations.handle_result(from, slot, number, outcome, context);
+            }
+            PeerFrame::Response { number, response } => {
+                self.handle_response(from, number, response, context);
+            }
+            PeerFrame::NotOwner { number, owner } => {
+                queries.handle_not_owner(from, number, owner, context);
+            }
+            PeerFrame::Deliver { slot, channel, follows, publication } => {
+                let follows = follows.unwrap_or(Position {
+                    epoch: publication.epoch,
+                    offset: publication.offset.saturating_sub(1),
+                });
+                subscriptions.deliver(slot, &channel, follows, publication, queries, context);
+            }
+            PeerFrame::Ephemeral { slot, channel, message } => {
+                subscriptions.deliver_to_shards(
+                    slot,
+                    channel,
+                    DeliveryBody::ephemeral(message),
+                    context,
+                );
+            }
+            PeerFrame::Presence { slot, channel, info, joined } => {
+                let body =
+                    if joined { DeliveryBody::Join(info) } else { DeliveryBody::Leave(info) };
+                subscriptions.deliver_to_shards(slot, channel, body, context);
+            }
+            PeerFrame::UserChanged { slot, channel } => {
+                subscriptions.query_user_state(slot, &channel, queries, context);
+            }
+            PeerFrame::StreamLost { slot, channel } => {
+                // Only the node to which this node has promised the slot can decide this. Otherwise, query the owner.
+                if context.ownership.promised(slot).owner == from {
+                    subscriptions.drop_subscribers(slot, channel, queries, context);
+                } else {
+                    subscriptions.catch_up(slot, &channel, queries, context);
+                }
+            }
+            PeerFrame::DigestResponse { slots } => {
+                for compared in slots {
+                    subscriptions.handle_digest_response(from, compared, queries, context);
+                }
+            }
+            PeerFrame::WaitApplied { number, user, channel } => {
+                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                self.apply_waits
+                    .handle_await_applied(remote_id, user, channel, interests, queries, context);
+            }
+            PeerFrame::Applied { number } => self.apply_waits.handle_applied(from, number, context),
+            PeerFrame::ControlCommand { number, command } => {
+                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                match &*command {
+                    ControlCommand::Connections { user, selector: selection, action } => {
+                        self.control
+                            .handle_command(remote_id, user, selection, action, interests, context);
+                    }
+                    ControlCommand::Channels { pattern } => {
+                        self.searches.find_channels(remote_id, pattern, interests, context);
+                    }
+                    ControlCommand::Count => {
+                        self.searches.start(
+                            remote_id,
+                            SearchTarget::Count(0, 0),
+                            interests,
+                            context,
+                        );
+                    }
+                }
+            }
+            PeerFrame::ControlResult { number, result } => {
+                self.control.handle_result(from, number, result, context);
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Whether [`Self::handle_owned`] may have something to send for these slots.
+    pub fn awaits_owner(&self, ranges: &[RangeTerm]) -> bool {
+        let reported = self.subscriptions.anti_entropy.reported_slots();
+        let mut slots =
+            self.operations.slots().into_iter().chain(self.queries.slots()).chain(reported);
+        slots.any(|slot| ranges_contain(ranges, slot))
+    }
+
+    /// Sends the pending requests for these slots to their new owner.
+    pub fn handle_owned(
+        &mut self,
+        from: Incarnation,
+        ranges: &[RangeTerm],
+        context: &mut Context<'_>,
+    ) {
+        let in_range = |slot: Slot| ranges_contain(ranges, slot);
+        for slot in self.operations.slots().into_iter().filter(|slot| in_range(*slot)) {
+            self.operations.send_to(from, slot, OperationsToSend::From(0), context);
+        }
+        let Subscriptions { interests, anti_entropy } = &self.subscriptions;
+        anti_entropy.sync_new_owner(from, in_range, interests, context);
+        self.queries.send_to(from, in_range, context);
+    }
+
+    /// Resends pending requests whose owner has changed, or whose owner is the `reconnected` node, which has a new
+    /// link.
+    pub fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
+        self.operations.reroute(reconnected, context);
+        self.queries.reroute(reconnected, context);
+        self.fail_queries(self.queries.sent_to_dead_nodes(context), context);
+        if reconnected.is_some() {
+            self.subscriptions.anti_entropy.restart();
+        }
+    }
+
+    /// Advances a channel search.
+    pub fn continue_search(&mut self, context: &mut Context<'_>) {
+        self.searches.advance(&self.subscriptions.interests, context);
+    }
+
+    /// Retries and times out pending requests, and compares interest with the owners.
+    pub fn tick(&mut self, context: &mut Context<'_>) {
+        self.operations.tick(context);
+        self.fail_queries(self.queries.timed_out(context.now), context);
+        let Subscriptions { interests, anti_entropy } = &mut self.subscriptions;
+        self.apply_waits.tick(interests, &mut self.queries, context);
+        self.searches.tick(interests, context);
+        self.control.tick(context);
+        self.reads.tick(&mut self.queries, context);
+        self.queries.send_due(context);
+        anti_entropy.tick(interests, context);
+    }
+}
+
+fn ranges_contain(ranges: &[RangeTerm], slot: Slot) -> bool {
+    ranges.iter().any(|range| range.slots.contains(slot))
+}
+
+/// The client information that the owner of an inbox needs if connection webhooks are enabled.
+fn client_info_for_webhooks(
+    channel: &Channel,
+    client: ClientId,
+    context: &Context<'_>,
+) -> Option<ClientInfo> {
+    if !context.ownership.reports_connections() {
+        return None;
+    }
+    let (user, conn_info, chan_info) =
+        (channel.inbox_user_id()?.into(), Bytes::new(), Bytes::new());
+    Some(ClientInfo { user, client, conn_info, chan_info })
+}

@@ -1,0 +1,140 @@
+//! Anti-entropy for interest: periodically compares fingerprints with the owners, to keep them in sync with this node's
+//! interest. New interest is never registered this way, only by a query.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Context;
+use super::queries::{QUERY_TIMEOUT_MS, Queries};
+use super::subscriptions::Subscriptions;
+use crate::interest::Interests;
+use orbweb_ownership::subscribers::split_interest;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{
+    Lane, PeerFrame, SlotComparison, SlotDigest, SlotInterest, UNSOLICITED,
+};
+use orbweb_protocol::time::Millis;
+
+/// How long after its response a duplicate of a query may still reach an owner: it may have been in flight, and then
+/// parked.
+const STALE_QUERY_WINDOW_MS: u64 = 2 * QUERY_TIMEOUT_MS;
+/// The interval between two rounds of comparisons, in milliseconds.
+const COMPARE_INTERVAL_MS: u64 = 5_000;
+/// How many slots are compared per tick.
+const SLOTS_PER_TICK: usize = 1_024;
+
+/// The state of the periodic interest comparison.
+#[derive(Debug, Default)]
+pub(super) struct AntiEntropy {
+    /// The slots in which owners may believe that this node has interest.
+    reported: BTreeSet<Slot>,
+    /// The slots in which interest was removed, each with the time until which earlier queries may still reach an
+    /// owner. Queries are resent, also to other nodes, and some of those respond late.
+    stale_until: BTreeMap<Slot, Millis>,
+    /// The slot at which the next tick continues.
+    cursor: Slot,
+    /// When the last round finished.
+    last_round_at: Millis,
+}
+
+impl AntiEntropy {
+    /// Records that interest in a slot was reported to an owner.
+    pub(super) fn mark_reported(&mut self, slot: Slot) {
+        self.reported.insert(slot);
+    }
+
+    /// The slots in which owners may believe that this node has interest.
+    pub(super) fn reported_slots(&self) -> impl Iterator<Item = Slot> {
+        self.reported.iter().copied()
+    }
+
+    /// Records that interest in a slot was removed.
+    pub(super) fn mark_removed(&mut self, slot: Slot, now: Millis) {
+        self.stale_until.insert(slot, now + STALE_QUERY_WINDOW_MS);
+    }
+
+    /// Starts a new round at the next tick, because deliveries from owners may have been lost with a link.
+    pub(super) fn restart(&mut self) {
+        (self.cursor, self.last_round_at) = (Slot(0), Millis(0));
+    }
+
+    /// Compares slots with their new owner. It may not have known this node when it claimed them, and learns of the
+    /// local interest this way.
+    pub(super) fn sync_new_owner(
+        &self,
+        owner: Incarnation,
+        in_range: impl Fn(Slot) -> bool,
+        interests: &Interests,
+        context: &mut Context<'_>,
+    ) {
+        let reported = self.reported.iter().filter(|slot| in_range(**slot));
+        let slots = reported.map(|&slot| SlotDigest { slot, digest: interests.digest(slot) });
+        let slots: Vec<SlotDigest> = slots.collect();
+        if !slots.is_empty() && !without(Rule::InterestInClaims) {
+            context.out.send(owner, Lane::Data, PeerFrame::Digest { slots });
+        }
+    }
+
+    /// Sends each owner the fingerprints of this node's interest, every [`COMPARE_INTERVAL_MS`].
+    pub(super) fn tick(&mut self, interests: &Interests, context: &mut Context<'_>) {
+        if self.cursor == Slot(0) && context.now.since(self.last_round_at) < COMPARE_INTERVAL_MS {
+            return;
+        }
+        let reported = self.reported.range(self.cursor..).take(SLOTS_PER_TICK);
+        let slots: Vec<Slot> = reported.copied().collect();
+        self.cursor = match slots.last() {
+            Some(last) if slots.len() == SLOTS_PER_TICK => Slot(last.0.saturating_add(1)),
+            _ => Slot(0),
+        };
+        if self.cursor == Slot(0) {
+            self.last_round_at = context.now;
+        }
+        let mut digests: BTreeMap<Incarnation, Vec<SlotDigest>> = BTreeMap::new();
+        for slot in slots {
+            if let Some(owner) = context.preferred_owner(slot) {
+                let digest = interests.digest(slot);
+                digests.entry(owner).or_default().push(SlotDigest { slot, digest });
+            }
+        }
+        for (owner, slots) in digests {
+            context.out.send(owner, Lane::Data, PeerFrame::Digest { slots });
+        }
+    }
+}
+
+impl Subscriptions {
+    /// Handles the response to a comparison. Sends the interest if the owner's differs, and queries the owner if it has
+    /// newer data.
+    pub(super) fn handle_digest_response(
+        &mut self,
+        from: Incarnation,
+        SlotComparison { slot, equal, tops: positions_digest }: SlotComparison,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let promised = context.ownership.promised(slot);
+        let AntiEntropy { reported, stale_until, .. } = &mut self.anti_entropy;
+        if equal && positions_digest != UNSOLICITED && self.interests.is_empty(slot) {
+            // Another owner may have inherited this node's earlier interest, or may receive a query late. In both cases
+            // the slot must be compared again.
+            let is_current_owner = promised == Epoch::NONE || promised.owner == from;
+            let may_arrive_late = stale_until.get(&slot).is_some_and(|until| context.now < *until);
+            if is_current_owner && !may_arrive_late {
+                reported.remove(&slot);
+                stale_until.remove(&slot);
+            }
+        } else if !equal {
+            for (channels, span) in split_interest(self.interests.for_slot(slot)) {
+                let interest = SlotInterest { slot, channels };
+                context.out.send(from, Lane::Data, PeerFrame::Interest { interest, span });
+            }
+        } else if self.interests.positions_digest(slot).is_some_and(|ours| ours != positions_digest)
+        {
+            for channel in self.interests.resumable_channels(slot) {
+                self.catch_up(slot, &channel, queries, context);
+            }
+            for channel in self.interests.user_channels(slot) {
+                self.query_user_state(slot, &channel, queries, context);
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Tracks how far each stream has been delivered on this node. Publications that continue a stream go to the shards. On
+//! a gap, the router queries the owner for the missed publications, and closes the subscriptions if that fails. It
+//! never reorders publications.
+use std::sync::Arc;
+
+use super::Context;
+use super::queries::{Purpose, Queries};
+use super::subscriptions::Subscriptions;
+use crate::event::{Action, Delivery, DeliveryBody};
+use crate::operations::Destination;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Position, Slot};
+use orbweb_protocol::message::Publication;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Query, Response};
+
+impl Subscriptions {
+    /// Handles a publication of a stream. `follows` is the position of its predecessor.
+    pub(super) fn deliver(
+        &mut self,
+        slot: Slot,
+        channel: &Channel,
+        follows: Position,
+        publication: Publication,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let Some(interest) = self.interests.get_mut(slot, channel) else { return };
+        if interest.subscribers.is_empty() {
+            return;
+        }
+        let Some(position) = interest.position else {
+            // On this node the channel is configured as ephemeral, so clients get no position.
+            let position = publication.position();
+            if interest.last_keyed_position.as_deref().is_some_and(|last| position <= *last) {
+                return;
+            }
+            interest.last_keyed_position = Some(Box::new(position));
+            let body = DeliveryBody::ephemeral(publication.message);
+            return self.deliver_to_shards(slot, channel.clone(), body, context);
+        };
+        if without(Rule::ContinuesPosition) {
+            return self.deliver_next(slot, channel, publication, context);
+        }
+        let is_duplicate = publication.epoch < position.epoch
+            || (publication.epoch == position.epoch && publication.offset <= position.offset);
+        match follows == position {
+            _ if interest.catch_up_query.is_some() => {}
+            // The epoch doesn't matter: the position may be on a branch that has diverged.
+            true => self.deliver_next(slot, channel, publication, context),
+            false if is_duplicate => {}
+            false => self.catch_up(slot, channel, queries, context),
+        }
+    }
+
+    /// Delivers a publication that continues the channel's position.
+    fn deliver_next(
+        &mut self,
+        slot: Slot,
+        channel: &Channel,
+        publication: Publication,
+        context: &mut Context<'_>,
+    ) {
+        let Some(interest) = self.interests.get_mut(slot, channel) else { return };
+        let position = publication.position();
+        let previous = interest.position.replace(position);
+        let include_epoch = std::mem::take(&mut interest.epoch_unannounced);
+        let new_epoch_after = previous.filter(|previous| previous.epoch != position.epoch);
+        let (message, position) = (publication.message, Some(position));
+        let body = DeliveryBody::Publication { message, position, new_epoch_after, include_epoch };
+        self.deliver_to_shards(slot, channel.clone(), body, context);
+    }
+
+    /// Delivers `body` to the channel's local subscribers.
+    pub(super) fn deliver_to_shards(
+        &self,
+        slot: Slot,
+        channel: Channel,
+        body: DeliveryBody,
+        context: &mut Context<'_>,
+    ) {
+        let Some(interest) = self.interests.get(slot, &channel) else { return };
+        let shards = interest.shards();
+        if !shards.is_empty() {
+            let delivery = Arc::new(Delivery { channel, body });
+            context.actions.push(Action::Deliver { shards, delivery });
+        }
+    }
+
+    /// Queries the owner for the publications after the channel's position.
+    pub(super) fn catch_up(
+        &mut self,
+        slot: Slot,
+        channel: &Channel,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let Some(interest) = self.interests.get_mut(slot, channel) else { return };
+        let (Some(position), None) = (interest.position, interest.catch_up_query) else { return };
+        let to = Destination { slot, channel: channel.clone(), options: interest.options };
+        let query_id = queries.submit(to, Query::Resume(position), Purpose::CatchUp, context);
+        interest.catch_up_query = query_id;
+        if query_id.is_some() {
+            self.anti_entropy.mark_reported(slot);
+        }
+    }
+
+    /// Handles the response with the missed publications. If they can't be recovered, the subscriptions are closed.
+    pub(super) fn handle_catch_up(
+        &mut self,
+        query_id: u64,
+        Destination { slot, channel, .. }: Destination,
+        response: Response,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let Response::Subscribed(subscribed) = response else {
+            return self.drop_subscribers(slot, channel, queries, context);
+        };
+        let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
+        if interest.catch_up_query != Some(query_id) {
+            return;
+        }
+        interest.catch_up_query = None;
+        let Some(position) = subscribed.position.filter(|_| subscribed.recovered) else {
+            return self.drop_subscribers(slot, channel, queries, context);
+        };
+        for publication in subscribed.publications {
+            self.deliver_next(slot, &channel, publication, context);
+        }
+        let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
+        let Some(previous) =
+            interest.position.replace(position).filter(|previous| *previous != position)
+        else {
+            return;
+        };
+        // The owner has skipped publications that were already delivered here at other positions.
+        interest.epoch_unannounced |= previous.epoch != position.epoch;
+        self.deliver_to_shards(slot, channel, DeliveryBody::PositionAdvanced(position), context);
+    }
+
+    /// Closes all local subscriptions to a channel. Their clients resubscribe and recover.
+    pub(super) fn drop_subscribers(
+        &mut self,
+        slot: Slot,
+        channel: Channel,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
+        if let Some(query_id) = interest.catch_up_query.take() {
+            queries.remove(query_id);
+        }
+        let shards = interest.shards();
+        let clients: Vec<ClientId> = interest.subscribers.keys().copied().collect();
+        for client in clients {
+            interest.remove(client);
+        }
+        (interest.position, interest.epoch_unannounced) = (None, false);
+        if interest.is_empty() {
+            self.remove_channel(slot, &channel, queries, context.now);
+        }
+        if !shards.is_empty() {
+            let delivery = Arc::new(Delivery { channel, body: DeliveryBody::StreamLost });
+            context.actions.push(Action::Deliver { shards, delivery });
+        }
+    }
+}

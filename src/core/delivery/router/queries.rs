@@ -1,0 +1,372 @@
+//! Pending queries to the owners of channels. A query is retried if its owner changes or doesn't respond. The submodule
+//! that sent it handles the response.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Context, NOT_OWNER_BACKOFF_MS};
+use crate::event::{RemoteRequestId, RequestId};
+use crate::operations::Destination;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
+use orbweb_protocol::message::Recover;
+use orbweb_protocol::peer::{ControlCommand, Lane, PeerFrame, Query, Response};
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of pending queries of local clients.
+pub const QUERIES_MAX: usize = 65_536;
+/// The maximum bytes of all pending queries. A subscribe carries the client's presence information.
+pub const QUERY_BYTES_MAX: usize = 64 << 20;
+/// Pending queries may use at most the memory limit divided by this.
+const MEMORY_LIMIT_DIVISOR: u64 = 8;
+/// Pending queries may always use this many bytes: the owner decides whether there is memory for what they request.
+const QUERY_BYTES_MIN: usize = 1 << 20;
+/// How long a query may stay pending: as long as an operation.
+pub const QUERY_TIMEOUT_MS: u64 = crate::operations::OPERATION_TIMEOUT_MS;
+/// The interval between retries of an unanswered query. It is long because a link loses frames only when it is full or
+/// when it breaks, and the router is notified of a break. A slow owner is overloaded, and retries would add to its
+/// load.
+const RETRY_INTERVAL_MS: u64 = 2_000;
+/// The interval between retries to a node without a link. It is short because a relay doesn't signal when it starts to
+/// carry frames.
+const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
+
+/// Why a query was sent, with the state that is needed to handle its response.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// All these requests get the same response.
+    Read(Vec<RequestId>),
+    Subscribe {
+        client: ClientId,
+        /// Whether an earlier response arrived that this node couldn't use yet. The subscription starts at the position
+        /// in that response, and the query recovers from there.
+        started: bool,
+    },
+    CatchUp,
+    /// The response is the user state for subscribers.
+    User,
+    /// The response is the reply to this one request.
+    Reply(RequestId),
+    /// The response lists the nodes that must apply a subscription change.
+    AwaitApplied {
+        request: RequestId,
+        channel: Channel,
+    },
+    /// The response lists the nodes that receive a control command.
+    Control {
+        request: RequestId,
+        command: Arc<ControlCommand>,
+    },
+    /// The response is the record that connections must apply.
+    Record(RemoteRequestId),
+    /// The response shows that the owner has processed all earlier unsubscribes.
+    UnsubscribeBarrier(RemoteRequestId),
+}
+
+#[derive(Debug)]
+pub(super) struct PendingQuery {
+    pub(super) to: Destination,
+    pub(super) query: Query,
+    pub(super) purpose: Purpose,
+    /// Whether it must not be sent until it is released.
+    deferred: bool,
+    sent_to: Option<Incarnation>,
+    /// The highest epoch that this node had promised when it last sent the query. A node that responds has at least
+    /// this epoch.
+    epoch: Epoch,
+    started_at: Millis,
+    sent_at: Millis,
+    retry_ms: u64,
+}
+
+impl PendingQuery {
+    fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
+        if self.sent_to.is_some() && self.query.is_at_most_once() {
+            return;
+        }
+        (self.sent_to, self.sent_at, self.retry_ms) = (Some(owner), context.now, RETRY_INTERVAL_MS);
+        self.epoch = context.ownership.promised(self.to.slot);
+        let Destination { slot, channel, options } = self.to.clone();
+        let (epoch, query) = (self.epoch, self.query.clone());
+        let frame = PeerFrame::Query { number, slot, epoch, channel, options, query };
+        context.out.send(owner, Lane::Data, frame);
+    }
+
+    /// Schedules a retry after a short delay.
+    pub(super) fn retry_soon(&mut self, now: Millis) {
+        (self.sent_at, self.retry_ms) = (now, NOT_OWNER_BACKOFF_MS);
+    }
+
+    /// Starts a subscription that recovers nothing at the position of the first response, so that the next response
+    /// carries the publications since then.
+    pub(super) fn start_at(&mut self, position: Option<Position>) {
+        if let Purpose::Subscribe { started, .. } = &mut self.purpose
+            && let Query::Subscribe { recover, .. } = &mut self.query
+            && let Some(position) = position
+        {
+            (*started, *recover) = (true, Recover::From(position));
+        }
+    }
+
+    /// Whether a retry is due. `links_down` lists the nodes to which this node has no link.
+    fn is_due(&self, links_down: &BTreeSet<Incarnation>, now: Millis) -> bool {
+        let is_link_down = self.sent_to.is_some_and(|node| links_down.contains(&node));
+        let max_interval_ms =
+            if is_link_down { LINK_DOWN_RETRY_INTERVAL_MS } else { RETRY_INTERVAL_MS };
+        now.since(self.sent_at) >= self.retry_ms.min(max_interval_ms)
+    }
+
+    /// Whether a response is inconclusive, so that the query must be retried.
+    fn needs_retry(&self, from: Incarnation, response: &Response, context: &Context<'_>) -> bool {
+        let promised = context.ownership.promised(self.to.slot);
+        if promised > self.epoch && promised.owner != from && !self.query.is_at_most_once() {
+            // Since sending the query, this node has promised the slot to another node, which didn't receive it.
+            return true;
+        }
+        let is_retryable = match self.purpose {
+            Purpose::CatchUp
+            | Purpose::User
+            | Purpose::Record(_)
+            | Purpose::UnsubscribeBarrier(_) => true,
+            Purpose::Subscribe { started, .. } => started,
+            _ => false,
+        };
+        is_retryable && matches!(response, Response::Failed(code) if code.is_temporary())
+    }
+}
+
+/// The pending queries of this node.
+#[derive(Debug)]
+pub(crate) struct Queries {
+    /// By query number.
+    pending: BTreeMap<u64, PendingQuery>,
+    last_number: u64,
+    bytes: usize,
+    bytes_max: usize,
+    /// The number of requests that joined an existing query.
+    coalesced: usize,
+    /// The nodes to which the link is down.
+    links_down: BTreeSet<Incarnation>,
+}
+
+impl Default for Queries {
+    fn default() -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            last_number: 0,
+            bytes: 0,
+            bytes_max: QUERY_BYTES_MAX,
+            coalesced: 0,
+            links_down: BTreeSet::new(),
+        }
+    }
+}
+
+impl Queries {
+    /// Sends a query to the owner of a channel. Returns its number, or `None` if too many queries are pending.
+    pub(super) fn submit(
+        &mut self,
+        to: Destination,
+        query: Query,
+        purpose: Purpose,
+        context: &mut Context<'_>,
+    ) -> Option<u64> {
+        let number = self.defer(to, query, purpose, context.now)?;
+        self.release(number, context);
+        Some(number)
+    }
+
+    /// Sends a query on behalf of a request, which fails if too many queries are pending.
+    pub(super) fn submit_or_fail(
+        &mut self,
+        request: RequestId,
+        to: Destination,
+        query: Query,
+        purpose: Purpose,
+        context: &mut Context<'_>,
+    ) {
+        if self.submit(to, query, purpose, context).is_none() {
+            context.fail(request, ErrorCode::TooManyRequests);
+        }
+    }
+
+    /// Adds a query that isn't sent until it is released. Returns its number, or `None` if too many queries are
+    /// pending.
+    pub(super) fn defer(
+        &mut self,
+        to: Destination,
+        query: Query,
+        purpose: Purpose,
+        now: Millis,
+    ) -> Option<u64> {
+        let bytes = self.bytes + query.size_bytes();
+        if self.len() >= QUERIES_MAX || bytes > self.bytes_max {
+            return None;
+        }
+        (self.last_number, self.bytes) = (self.last_number + 1, bytes);
+        let pending = PendingQuery {
+            to,
+            query,
+            purpose,
+            deferred: true,
+            sent_to: None,
+            epoch: Epoch::NONE,
+            started_at: now,
+            sent_at: now,
+            retry_ms: RETRY_INTERVAL_MS,
+        };
+        self.pending.insert(self.last_number, pending);
+        Some(self.last_number)
+    }
+
+    /// Sends a deferred query.
+    pub(super) fn release(&mut self, number: u64, context: &mut Context<'_>) {
+        let Some(pending) = self.pending.get_mut(&number) else { return };
+        (pending.deferred, pending.sent_at) = (false, context.now);
+        if let Some(owner) = context.preferred_owner(pending.to.slot) {
+            pending.send(number, owner, context);
+        }
+    }
+
+    /// Adds a request to an existing read query. Returns false if too many queries are pending.
+    pub(super) fn join(&mut self, number: u64, request: RequestId) -> bool {
+        let has_capacity = self.len() < QUERIES_MAX;
+        let pending = self.pending.get_mut(&number).filter(|_| has_capacity);
+        let Some(PendingQuery { purpose: Purpose::Read(requests), .. }) = pending else {
+            return false;
+        };
+        requests.push(request);
+        self.coalesced += 1;
+        true
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<PendingQuery> {
+        let pending = self.pending.remove(&number)?;
+        self.bytes -= pending.query.size_bytes();
+        if let Purpose::Read(requests) = &pending.purpose {
+            self.coalesced -= requests.len() - 1;
+        }
+        Some(pending)
+    }
+
+    /// Returns the query that a response completes; `None` if there is none, or if it must be retried.
+    pub(super) fn match_response(
+        &mut self,
+        number: u64,
+        from: Incarnation,
+        response: &Response,
+        context: &Context<'_>,
+    ) -> Option<&mut PendingQuery> {
+        let pending = self.pending.get_mut(&number)?;
+        if pending.needs_retry(from, response, context) {
+            pending.retry_soon(context.now);
+            return None;
+        }
+        Some(pending)
+    }
+
+    pub(super) fn handle_not_owner(
+        &mut self,
+        from: Incarnation,
+        number: u64,
+        owner: Option<Incarnation>,
+        context: &mut Context<'_>,
+    ) {
+        let Some(pending) = self.pending.get_mut(&number) else { return };
+        if pending.sent_to != Some(from) {
+            return;
+        }
+        pending.sent_to = None;
+        match context.redirect(pending.to.slot, from, owner) {
+            Some(owner) => pending.send(number, owner, context),
+            None => pending.retry_soon(context.now),
+        }
+    }
+
+    /// Records that the link to a node has closed. Frames on it may be lost, and relays carry the next ones.
+    pub(crate) fn handle_link_down(&mut self, node: Incarnation) {
+        self.links_down.insert(node);
+    }
+
+    /// Resends the queries whose owner has changed, or whose owner is the `reconnected` node, which has a new link.
+    pub(super) fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
+        let cluster_state = context.ownership.cluster_state();
+        self.links_down.retain(|node| reconnected != Some(*node) && cluster_state.is_live(*node));
+        self.send_if(context, |pending, owner| {
+            pending.sent_to != Some(owner) || reconnected == Some(owner)
+        });
+    }
+
+    /// Resends the queries whose retry is due.
+    pub(super) fn send_due(&mut self, context: &mut Context<'_>) {
+        let (links_down, now) = (std::mem::take(&mut self.links_down), context.now);
+        self.send_if(context, |pending, _| pending.is_due(&links_down, now));
+        self.links_down = links_down;
+    }
+
+    /// Sends each released query for which `should_send` returns true to the preferred owner of its slot.
+    fn send_if(
+        &mut self,
+        context: &mut Context<'_>,
+        should_send: impl Fn(&PendingQuery, Incarnation) -> bool,
+    ) {
+        for (number, pending) in self.pending.iter_mut().filter(|(_, pending)| !pending.deferred) {
+            if let Some(owner) = context.preferred_owner(pending.to.slot)
+                && should_send(pending, owner)
+            {
+                pending.send(*number, owner, context);
+            }
+        }
+    }
+
+    /// The slot of each pending query.
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.pending.values().map(|pending| pending.to.slot)
+    }
+
+    /// Sends the queries for some slots to their new owner.
+    pub(super) fn send_to(
+        &mut self,
+        owner: Incarnation,
+        in_range: impl Fn(Slot) -> bool,
+        context: &mut Context<'_>,
+    ) {
+        for (number, pending) in &mut self.pending {
+            if !pending.deferred && in_range(pending.to.slot) {
+                pending.send(*number, owner, context);
+            }
+        }
+    }
+
+    /// The queries that have timed out. Queries are ordered by age, so these come first.
+    pub(super) fn timed_out(&self, now: Millis) -> Vec<u64> {
+        let timed_out =
+            self.pending.iter().take_while(|(_, q)| now.since(q.started_at) >= QUERY_TIMEOUT_MS);
+        timed_out.map(|(number, _)| *number).collect()
+    }
+
+    /// The at-most-once queries that were sent to nodes that are gone. Their outcome is unknown.
+    pub(super) fn sent_to_dead_nodes(&self, context: &Context<'_>) -> Vec<u64> {
+        let cluster_state = context.ownership.cluster_state();
+        let lost = self.pending.iter().filter(|(_, pending)| {
+            pending.query.is_at_most_once()
+                && pending.sent_to.is_some_and(|node| !cluster_state.is_live(node))
+        });
+        lost.map(|(number, _)| *number).collect()
+    }
+
+    /// Sets the node's memory limit for retained data. Pending queries may use a fraction of it.
+    pub(super) fn set_memory_limit(&mut self, bytes: u64) {
+        let share = usize::try_from(bytes / MEMORY_LIMIT_DIVISOR).unwrap_or(usize::MAX);
+        self.bytes_max = share.clamp(QUERY_BYTES_MIN, QUERY_BYTES_MAX);
+    }
+
+    /// The number of requests that wait for a response.
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len() + self.coalesced
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+}

@@ -1,0 +1,134 @@
+//! Submits operations of local clients to the owners, and handles their results. A publication without history is sent
+//! at most once and never queued, unless it has an idempotency key. The owner remembers such keys in a stream that
+//! stores nothing else.
+use super::{Context, NOT_OWNER_BACKOFF_MS};
+use crate::event::{Reply, RequestId};
+use crate::operations::{Destination, Operations, OperationsToSend};
+use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Lane, OperationBody, Outcome, PeerFrame};
+
+impl Operations {
+    /// Sends an operation to its owner, and keeps it queued until the owner responds.
+    pub(super) fn submit(
+        &mut self,
+        id: RequestId,
+        mut to: Destination,
+        body: OperationBody,
+        context: &mut Context<'_>,
+    ) {
+        let (slot, preferred_owner) = (to.slot, context.preferred_owner(to.slot));
+        if let OperationBody::Publish { message, key } = &body
+            && !to.options.is_stream()
+        {
+            if key.is_none() {
+                // At-most-once delivery: the client has no guarantee that the owner receives it.
+                let (channel, message) = (to.channel, message.clone());
+                let Some(owner) = preferred_owner else {
+                    return context.fail(id, ErrorCode::Internal);
+                };
+                let frame = PeerFrame::Fanout { slot, channel, message, forwarded: false };
+                context.out.send(owner, Lane::Data, frame);
+                return context.reply(id, Reply::Published { position: None, copies: 0 });
+            }
+            // The stream only remembers keys. It drops each publication as soon as enough nodes store the key.
+            (to.options.history_size, to.options.history_ttl_ms) = (0, IDEMPOTENCY_TTL_MS);
+        }
+        let current_owner = self.owner(slot);
+        let Some(number) = self.try_push(id, to, body, context.now) else {
+            return context.fail(id, ErrorCode::TooManyRequests);
+        };
+        if without(Rule::OwnerAcknowledges) {
+            context.reply(id, Reply::Published { position: None, copies: u8::MAX });
+        }
+        if let Some(owner) = current_owner.or(preferred_owner) {
+            self.send_to(owner, slot, OperationsToSend::From(number), context);
+        }
+    }
+
+    /// Sends the selected operations of a slot.
+    pub(super) fn send_to(
+        &mut self,
+        owner: Incarnation,
+        slot: Slot,
+        range: OperationsToSend,
+        context: &mut Context<'_>,
+    ) {
+        let epoch = context.ownership.promised(slot);
+        for operation in self.prepare_send(slot, range, epoch, owner, context.now) {
+            context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
+        }
+    }
+
+    pub(super) fn handle_result(
+        &mut self,
+        from: Incarnation,
+        slot: Slot,
+        number: u64,
+        outcome: Outcome,
+        context: &mut Context<'_>,
+    ) {
+        let reply = match outcome {
+            Outcome::Published { position, replicas: copies } => {
+                Reply::Published { position, copies }
+            }
+            Outcome::Changed { replicas: copies } => Reply::Changed { copies },
+            Outcome::Values(reply) => Reply::Values(reply),
+            Outcome::Failed(code) => Reply::Failed(code),
+            Outcome::Expected(expected) => {
+                if self.rewind(slot, expected, from, context.now) {
+                    // Resend all pending operations. Those that were answered have already left the queue.
+                    self.send_to(from, slot, OperationsToSend::From(0), context);
+                }
+                return;
+            }
+            Outcome::NotOwner(owner) => {
+                // Ignore a stale refusal from a previous owner: the first refusal already rerouted all operations.
+                if self.owner(slot) != Some(from) {
+                    return;
+                }
+                return match context.redirect(slot, from, owner) {
+                    Some(owner) => self.send_to(owner, slot, OperationsToSend::From(0), context),
+                    None => self.retry_in(slot, NOT_OWNER_BACKOFF_MS, context.now),
+                };
+            }
+        };
+        if let Some(pending) = self.complete(slot, number, context.now) {
+            match reply {
+                // One node has refused the operation, but another one may apply it.
+                Reply::Failed(_) if pending.was_rerouted => {
+                    context.fail(pending.request, ErrorCode::Internal)
+                }
+                reply => context.reply(pending.request, reply),
+            }
+        }
+    }
+
+    /// Resends pending operations whose owner has changed, or whose owner is the `reconnected` node, which has a new
+    /// link.
+    pub(super) fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
+        for slot in self.slots() {
+            if let Some(owner) = context.preferred_owner(slot)
+                && (self.owner(slot) != Some(owner) || reconnected == Some(owner))
+            {
+                self.send_to(owner, slot, OperationsToSend::From(0), context);
+            }
+        }
+    }
+
+    /// Fails the operations that have timed out, and retries those that are unanswered.
+    pub(super) fn tick(&mut self, context: &mut Context<'_>) {
+        for pending in self.expire(context.now) {
+            context.fail(pending.request, ErrorCode::Internal);
+        }
+        for (slot, range) in self.due_retries(context.now) {
+            if let Some(owner) = context.preferred_owner(slot) {
+                let range =
+                    if self.owner(slot) == Some(owner) { range } else { OperationsToSend::From(0) };
+                self.send_to(owner, slot, range, context);
+            }
+        }
+    }
+}

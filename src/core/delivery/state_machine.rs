@@ -1,0 +1,352 @@
+//! `StateMachine` combines a node's ownership and delivery state machines. The engine and the simulator drive it: events go in,
+//! actions come out. It handles frames from this node to itself immediately.
+use std::collections::VecDeque;
+
+use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
+use super::event::{Action, Event, Request, StateMachineStatus};
+use super::router::{Context, Router};
+use orbweb_ownership::disk::DiskState;
+use orbweb_ownership::headroom::MemoryUsage;
+use orbweb_ownership::output::Output;
+use orbweb_ownership::owner::Ownership;
+use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::replication_report::ReplicationReport;
+use orbweb_ownership::validate::check;
+use orbweb_ownership::{IncomingPrepare, LocalInterest};
+use orbweb_protocol::backend::EventFilter;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::PeerFrame;
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{ValueKey, ValueState};
+
+/// Capacity that the frame buffers keep between events.
+const FRAME_BUFFER_CAPACITY: usize = 256;
+
+/// The ownership and delivery state machines of one node.
+#[derive(Debug)]
+pub struct StateMachine {
+    me: Incarnation,
+    slots: u16,
+    ownership: Ownership,
+    router: Router,
+    leaving: bool,
+    drained: bool,
+    /// Counts publications while channel statistics are being collected.
+    publication_counter: Option<Box<PublicationCounter>>,
+    /// `out` and `loopback` are empty between events. They are kept to reuse their allocations.
+    out: Output,
+    loopback: VecDeque<PeerFrame>,
+}
+
+/// Settings that are the same on all nodes of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// How many slots the cluster has.
+    pub slots: u16,
+    /// The replication factor, 1 to 5.
+    pub copies: u8,
+    /// When users count as offline, and when their records expire.
+    pub sessions: SessionTimeouts,
+}
+
+impl StateMachine {
+    /// Creates the state machine of a node that has just started. `seed` is its only source of randomness.
+    pub fn new(me: Incarnation, settings: Settings, seed: u64) -> Self {
+        let Settings { slots, copies, sessions } = settings;
+        Self {
+            me,
+            slots,
+            ownership: Ownership::new(me, slots, copies, sessions, seed),
+            router: Router::default(),
+            leaving: false,
+            drained: false,
+            publication_counter: None,
+            out: Output::default(),
+            loopback: VecDeque::new(),
+        }
+    }
+
+    /// Handles one event and appends the resulting actions to `actions`, in order.
+    pub fn handle(&mut self, event: Event, now: Millis, actions: &mut Vec<Action>) {
+        let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
+        let is_tick = matches!(event, Event::Tick);
+        match event {
+            Event::Request(request) => {
+                let mut context = context(slots, &self.ownership, now, &mut out, actions);
+                self.router.handle_request(request, &mut context);
+            }
+            Event::Frames { from, frames } => {
+                for frame in frames {
+                    if let Err(invalid) = check(&frame, self.slots) {
+                        tracing::debug!(target: "orbweb::delivery::core", ?from, %invalid, "frame.invalid");
+                        continue;
+                    }
+                    self.handle_frame(from, frame, now, &mut out, actions);
+                }
+            }
+            Event::LinkUp(node) => {
+                self.ownership.handle_reconnect(node, now, &mut out);
+                let mut context = context(slots, &self.ownership, now, &mut out, actions);
+                self.router.reroute(Some(node), &mut context);
+            }
+            Event::LinkDown(node) => self.router.queries.handle_link_down(node),
+            Event::ClusterState(cluster_state) => {
+                self.ownership.set_cluster_state(cluster_state, now, &mut out);
+                let mut context = context(slots, &self.ownership, now, &mut out, actions);
+                self.router.reroute(None, &mut context);
+            }
+            Event::WebhooksAcked { slot, number } => {
+                self.ownership.handle_webhook_ack(slot, number, now, &mut out)
+            }
+            Event::Headroom(headroom) => self.ownership.set_peer_headroom(headroom),
+            Event::JournalSynced(number) => self.ownership.handle_synced(number, now, &mut out),
+            Event::Leave => {
+                self.leaving = true;
+                self.ownership.leave();
+            }
+            Event::AbandonValues => self.ownership.abandon_missing_values(now),
+            Event::ContinueSearch => {
+                self.router.continue_search(&mut context(
+                    slots,
+                    &self.ownership,
+                    now,
+                    &mut out,
+                    actions,
+                ));
+            }
+            Event::Tick => {
+                self.ownership.tick(now, &mut out);
+                self.router.tick(&mut context(slots, &self.ownership, now, &mut out, actions));
+            }
+        }
+        loop {
+            self.flush(&mut out, now, actions);
+            self.ownership.flush(now, &mut out);
+            if out.frames.is_empty() && !self.ownership.needs_flush() {
+                break;
+            }
+        }
+        out.frames.shrink_to(FRAME_BUFFER_CAPACITY);
+        self.loopback.shrink_to(FRAME_BUFFER_CAPACITY);
+        self.out = out;
+        if self.ownership.needs_disk_write() {
+            actions.push(Action::SyncJournal);
+        }
+        if is_tick {
+            self.check_drained(now, actions);
+        }
+    }
+
+    /// Handles a request as part of a batch; another event must follow immediately. Buffered output, such as changes
+    /// for followers, is sent with that event, so one frame serves many requests.
+    pub fn handle_batched(&mut self, request: Request, now: Millis, actions: &mut Vec<Action>) {
+        let mut out = std::mem::take(&mut self.out);
+        let mut context = context(self.slots, &self.ownership, now, &mut out, actions);
+        self.router.handle_request(request, &mut context);
+        self.flush(&mut out, now, actions);
+        self.out = out;
+    }
+
+    /// Reads a key locally. Returns `None` if the read would need another node or would have to wait.
+    pub fn try_read_value(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        self.ownership.try_read_value(key.slot(self.slots), key, now)
+    }
+
+    fn handle_frame(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        now: Millis,
+        out: &mut Output,
+        actions: &mut Vec<Action>,
+    ) {
+        if let Some(counter) = &mut self.publication_counter {
+            counter.record(&frame);
+        }
+        let frame = match frame {
+            PeerFrame::Prepare { claim, attempt, slots, live_hash: live } => {
+                let interests = self.router.interests();
+                let interest = |slot: Slot| interests.for_slot(slot);
+                let local_interest =
+                    LocalInterest { interest, has_waiters: self.router.awaits_owner(&slots) };
+                let prepare =
+                    IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash: live };
+                return self.ownership.handle_prepare(prepare, local_interest, now, out);
+            }
+            PeerFrame::Replicate { tails } => {
+                let interests = self.router.interests();
+                let awaits_position =
+                    |slot: Slot, channel: &Channel| interests.awaits_position(slot, channel);
+                return self.ownership.handle_replicate(from, tails, awaits_position, now, out);
+            }
+            PeerFrame::Owned { slots, is_preferred_owner: yours } => {
+                self.ownership.handle_owned(from, (&slots, yours), now, out);
+                let mut context = context(self.slots, &self.ownership, now, out, actions);
+                return self.router.handle_owned(from, &slots, &mut context);
+            }
+            frame => frame,
+        };
+        let Some(frame) = self.ownership.handle(from, frame, now, out) else { return };
+        // All other frames are for the router: each frame has exactly one handler.
+        let mut context = context(self.slots, &self.ownership, now, out, actions);
+        let unread = self.router.handle(from, frame, &mut context);
+        let for_frontends = unread.as_ref().is_none_or(PeerFrame::is_for_io_layer);
+        debug_assert!(for_frontends, "no handler for {unread:?}");
+    }
+
+    /// Turns frames for other nodes into actions, and handles frames for this node in order.
+    fn flush(&mut self, out: &mut Output, now: Millis, actions: &mut Vec<Action>) {
+        loop {
+            if std::mem::take(&mut out.caught_up) {
+                actions.push(Action::CaughtUp);
+            }
+            actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
+            for mut outgoing in out.frames.drain(..) {
+                if self.ownership.cluster_state().has_older_nodes {
+                    outgoing.frame.downgrade();
+                }
+                let len = outgoing.to.len();
+                outgoing.to.retain(|node| *node != self.me);
+                let to_me = outgoing.to.len() < len;
+                if !outgoing.to.is_empty() {
+                    if to_me {
+                        self.loopback.push_back(outgoing.frame.clone());
+                    }
+                    actions.push(Action::Send(outgoing));
+                } else if to_me {
+                    self.loopback.push_back(outgoing.frame);
+                }
+            }
+            let Some(frame) = self.loopback.pop_front() else { return };
+            self.handle_frame(self.me, frame, now, out, actions);
+        }
+    }
+
+    /// A leaving node is drained when it owns no slots and has no pending client requests.
+    fn check_drained(&mut self, now: Millis, actions: &mut Vec<Action>) {
+        if !self.leaving || self.drained {
+            return;
+        }
+        let cluster_state = self.ownership.cluster_state();
+        // With no other member up or joining, there is no node to hand over to. But members that disappeared recently
+        // may only be stalled, or this node was stalled itself.
+        let members_may_return = self.ownership.has_missing_members(now);
+        let mut members = cluster_state.view.members().iter().chain(&cluster_state.joining);
+        let has_peers =
+            members_may_return || members.any(|member| member.id.incarnation != self.me);
+        let roles = self.ownership.roles();
+        let handed_over = roles.owned + roles.claiming == 0 && self.ownership.is_handoff_complete();
+        if !has_peers || (handed_over && self.router.is_idle()) {
+            self.drained = true;
+            actions.push(Action::Drained);
+        }
+    }
+
+    /// Returns the current status.
+    pub fn status(&self) -> StateMachineStatus {
+        self.status_with_report(self.ownership.replication_report())
+    }
+
+    /// Returns the status with an earlier replication report. Computing a new report scans every slot that has data.
+    pub fn status_with_report(&self, report: ReplicationReport) -> StateMachineStatus {
+        let roles = self.ownership.roles();
+        let ((_, parked), usage) = (self.ownership.sizes(), self.ownership.usage());
+        StateMachineStatus {
+            view_hash: self.ownership.cluster_state().view.hash(),
+            slots_owned: roles.owned,
+            owned_ranges: roles.ranges,
+            slots_claiming: roles.claiming,
+            streams: usage.streams,
+            pending: (self.router.operations.len() + self.router.queries.len()) as u64,
+            parked,
+            channels: self.router.interests().channels(),
+            replication: report,
+            missing_values: self.ownership.missing_values(),
+            stored_bytes: usage.breakdown,
+            counters: self.ownership.counters(),
+        }
+    }
+
+    /// Whether a channel search is in progress. [`Event::ContinueSearch`] and ticks advance it.
+    pub fn is_searching(&self) -> bool {
+        !self.router.searches.is_empty()
+    }
+
+    /// Adds the largest channels of a batch of slots to `stats`, starting at slot `from`. Returns the slot at which to
+    /// continue, so that other work can run between batches.
+    pub fn collect_channel_stats(&self, from: Slot, stats: &mut ChannelStats) -> Option<Slot> {
+        let mut scanned = 0;
+        for slot in (from.0..self.slots).map(Slot) {
+            if scanned >= STATS_BATCH_SIZE {
+                return Some(slot);
+            }
+            scanned += 1 + self.router.interests().collect_stats(slot, &mut stats.by_subscribers);
+            if let Some(slot_data) =
+                self.ownership.slot_data(slot).filter(|_| self.ownership.owns(slot))
+            {
+                scanned += slot_data.stream_count();
+                for (channel, stream) in
+                    slot_data.streams().filter(|(_, stream)| !stream.is_empty())
+                {
+                    let publications = stream.len() as u64;
+                    stats.by_history_bytes.record(stream.bytes() as u64, channel, publications);
+                }
+            }
+        }
+        None
+    }
+
+    /// Starts or stops counting publications per channel. Returns the counts so far.
+    pub fn count_publications(&mut self, enabled: bool) -> Option<PublicationCounter> {
+        let counted = self.publication_counter.take();
+        self.publication_counter = enabled.then(Box::default);
+        counted.map(|counter| *counter)
+    }
+
+    /// Sets the memory limit, in bytes, for all data that the state machine must retain.
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.ownership.set_memory_limit(bytes);
+        self.router.set_memory_limit(bytes);
+    }
+
+    /// The memory used by streams, records, and operations of local clients that wait for owners.
+    pub fn usage(&self) -> MemoryUsage {
+        let mut usage = self.ownership.usage();
+        usage.queued_bytes += self.router.operations.bytes() as u64;
+        usage
+    }
+
+    /// Sets the number of gateway shards. Their ids start at 0.
+    pub fn set_shards(&mut self, shards: u16) {
+        self.router.control.shards = shards;
+    }
+
+    /// Sets which webhook events the backend subscribes to. Call this before the first cluster state arrives.
+    pub fn set_webhook_filter(&mut self, filter: EventFilter) {
+        self.ownership.set_webhook_filter(filter);
+    }
+
+    /// The ownership state machine.
+    pub fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    /// The persistence interface, through which the disk writer gets this node's data.
+    pub fn disk(&mut self) -> DiskState<'_> {
+        self.ownership.disk()
+    }
+}
+
+fn context<'a>(
+    slots: u16,
+    ownership: &'a Ownership,
+    now: Millis,
+    out: &'a mut Output,
+    actions: &'a mut Vec<Action>,
+) -> Context<'a> {
+    Context { slots, ownership, now, out, actions }
+}
+
+#[cfg(test)]
+mod tests;

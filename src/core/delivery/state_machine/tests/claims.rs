@@ -1,0 +1,126 @@
+//! Which nodes a claim contacts, and which messages it omits so that claims stay cheap in a large cluster.
+use super::*;
+use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::peer::{RangeTerm, SlotRange, SlotTerm};
+
+/// A claim of alice's slot.
+fn prepare(live: Option<u64>) -> PeerFrame {
+    let slot = alice().slot(SLOTS);
+    let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: 50 }];
+    PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: live }
+}
+
+#[test]
+fn a_won_claim_is_not_announced_to_unaffected_nodes() {
+    let mut mesh = Mesh::new();
+    let [dead, successor, third] = mesh.roles();
+    mesh.announced_to.clear();
+    mesh.kill(dead);
+    assert_eq!(mesh.announced_to, []);
+    assert_eq!(mesh.machines[&third].ownership().promised(alice().slot(SLOTS)).owner, successor);
+    mesh.publish(third, "1");
+}
+
+#[test]
+fn a_request_reaches_the_successor_before_its_gateway_detects_the_failure() {
+    for kind in [publication("1"), RequestKind::Read(Query::PresenceStats)] {
+        let mut mesh = Mesh::new();
+        let [dead, successor, gateway] = mesh.roles();
+        mesh.machines.remove(&dead);
+        let number = mesh.start_request(gateway, alice(), kind);
+        mesh.set_view_on(&[successor], &[successor, gateway], &[]);
+        mesh.run(60);
+        let reply = mesh.replies.get(&number);
+        assert!(matches!(reply, Some(Reply::Published { .. } | Reply::Read(_))), "{reply:?}");
+    }
+}
+
+#[test]
+fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
+    let mut mesh = Mesh::new();
+    let [_, claimant, receiver] = mesh.roles();
+    let same = mesh.machines[&receiver].ownership().cluster_state().live_hash();
+    let responses = [Some(same), Some(same ^ 1), None].map(|live| {
+        mesh.inject_frame(receiver, claimant, prepare(live)).into_iter().find_map(|frame| {
+            match frame {
+                PeerFrame::Promise(it) => {
+                    Some((it.live.len(), it.compact.map(|it| it.same_live_nodes)))
+                }
+                _ => None,
+            }
+        })
+    });
+    assert_eq!(responses, [(0, Some(true)), (3, Some(false)), (3, None)].map(Some));
+}
+
+#[test]
+fn a_witness_fences_a_former_owner_unless_the_claimant_contacts_it_directly() {
+    for sees_same in [false, true] {
+        let mut mesh = Mesh::new();
+        let [_, claimant, witness] = mesh.roles();
+        let hash = mesh.machines[&witness].ownership().cluster_state().live_hash();
+        let sent =
+            mesh.inject_frame(witness, claimant, prepare(Some(hash ^ u64::from(!sees_same))));
+        assert_eq!(sent.iter().any(|frame| matches!(frame, PeerFrame::Fenced { .. })), !sees_same);
+    }
+}
+
+#[test]
+fn a_pending_claim_contacts_a_former_owner_that_returns() {
+    let mut mesh = Mesh::new();
+    let [former_owner, successor, third] = mesh.roles();
+    let (slot, unresponsive) = (alice().slot(SLOTS), Incarnation(9));
+    let promised_to = |mesh: &Mesh, node| mesh.machines[&node].ownership().promised(slot).owner;
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Fenced { .. });
+    mesh.set_view_on(&[successor], &[successor, third], &[unresponsive]);
+    assert_eq!(
+        [third, former_owner].map(|node| promised_to(&mesh, node)),
+        [successor, former_owner]
+    );
+    mesh.set_view_on(&[successor], &[successor, third], &[unresponsive, former_owner]);
+    assert!(
+        !mesh.machines[&successor].ownership().owns(slot),
+        "it waits for the unresponsive node"
+    );
+    assert_eq!(promised_to(&mesh, former_owner), successor);
+}
+
+#[test]
+fn a_lease_needs_as_many_nodes_as_a_claim() {
+    let mut mesh = Mesh::with_copies(3);
+    let ([owner, one, other], slot) = (mesh.roles(), alice().slot(SLOTS));
+    let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
+    let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
+    let Some(PeerFrame::Confirm { number, slots }) = mesh.inject_frame(owner, one, read).pop()
+    else {
+        panic!("the owner requested no lease")
+    };
+    let responses = [one, one, other].map(|witness| {
+        let sent = mesh.inject_frame(
+            owner,
+            witness,
+            PeerFrame::Confirmed { number, slots: slots.clone() },
+        );
+        sent.iter().any(|frame| matches!(frame, PeerFrame::Response { .. }))
+    });
+    assert_eq!(responses, [false, false, true]);
+}
+
+#[test]
+fn a_node_that_may_have_missed_a_claim_grants_no_lease() {
+    for is_partitioned in [false, true] {
+        let mut mesh = Mesh::new();
+        let ([owner, _, witness], slot) = (mesh.roles(), alice().slot(SLOTS));
+        let ownership = mesh.machines[&witness].ownership();
+        let slots = vec![SlotTerm { slot, term: ownership.promised(slot).term }];
+        if is_partitioned {
+            let cluster_state = ClusterState::clone(ownership.cluster_state());
+            let cluster_state =
+                ClusterState { view: view(&[witness]), serving: Serving::No, ..cluster_state };
+            mesh.inject(witness, Event::ClusterState(Arc::new(cluster_state)));
+        }
+        let sent = mesh.inject_frame(witness, owner, PeerFrame::Confirm { number: 1, slots });
+        let confirms = sent.iter().any(|frame| matches!(frame, PeerFrame::Confirmed { .. }));
+        assert_eq!(confirms, !is_partitioned);
+    }
+}

@@ -1,0 +1,197 @@
+//! A lock acquired with `SET NX` while the slot's owner can't commit. Uncommitted writes are never visible, and they
+//! contradict no reply when that owner returns.
+use super::*;
+use orbweb_protocol::value::{
+    Condition, KeySpace, Ttl, ValueEdit, ValueQuery, ValueReply, ValueRequest, ValueResponse,
+    ValueStep,
+};
+
+/// A key in alice's slot, so that [`Mesh::roles`] applies to it.
+pub(super) fn key() -> ValueKey {
+    let mut keys = (0_u32..).flat_map(|n| ValueKey::new(KeySpace::Database(0), &n.to_le_bytes()));
+    keys.find(|key| key.slot(SLOTS) == alice().slot(SLOTS)).expect("sixteen slots")
+}
+
+fn operation(step: ValueStep) -> RequestKind {
+    RequestKind::Operation(OperationBody::Values(ValueRequest::Run(step.into()).into()))
+}
+
+pub(super) fn lock(holder: &'static str) -> RequestKind {
+    let set = ValueStep::new(key(), ValueEdit::Set(holder.into(), Ttl::Infinite));
+    operation(set.only_if(Condition::Absent))
+}
+
+pub(super) fn unlock() -> RequestKind {
+    operation(ValueStep::new(key(), ValueEdit::Delete))
+}
+
+pub(super) fn read() -> RequestKind {
+    RequestKind::Read(Query::Values(ValueQuery::Read(key())))
+}
+
+/// Whether a reply grants the lock, or its error.
+pub(super) fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
+    match reply {
+        Reply::Values(ValueReply::Executed(outcomes)) => Ok(outcomes[0].is_done()),
+        Reply::Failed(code) => Err(code),
+        other => panic!("not the reply to a step: {other:?}"),
+    }
+}
+
+/// The holder of the lock, according to the reply to a read.
+pub(super) fn lock_holder(reply: Reply) -> Option<Bytes> {
+    match reply {
+        Reply::Value(ValueResponse::State(state)) => state.value.map(|value| value.bytes),
+        other => panic!("no value: {other:?}"),
+    }
+}
+
+/// Makes the slot's first write. Later writes run without first waiting for a follower.
+fn make_first_write(mesh: &mut Mesh, node: Incarnation) {
+    assert_eq!(is_granted(mesh.request(node, unlock())), Ok(false));
+}
+
+fn is_replication(frame: &PeerFrame) -> bool {
+    matches!(frame, PeerFrame::Replicate { .. })
+}
+
+/// Adds a node that has clients and owns nothing.
+fn add_gateway(mesh: &mut Mesh) -> Incarnation {
+    let (members, gateway) = (mesh.roles(), Incarnation(9));
+    mesh.machines.insert(gateway, StateMachine::new(gateway, SETTINGS, 9));
+    mesh.set_view_on(&[gateway], &members, &[]);
+    gateway
+}
+
+/// Disconnects the owner until `meanwhile` has run. The other two nodes take over its slots.
+fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
+    let all @ [owner, successor, third] = mesh.roles();
+    let absent = mesh.machines.remove(&owner).expect("an owner");
+    mesh.drop_if = |_| false;
+    mesh.set_view(&[successor, third]);
+    mesh.run(500);
+    meanwhile(mesh);
+    mesh.machines.insert(owner, absent);
+    mesh.set_view(&all);
+    mesh.run(2_000);
+}
+
+#[test]
+fn a_read_does_not_return_a_lock_that_is_lost_with_its_owner() {
+    let mut mesh = Mesh::new();
+    let [owner, _, gateway] = mesh.roles();
+    make_first_write(&mut mesh, owner);
+    mesh.drop_if = is_replication;
+    mesh.start_request(owner, alice(), lock("a"));
+    let read_request = mesh.start_request(gateway, alice(), read());
+    mesh.run(100);
+    mesh.drop_if = |_| false;
+    mesh.kill(owner);
+    mesh.run(500);
+    assert_eq!(lock_holder(mesh.replies.remove(&read_request).expect("a reply")), None);
+}
+
+#[test]
+fn a_returning_owner_does_not_grant_a_lock_that_its_successor_granted() {
+    let mut mesh = Mesh::new();
+    let ([.., gateway], paused) = (mesh.roles(), add_gateway(&mut mesh));
+    make_first_write(&mut mesh, gateway);
+    mesh.drop_if = is_replication;
+    let first = mesh.start_request(paused, alice(), lock("a"));
+    let machine = mesh.machines.remove(&paused).expect("a gateway");
+    without_owner(&mut mesh, |mesh| {
+        assert_eq!(is_granted(mesh.request(gateway, lock("b"))), Ok(true))
+    });
+    // The retry reaches the first owner, which still has the reply that it never sent.
+    mesh.machines.insert(paused, machine);
+    mesh.run(500);
+    assert_eq!(mesh.replies.remove(&first).map(is_granted), Some(Err(ErrorCode::Internal)));
+    assert_eq!(lock_holder(mesh.request(gateway, read())), Some("b".into()));
+}
+
+#[test]
+fn a_refused_lock_is_not_acquired_when_a_previous_owner_returns() {
+    let mut mesh = Mesh::new();
+    let ([.., gateway], dying) = (mesh.roles(), add_gateway(&mut mesh));
+    assert_eq!(is_granted(mesh.request(dying, lock("a"))), Ok(true));
+    // The owner releases the lock and grants it again, but commits neither. Only the second request is retried.
+    mesh.drop_if = is_replication;
+    mesh.start_request(dying, alice(), unlock());
+    mesh.machines.remove(&dying);
+    let second = mesh.start_request(gateway, alice(), lock("b"));
+    without_owner(&mut mesh, |mesh| {
+        assert_eq!(mesh.replies.remove(&second).map(is_granted), Some(Ok(false)));
+    });
+    assert_eq!(lock_holder(mesh.request(gateway, read())), Some("a".into()));
+}
+
+#[test]
+fn a_cluster_with_older_nodes_keeps_a_lock_and_sends_nothing_that_they_cannot_read() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, successor, third] = mesh.roles();
+    assert_eq!(is_granted(mesh.request(third, lock("a"))), Ok(true));
+    mesh.has_older_nodes = true;
+    mesh.set_view(&all);
+    mesh.drop_if = |frame| {
+        let mut older = frame.clone();
+        older.downgrade();
+        assert!(older == *frame && !matches!(frame, PeerFrame::Register { .. }), "{frame:?}");
+        false
+    };
+    assert_eq!(is_granted(mesh.request(third, unlock())), Ok(true));
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(true));
+    mesh.kill(owner);
+    assert_eq!(is_granted(mesh.request(third, lock("c"))), Ok(false));
+    mesh.has_older_nodes = false;
+    mesh.drop_if = |_| false;
+    mesh.set_view(&[successor, third]);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("b".into()));
+    let table = |node| {
+        &mesh.machines[&node].ownership().slot_data(key().slot(SLOTS)).expect("a lock").values
+    };
+    assert!(table(successor).has_history() && table(successor) == table(third));
+}
+
+#[test]
+fn a_key_observed_as_expired_does_not_reappear_on_the_next_owner() {
+    for reads in [true, false] {
+        let mut mesh = Mesh::new();
+        let [owner, follower, _] = mesh.roles();
+        make_first_write(&mut mesh, owner);
+        // The follower gets the value late, and counts its TTL from then on.
+        mesh.drop_if = |frame| is_replication(frame) || matches!(frame, PeerFrame::Follow { .. });
+        let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Ttl::Ms(5_000)));
+        mesh.start_request(owner, alice(), operation(set));
+        mesh.run(3_000);
+        mesh.drop_if = |frame| matches!(frame, PeerFrame::Follow { .. });
+        mesh.run(2_100);
+        mesh.drop_if = |_| false;
+        match reads {
+            true => assert_eq!(lock_holder(mesh.request(owner, read())), None),
+            false => assert_eq!(is_granted(mesh.request(owner, unlock())), Ok(false)),
+        }
+        mesh.kill(owner);
+        mesh.run(1_000);
+        assert_eq!(lock_holder(mesh.request(follower, read())), None);
+    }
+}
+
+#[test]
+fn a_read_of_an_expired_key_waits_while_the_log_is_full() {
+    let mut mesh = Mesh::new();
+    let [owner, _, third] = mesh.roles();
+    let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Ttl::Ms(1_000)));
+    assert_eq!(is_granted(mesh.request(owner, operation(set))), Ok(true));
+    mesh.run(800);
+    mesh.drop_if = is_replication;
+    for _ in 0..orbweb_ownership::UNCOMMITTED_MAX {
+        mesh.start_request(owner, alice(), publication("1"));
+    }
+    mesh.run(150);
+    let number = mesh.start_request(third, alice(), read());
+    mesh.run(50);
+    assert_eq!(mesh.replies.get(&number), None, "no replica knows of the expiry");
+    mesh.drop_if = |_| false;
+    mesh.run(2_000);
+    assert_eq!(mesh.replies.remove(&number).map(lock_holder), Some(None));
+}

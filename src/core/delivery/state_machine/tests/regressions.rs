@@ -1,0 +1,170 @@
+//! Regression tests for bugs that the simulations found, each reduced to the frames that reproduce it.
+use super::*;
+use orbweb_ownership::slot_data::SlotData;
+use orbweb_protocol::ids::{Epoch, StreamEpoch};
+use orbweb_protocol::message::{OperationId, Publication};
+use orbweb_protocol::peer::{
+    ChannelInterest, DetachedPublication, DetachedSnapshot, EntrySnapshot, InterestSpan,
+    SlotComparison, SlotDigest, SlotInterest, StreamTop,
+};
+
+#[test]
+fn an_owner_responds_to_a_gateway_that_has_made_no_promise() {
+    let mut mesh = Mesh::new();
+    let nodes = mesh.roles();
+    mesh.publish(nodes[0], "1");
+    let newcomer = Incarnation(4);
+    mesh.machines.insert(newcomer, StateMachine::new(newcomer, SETTINGS, 4));
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Owned { .. });
+    mesh.set_view_on(&[newcomer], &nodes, &[]);
+    assert_eq!(mesh.history_len(newcomer), Ok(1));
+    let promised = mesh.machines[&newcomer].ownership().promised(alice().slot(SLOTS));
+    assert_eq!(promised, Epoch::NONE);
+}
+
+#[test]
+fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_data() {
+    let mut mesh = Mesh::new();
+    let [dead, owner, gateway] = mesh.roles();
+    mesh.publish(gateway, "1");
+    mesh.kill(dead);
+    mesh.run(1_000);
+    let slot = alice().slot(SLOTS);
+    let head =
+        mesh.machines[&owner].ownership().slot_data(slot).expect("a replica").last_positions()[0]
+            .position;
+    let is_reset = |mesh: &mut Mesh| {
+        let position = Some(Position { offset: head.offset + 5, ..head });
+        let channel =
+            ChannelInterest { channel: alice(), options: OPTIONS, position, present: vec![] };
+        let interest = SlotInterest { slot, channels: vec![channel] };
+        let frame = PeerFrame::Interest { interest, span: InterestSpan::default() };
+        let resets = |frame: &PeerFrame| {
+            matches!(frame, PeerFrame::StreamLost { .. } | PeerFrame::DigestResponse { .. })
+        };
+        mesh.inject_frame(owner, gateway, frame).iter().any(resets)
+    };
+    assert!(
+        !is_reset(&mut mesh),
+        "the dead node may return with the publications that the gateway has delivered"
+    );
+    mesh.run(6_000);
+    assert!(is_reset(&mut mesh));
+}
+
+#[test]
+fn a_slot_is_compared_until_no_stale_query_can_reach_an_owner() {
+    for by_owner in [true, false] {
+        let mut mesh = Mesh::new();
+        let [owner, other, gateway] = mesh.roles();
+        mesh.connect(gateway, 1);
+        mesh.disconnect(gateway, 1);
+        let (slot, mut compared) = (alice().slot(SLOTS), Vec::new());
+        let from = if by_owner { owner } else { other };
+        let mut machine = mesh.machines.remove(&gateway).expect("a node");
+        let started_at = mesh.now;
+        for now in (started_at..started_at + 40_000).step_by(50) {
+            let mut actions = Vec::new();
+            machine.handle(Event::Tick, Millis(now), &mut actions);
+            let sends_digest = |action: &Action| match action {
+                Action::Send(OutgoingFrame { frame: PeerFrame::Digest { slots }, .. }) => {
+                    slots.iter().any(|SlotDigest { slot: digest_slot, .. }| *digest_slot == slot)
+                }
+                _ => false,
+            };
+            if actions.iter().any(sends_digest) {
+                compared.push(now - started_at);
+                let slots = vec![SlotComparison { slot, equal: true, tops: 1 }];
+                let frames = vec![PeerFrame::DigestResponse { slots }];
+                machine.handle(Event::Frames { from, frames }, Millis(now), &mut Vec::new());
+            }
+        }
+        let last = *compared.last().expect("a comparison");
+        assert!(last > 2 * OPERATION_TIMEOUT_MS, "{compared:?}");
+        assert_eq!(
+            last < 20_000,
+            by_owner,
+            "only the owner can stop the comparisons: {compared:?}"
+        );
+    }
+}
+
+#[test]
+fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a_gap() {
+    let mut mesh = Mesh::new();
+    let [owner, replica, third] = mesh.roles();
+    let slot = alice().slot(SLOTS);
+    mesh.publish(third, "1");
+    let digest = SlotDigest { slot, digest: 1 };
+    let sent = mesh.inject_frame(owner, replica, PeerFrame::OrphanReport { slots: vec![digest] });
+    let pull = sent.iter().find_map(|frame| match frame {
+        PeerFrame::Pull { pull, .. } => Some(*pull),
+        _ => None,
+    });
+    // The snapshot continues alice's inbox from a position that the owner doesn't have.
+    let slot_data = |mesh: &Mesh| mesh.machines[&owner].ownership().slot_data(slot).cloned();
+    let mut theirs = slot_data(&mesh).expect("a replica");
+    let head = theirs.last_positions()[0].position;
+    let at = |offset| Position { offset, ..head };
+    for number in 2..=4 {
+        let operation = OperationId { gateway: third, number };
+        let stream_epoch = (head.epoch.epoch, head.epoch.index);
+        theirs.append(
+            &alice(),
+            OPTIONS,
+            stream_epoch,
+            operation,
+            Arc::default(),
+            None,
+            Millis(mesh.now),
+        );
+    }
+    let have = [StreamTop { channel: alice(), position: at(3) }];
+    let mut snapshots = theirs.snapshot_parts(slot, &have, Millis(mesh.now));
+    let mut names = (0..).map(|n| Channel::parse(&format!("c{n}")).expect("a valid name"));
+    let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("a channel in the slot");
+    let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: replica }, index: 1 };
+    let publication = Publication { epoch, offset: 4, message: Arc::default() };
+    let operation = OperationId { gateway: replica, number: 9 };
+    let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
+    let follows = Position { epoch, offset: 3 };
+    let publication = DetachedPublication { options: OPTIONS, follows, entry };
+    snapshots[0].detached.push(DetachedSnapshot { channel: channel.clone(), publication });
+    let pull = pull.expect("the owner pulls a snapshot");
+    let pulled = PeerFrame::Pulled { claim: 0, pull, number: 1, snapshots, last: true };
+    let responses = mesh.inject_frame(owner, replica, pulled);
+    assert!(
+        responses.contains(&PeerFrame::PulledAck { pull, number: 0 }),
+        "the snapshot is rejected"
+    );
+    let slot_data: SlotData = slot_data(&mesh).expect("a replica");
+    assert_eq!(slot_data.stream(&alice()).map(|stream| stream.len()), Some(1));
+    let reattached = slot_data.stream(&channel).map(|stream| stream.len());
+    assert_eq!((reattached, slot_data.detached_count()), (Some(1), 0));
+}
+
+#[test]
+fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, gateway] = mesh.roles();
+    mesh.inject(
+        owner,
+        Event::Headroom([(follower, orbweb_protocol::headroom::Headroom::Exhausted)].into()),
+    );
+    // The gateway receives no response, and the others consider it dead for a while.
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
+    mesh.start_request(gateway, alice(), publication("1"));
+    mesh.inject(owner, Event::Headroom(BTreeMap::new()));
+    mesh.start_request(gateway, alice(), publication("2"));
+    mesh.set_view_on(&[owner, follower], &[owner, follower], &[]);
+    mesh.run(2_500);
+    mesh.drop_if = |_| false;
+    mesh.set_view(&[owner, follower, gateway]);
+    mesh.run(1_000);
+    let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
+    let read = into_response(mesh.request(owner, RequestKind::Read(Query::History(history))));
+    let Ok(Response::History { publications, .. }) = read else { panic!("no history: {read:?}") };
+    let [first, second] = &publications[..] else { panic!("{publications:?}") };
+    assert_eq!([&first.message.data, &second.message.data], ["2", "1"]);
+    assert!(first.epoch < second.epoch, "within an epoch the sender's order is preserved");
+}

@@ -1,0 +1,289 @@
+//! Values with `partition = "majority"`, in a partitioned cluster of five. Nodes detect a partition only when a test
+//! gives them another view.
+use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
+use super::*;
+use orbweb_ownership::MissingValues;
+use orbweb_protocol::peer::Operation;
+
+/// Five nodes that store a lock held by "a", in the preference order of its slot.
+fn five_nodes_with_lock() -> (Mesh, [Incarnation; 5]) {
+    let (mut mesh, preference) = five_nodes_without_values();
+    assert_eq!(is_granted(mesh.request(preference[0], lock("a"))), Ok(true));
+    (mesh, preference)
+}
+
+pub(super) fn five_nodes_without_values() -> (Mesh, [Incarnation; 5]) {
+    let mut mesh = Mesh::new();
+    let all = [1, 2, 3, 4, 5].map(Incarnation);
+    mesh.machines = all.map(|node| (node, StateMachine::new(node, SETTINGS, node.0 as u64))).into();
+    mesh.stable_membership = Some(all.into());
+    mesh.set_view(&all);
+    mesh.run(2_000);
+    let preference: Vec<_> =
+        Placement::compute(&view(&all), SLOTS).preference_list(key().slot(SLOTS)).collect();
+    let rest = all.into_iter().filter(|node| !preference.contains(node));
+    (
+        mesh,
+        preference.iter().copied().chain(rest).collect::<Vec<_>>().try_into().expect("five nodes"),
+    )
+}
+
+/// The reply to a request, if it arrives within `ms`.
+fn reply_within(mesh: &mut Mesh, node: Incarnation, kind: RequestKind, ms: u64) -> Option<Reply> {
+    let number = mesh.start_request(node, alice(), kind);
+    mesh.run(ms);
+    mesh.replies.remove(&number)
+}
+
+/// Partitions some nodes away, and runs the rest without them for `ms`.
+pub(super) fn run_without(mesh: &mut Mesh, partitioned: &[Incarnation], ms: u64) {
+    mesh.partitioned = partitioned.into();
+    let rest: Vec<_> =
+        mesh.machines.keys().copied().filter(|node| !partitioned.contains(node)).collect();
+    mesh.set_view(&rest);
+    mesh.run(ms);
+}
+
+/// Replaces a node with a new process that has the same name and no state.
+fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
+    let restarted = Incarnation(node.0 + RESTART_OFFSET);
+    mesh.machines.remove(&node);
+    mesh.machines.insert(restarted, StateMachine::new(restarted, SETTINGS, 9));
+    restarted
+}
+
+pub(super) fn heal(mesh: &mut Mesh) {
+    mesh.partitioned.clear();
+    mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
+    mesh.run(4_000);
+}
+
+fn missing_values(mesh: &Mesh) -> MissingValues {
+    let mut owners = mesh.machines.iter().filter(|(node, _)| !mesh.partitioned.contains(node));
+    let owner = owners.find(|(_, machine)| machine.ownership().owns(key().slot(SLOTS)));
+    owner.expect("an owner").1.status().missing_values
+}
+
+#[test]
+fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, follower], 20_000);
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
+    let MissingValues { waiting, nodes, .. } = missing_values(&mesh);
+    let names = view(&[owner, follower])
+        .members()
+        .iter()
+        .map(|it| it.id.name.to_string())
+        .collect::<Vec<_>>();
+    assert!(
+        waiting > 0 && waiting < u32::from(SLOTS) / 2 && nodes == names,
+        "{waiting} wait for {nodes:?}"
+    );
+    run_without(&mut mesh, &[owner], 4_000);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
+    assert_eq!(missing_values(&mesh), MissingValues::default());
+}
+
+#[test]
+fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
+    let rest = rest.map(|node| restart(&mut mesh, node));
+    (mesh.stable_membership, mesh.seeds) = (Some(rest.into()), vec![owner, follower]);
+    run_without(&mut mesh, &[owner, follower], 20_000);
+    assert_eq!(is_granted(mesh.request(rest[0], lock("b"))), Err(ErrorCode::NoReplica));
+    assert_eq!(missing_values(&mesh).nodes.len(), 2);
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
+}
+
+#[test]
+fn no_slot_waits_in_a_cluster_that_never_had_values() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes_without_values();
+    mesh.seeds = vec![owner, follower];
+    run_without(&mut mesh, &[owner, follower], 2_000);
+    assert_eq!(missing_values(&mesh), MissingValues::default());
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(true));
+}
+
+#[test]
+fn an_operator_can_abandon_the_values_of_missing_replicas() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, follower], 2_000);
+    rest.into_iter().for_each(|node| mesh.inject(node, Event::AbandonValues));
+    assert_eq!(is_granted(mesh.request(rest[0], lock("b"))), Ok(true));
+    assert_eq!(missing_values(&mesh), MissingValues::default());
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(owner, read())), Some("b".into()));
+}
+
+#[test]
+fn a_late_duplicate_of_a_refused_operation_does_not_run() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, follower], 2_000);
+    let slot = key().slot(SLOTS);
+    let owns = |node: &Incarnation| mesh.machines[node].ownership().owns(slot);
+    let successor = rest.into_iter().find(owns).expect("an owner");
+    let gateway = rest.into_iter().find(|node| !owns(node)).expect("another node");
+    let epoch = mesh.machines[&successor].ownership().promised(slot);
+    let operation = |number| {
+        let RequestKind::Operation(body) = lock("b") else {
+            unreachable!("a lock is an operation")
+        };
+        let (channel, options, lowest) = (alice(), OPTIONS, number);
+        PeerFrame::Operation(Operation {
+            slot,
+            epoch,
+            lowest_pending: lowest,
+            number,
+            channel,
+            options,
+            body,
+        })
+    };
+    let send = |mesh: &mut Mesh, number| {
+        mesh.inject(successor, Event::Frames { from: gateway, frames: vec![operation(number)] });
+        mesh.run(200);
+    };
+    send(&mut mesh, 1);
+    send(&mut mesh, 2);
+    mesh.inject(successor, Event::AbandonValues);
+    send(&mut mesh, 1);
+    assert_eq!(lock_holder(mesh.request(successor, read())), None);
+}
+
+#[test]
+fn by_default_a_slot_continues_without_its_replicas_and_reports_it() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(lock_holder(mesh.request(third, read())), None);
+    assert!(matches!(missing_values(&mesh), MissingValues { waiting: 0, abandoned: 1.., .. }));
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
+    assert!(
+        mesh.machines
+            .values()
+            .all(|machine| machine.status().missing_values == MissingValues::default())
+    );
+}
+
+#[test]
+fn a_key_that_is_deleted_while_all_replicas_are_missing_stays_deleted() {
+    let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(is_granted(mesh.request(third, unlock())), Ok(false));
+    mesh.kill(third);
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert!(missing_values(&mesh).abandoned > 0, "the next owner knows of the missing replicas");
+    mesh.now += 3_600_000;
+    mesh.run(4_000);
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(fourth, read())), None);
+}
+
+#[test]
+fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_deletions() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
+    let rest = rest.map(|node| restart(&mut mesh, node));
+    (mesh.stable_membership, mesh.seeds) = (None, vec![owner, follower]);
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(is_granted(mesh.request(rest[0], unlock())), Ok(false));
+    assert_eq!(missing_values(&mesh).nodes.len(), 2);
+    heal(&mut mesh);
+    // The owner has just seen the earlier processes disappear.
+    mesh.run(2_000);
+    assert_eq!(lock_holder(mesh.request(owner, read())), None);
+    assert_eq!(missing_values(&mesh), MissingValues::default());
+}
+
+#[test]
+fn an_owner_in_the_minority_commits_nothing_with_a_substitute_follower() {
+    let (mut mesh, [owner, _, substitute, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![owner, substitute];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
+}
+
+#[test]
+fn a_node_that_has_restarted_gives_an_owner_in_the_minority_no_majority() {
+    let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
+    let minority = [owner, substitute, restart(&mut mesh, fifth)];
+    mesh.partitioned = minority.into();
+    mesh.set_view_on(&minority, &[owner, follower, substitute, fourth], &minority[2..]);
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
+}
+
+#[test]
+fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_changes() {
+    let (mut mesh, [owner, follower, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![follower];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 500).map(is_granted), Some(Ok(true)));
+    assert_eq!(lock_holder(mesh.request(owner, read())), None);
+}
+
+#[test]
+fn an_owner_in_the_minority_gets_no_lease_from_a_non_replica() {
+    let (mut mesh, [owner, _, witness, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![owner, witness];
+    assert_eq!(reply_within(&mut mesh, owner, read(), 1_000), None);
+}
+
+#[test]
+fn a_new_owner_writes_nothing_while_the_previous_one_has_a_lease() {
+    let (mut mesh, [owner, successor, ..]) = five_nodes_with_lock();
+    assert_eq!(lock_holder(mesh.request(owner, read())), Some("a".into()));
+    run_without(&mut mesh, &[owner], 20);
+    let unlock_request = mesh.start_request(successor, alice(), unlock());
+    for _ in 0..50 {
+        mesh.run(20);
+        let returns_lock = mesh.machines[&owner].try_read_value(&key(), Millis(mesh.now)).is_some();
+        assert!(!(returns_lock && mesh.replies.contains_key(&unlock_request)), "a stale read");
+    }
+    assert_eq!(mesh.replies.remove(&unlock_request).map(is_granted), Some(Ok(true)));
+}
+
+#[test]
+fn a_new_owner_serves_no_value_before_its_replicas_have_it() {
+    let (mut mesh, [owner, successor, ..]) = five_nodes_with_lock();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
+    run_without(&mut mesh, &[owner], 1_000);
+    assert_eq!(reply_within(&mut mesh, successor, read(), 1_000), None);
+}
+
+#[test]
+fn a_restarted_node_does_not_confirm_an_old_replica_set() {
+    let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
+    // The owner, the substitute follower and one more node register a replica set without the follower.
+    mesh.partitioned = vec![follower, fifth];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 1_000).map(is_granted), Some(Ok(true)));
+    restart(&mut mesh, fourth);
+    run_without(&mut mesh, &[owner, substitute], 8_000);
+    assert_eq!(mesh.request(follower, read()), Reply::Failed(ErrorCode::NoReplica));
+}
+
+#[test]
+fn a_deleted_value_stays_deleted_however_long_a_replica_was_offline() {
+    let (mut mesh, [owner, successor, ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner], 1_000);
+    assert_eq!(is_granted(mesh.request(successor, unlock())), Ok(true));
+    mesh.now += 3_600_000;
+    mesh.run(2_000);
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(owner, read())), None);
+}
+
+#[test]
+fn nodes_forget_the_operations_of_a_gateway_that_is_gone() {
+    let (mut mesh, [owner, follower, .., gateway]) = five_nodes_with_lock();
+    assert_eq!(is_granted(mesh.request(gateway, unlock())), Ok(true));
+    let remembered = |mesh: &Mesh| {
+        let slot_data = [owner, follower]
+            .map(|node| mesh.machines[&node].ownership().slot_data(key().slot(SLOTS)));
+        slot_data.map(|slot_data| slot_data.expect("values").applied().last(gateway) > 0)
+    };
+    mesh.kill(gateway);
+    mesh.run(10_000);
+    assert_eq!(remembered(&mesh), [true; 2], "its requests may still be in flight");
+    mesh.run(10_000);
+    assert_eq!(remembered(&mesh), [false; 2]);
+}

@@ -1,0 +1,267 @@
+//! Webhook events: the backend is notified of which users are online and which channels have subscribers.
+use std::collections::BTreeSet;
+
+use super::*;
+use orbweb_ownership::webhooks::REDELIVERY_MS;
+use orbweb_protocol::backend::{EventFilter, EventKind};
+
+fn mesh() -> Mesh {
+    let namespaces = Some(Arc::new(BTreeSet::from([String::new()])));
+    mesh_with_webhooks(&EventFilter { users: true, namespaces, ..EventFilter::default() })
+}
+
+fn mesh_with_webhooks(filter: &EventFilter) -> Mesh {
+    let mut mesh = Mesh::new();
+    mesh.machines.values_mut().for_each(|machine| machine.set_webhook_filter(filter.clone()));
+    mesh
+}
+
+fn connected(client: u128) -> EventKind {
+    EventKind::Connected { user: "alice".to_owned(), client: ClientId(client) }
+}
+
+fn disconnected(client: u128) -> EventKind {
+    EventKind::Disconnected { user: "alice".to_owned(), client: ClientId(client) }
+}
+
+fn online() -> EventKind {
+    EventKind::Online { user: "alice".to_owned() }
+}
+
+fn offline() -> EventKind {
+    EventKind::Offline { user: "alice".to_owned() }
+}
+
+impl Mesh {
+    /// Subscribes a user's client to a channel with presence.
+    fn join_with_presence(&mut self, node: Incarnation, client: ClientId, user: &str) {
+        let (conn_info, chan_info) = (Bytes::new(), Bytes::new());
+        let info = Some(ClientInfo { user: user.into(), client, conn_info, chan_info });
+        let options = ChannelOptions { presence: true, join_leave: true, ..Default::default() };
+        let kind = RequestKind::Subscribe { client, info, recover: Recover::No };
+        let id = RequestId { shard: ShardId(0), number: 0 };
+        self.inject(node, Event::Request(Request { id, channel: news(), options, kind }));
+        self.run(100);
+    }
+
+    /// The events dispatched to the backend since the last call.
+    fn take_webhook_events(&mut self) -> Vec<EventKind> {
+        let batches = std::mem::take(&mut self.webhook_batches);
+        batches.into_iter().flat_map(|(_, batch)| batch.events).map(|event| event.kind).collect()
+    }
+
+    /// Acknowledges all dispatched batches, and returns their events.
+    fn ack_webhooks(&mut self) -> Vec<EventKind> {
+        for (node, EventBatch { slot, number, .. }) in self.webhook_batches.clone() {
+            self.inject(node, Event::WebhooksAcked { slot, number });
+        }
+        self.run(100);
+        self.take_webhook_events()
+    }
+}
+
+#[test]
+fn events_are_redispatched_until_the_backend_acknowledges_them() {
+    let mut mesh = mesh();
+    let [_, _, third] = mesh.roles();
+    mesh.connect(third, 1);
+    assert_eq!(mesh.take_webhook_events(), [online()]);
+    mesh.run(REDELIVERY_MS - 1_000);
+    assert_eq!(mesh.take_webhook_events(), []);
+    mesh.run(1_500);
+    assert_eq!(mesh.ack_webhooks(), [online()]);
+    mesh.disconnect(third, 1);
+    mesh.run(SESSIONS.offline_after_ms - 1_000);
+    assert_eq!(mesh.take_webhook_events(), [], "the user may reconnect soon");
+    mesh.run(1_500);
+    assert_eq!(mesh.ack_webhooks(), [offline()]);
+    mesh.run(2 * REDELIVERY_MS);
+    assert_eq!(mesh.take_webhook_events(), []);
+}
+
+#[test]
+fn the_next_owner_dispatches_unacknowledged_events() {
+    let mut mesh = mesh();
+    let [owner, follower, third] = mesh.roles();
+    mesh.connect(third, 1);
+    let dispatched = mesh.webhook_batches.clone();
+    assert_eq!(mesh.take_webhook_events(), [online()]);
+    mesh.kill(owner);
+    assert_eq!(mesh.webhook_batches.len(), 1);
+    let (sender, redispatched) = &mesh.webhook_batches[0];
+    assert_eq!(
+        (*sender, &redispatched.events[0].id),
+        (follower, &dispatched[0].1.events[0].id),
+        "the same event"
+    );
+    mesh.ack_webhooks();
+    mesh.kill(third);
+    // The user was connected to the third node.
+    mesh.run(SESSIONS.offline_after_ms + 5_000);
+    assert_eq!(mesh.ack_webhooks(), []);
+}
+
+#[test]
+fn an_owner_waits_for_events_that_only_missing_nodes_may_store() {
+    let mut mesh = mesh();
+    let [.., third] = mesh.roles();
+    mesh.machines.retain(|node, _| *node == third);
+    mesh.copies = 1;
+    mesh.set_view(&[third]);
+    mesh.run(1_000);
+    mesh.connect(third, 1);
+    assert_eq!(mesh.take_webhook_events(), []);
+    mesh.run(5_000);
+    assert_eq!(mesh.take_webhook_events(), [online()]);
+}
+
+#[test]
+fn a_user_whose_node_died_goes_offline_after_a_delay_unless_reconnected() {
+    for reconnects in [true, false] {
+        let mut mesh = mesh();
+        let [_, follower, third] = mesh.roles();
+        mesh.connect(third, 1);
+        mesh.ack_webhooks();
+        mesh.kill(third);
+        mesh.run(5_000);
+        if reconnects {
+            mesh.connect(follower, 2);
+        }
+        mesh.run(SESSIONS.offline_after_ms);
+        assert_eq!(mesh.ack_webhooks(), if reconnects { vec![] } else { vec![offline()] });
+    }
+}
+
+#[test]
+fn a_channel_is_occupied_and_vacated() {
+    let mut mesh = mesh();
+    let [owner, _, third] = mesh.roles();
+    for (node, client) in [(owner, 1), (third, 2)] {
+        let client = ClientId(client);
+        mesh.request_on(
+            node,
+            news(),
+            RequestKind::Subscribe { client, info: None, recover: Recover::No },
+        );
+    }
+    assert_eq!(mesh.ack_webhooks(), [EventKind::Occupied { channel: news() }]);
+    mesh.start_request(owner, news(), RequestKind::Unsubscribe { client: ClientId(1) });
+    mesh.run(SESSIONS.offline_after_ms + 1_000);
+    assert_eq!(mesh.take_webhook_events(), []);
+    mesh.start_request(third, news(), RequestKind::Unsubscribe { client: ClientId(2) });
+    mesh.run(SESSIONS.offline_after_ms + 1_000);
+    assert_eq!(mesh.ack_webhooks(), [EventKind::Vacated { channel: news() }]);
+}
+
+#[test]
+fn each_user_joins_and_leaves_a_channel_once_even_if_a_node_dies() {
+    let members = Some(Arc::new(BTreeSet::from([String::new()])));
+    let joined = |user: &str| EventKind::Joined { channel: news(), user: user.to_owned() };
+    for owner_dies in [true, false] {
+        let mut mesh =
+            mesh_with_webhooks(&EventFilter { members: members.clone(), ..EventFilter::default() });
+        let placement =
+            mesh.machines[&mesh.roles()[0]].ownership().cluster_state().placement.clone();
+        let owner = placement.preferred_owner(news().slot(SLOTS)).expect("an owner");
+        let others = mesh.machines.keys().copied().filter(|node| *node != owner);
+        let others: Vec<Incarnation> = others.collect();
+        for (node, client, user, expected) in [
+            (others[0], 1, "ann", vec![joined("ann")]),
+            (others[1], 2, "ann", vec![]),
+            (others[0], 3, "bo", vec![joined("bo")]),
+            (owner, 4, "cy", vec![joined("cy")]),
+        ] {
+            mesh.join_with_presence(node, ClientId(client), user);
+            assert_eq!(mesh.ack_webhooks(), expected, "{user}");
+        }
+        mesh.kill(if owner_dies { owner } else { others[0] });
+        mesh.run(SESSIONS.offline_after_ms + 7_000);
+        let user = if owner_dies { "cy" } else { "bo" }.to_owned();
+        assert_eq!(mesh.ack_webhooks(), [EventKind::Left { channel: news(), user }]);
+    }
+}
+
+#[test]
+fn each_connect_and_disconnect_is_reported_even_if_its_node_or_the_owner_dies() {
+    for owner_dies in [true, false] {
+        let mut mesh =
+            mesh_with_webhooks(&EventFilter { connections: true, ..EventFilter::default() });
+        let [owner, follower, third] = mesh.roles();
+        let node = if owner_dies { owner } else { third };
+        for (node, client) in [(node, 1), (node, 2), (follower, 3)] {
+            mesh.connect(node, client);
+            assert_eq!(mesh.ack_webhooks(), [connected(client)]);
+        }
+        mesh.disconnect(node, 2);
+        mesh.run(100);
+        assert_eq!(mesh.ack_webhooks(), [disconnected(2)]);
+        mesh.kill(node);
+        // A new owner first waits for a response from a node that may still be alive.
+        mesh.run(6_000);
+        assert_eq!(mesh.ack_webhooks(), [disconnected(1)]);
+    }
+}
+
+#[test]
+fn each_publication_is_reported_to_the_backend_even_if_the_owner_dies() {
+    let publications = Some(Arc::new(BTreeSet::from([String::new()])));
+    let mut mesh = mesh_with_webhooks(&EventFilter { publications, ..EventFilter::default() });
+    let [one, ..] = mesh.roles();
+    let placement = mesh.machines[&one].ownership().cluster_state().placement.clone();
+    let owner = placement.preferred_owner(news().slot(SLOTS)).expect("an owner");
+    for text in ["1", "2"] {
+        let published = mesh.request_on(one, news(), publication(text));
+        assert!(matches!(published, Reply::Published { .. }), "{published:?}");
+    }
+    let payloads = |events: Vec<EventKind>| -> Vec<Bytes> {
+        let data = events.into_iter().filter_map(|event| match event {
+            EventKind::Published { message, .. } => Some(message.data.clone()),
+            _ => None,
+        });
+        data.collect()
+    };
+    let first = mesh.webhook_batches[0].1.events[0].id.clone();
+    assert_eq!(payloads(mesh.take_webhook_events()).first().map(|text| &**text), Some(&b"1"[..]));
+    mesh.kill(owner);
+    assert_eq!(
+        mesh.webhook_batches[0].1.events[0].id, first,
+        "the next owner dispatches the same event"
+    );
+    assert_eq!(payloads(mesh.ack_webhooks()), ["1", "2"]);
+    mesh.run(2 * REDELIVERY_MS);
+    assert_eq!(mesh.take_webhook_events(), []);
+}
+
+#[test]
+fn a_node_that_was_declared_dead_learns_of_events() {
+    let mut mesh = mesh();
+    let [owner, follower, third] = mesh.roles();
+    // The owner still sees the others, and soon claims its slots again.
+    mesh.set_view_on(&[follower, third], &[follower, third], &[]);
+    mesh.connect(third, 1);
+    assert!(mesh.webhook_batches.iter().all(|(sender, _)| *sender == follower));
+    mesh.run(1_000);
+    assert!(
+        mesh.webhook_batches.iter().any(|(sender, _)| *sender == owner),
+        "{:?}",
+        mesh.webhook_batches
+    );
+}
+
+#[test]
+fn a_node_keeps_events_as_long_as_the_owner_counts_it_as_a_replica() {
+    let mut mesh = mesh();
+    let nodes = mesh.roles();
+    let [owner, follower, third] = nodes;
+    // The third node doesn't know yet that it is a replica of the slot, too.
+    mesh.copies = 3;
+    mesh.set_view_on(&[owner, follower], &nodes, &[]);
+    mesh.connect(third, 1);
+    mesh.run(REDELIVERY_MS - 1_000);
+    assert_eq!(mesh.take_webhook_events(), [online()]);
+    mesh.machines.retain(|node, _| *node == third);
+    mesh.copies = 1;
+    mesh.set_view(&[third]);
+    mesh.run(6_000);
+    assert_eq!(mesh.take_webhook_events(), [online()]);
+}

@@ -1,0 +1,157 @@
+//! The cluster state: the cluster as the state machines see it. Membership builds a new one whenever any part of it
+//! changes.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::cluster::placement::Placement;
+use crate::cluster::serving::Serving;
+use crate::cluster::view::{Member, NameHash, View};
+use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+
+/// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
+const WITNESSES_MIN: usize = 2;
+
+/// The membership, placement and serving status of the cluster, as this node sees them at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterState {
+    /// The members that take part in the placement.
+    pub view: View,
+    /// The preferred owner of each slot in that view, and its successors.
+    pub placement: Arc<Placement>,
+    /// The placement once all of `joining` are up. Equal to `placement` if no node is joining.
+    pub planned: Arc<Placement>,
+    /// Live nodes that are waiting to enter the view.
+    pub joining: Vec<Member>,
+    /// All live nodes, including this one. Nodes outside the view still respond: they are joining, leaving, or waiting
+    /// to rejoin.
+    pub live: BTreeSet<Incarnation>,
+    /// The replication factor, including the owner: the smallest value configured on any live node that isn't joining.
+    /// So all nodes use the same value while an operator changes it node by node. It is 0 until the node has first
+    /// observed the cluster.
+    pub copies: u8,
+    /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
+    pub serving: Serving,
+    /// Whether any member supports only protocol version 4. Values then have neither a history nor a replica set.
+    pub has_older_nodes: bool,
+    /// The names of the live nodes.
+    pub names: BTreeMap<Incarnation, NodeName>,
+    /// Nodes whose process is known to have exited recently.
+    pub dead: Vec<Incarnation>,
+    /// With `partition = "majority"`, the stable memberships that this node takes into account.
+    pub memberships: Option<BTreeSet<Vec<NameHash>>>,
+    /// The members recorded on this node's disk that it hasn't seen since, and with `partition = "majority"` the seeds
+    /// that aren't in the view. They are the only evidence of other nodes once all nodes on this side have restarted.
+    pub absent: Vec<String>,
+}
+
+impl ClusterState {
+    /// Whether a node is alive.
+    pub fn is_live(&self, node: Incarnation) -> bool {
+        self.live.contains(&node)
+    }
+
+    /// A hash of the set of live nodes.
+    pub fn live_hash(&self) -> u64 {
+        let mut hash = Xxh3::new();
+        self.live.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
+        hash.digest()
+    }
+
+    /// Whether the nodes that satisfy the predicate are a majority of each stable membership, or of the view if there
+    /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
+    pub(crate) fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
+        let has_joined = |node| self.view.contains(node) || without(Rule::JoinBeforeCounting);
+        self.meets_threshold(
+            |node| is_counted(node) && has_joined(node),
+            |counted, all| 2 * counted > all,
+        )
+    }
+
+    /// Whether all members satisfy the predicate and no node is absent.
+    pub(crate) fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
+        self.absent.is_empty() && self.meets_threshold(is_counted, |counted, all| counted == all)
+    }
+
+    fn meets_threshold(
+        &self,
+        is_counted: impl Fn(Incarnation) -> bool,
+        is_enough: impl Fn(usize, usize) -> bool,
+    ) -> bool {
+        let Some(memberships) = self.memberships.as_ref().filter(|all| !all.is_empty()) else {
+            let counted =
+                self.view.members().iter().filter(|member| is_counted(member.id.incarnation));
+            return is_enough(counted.count(), self.view.len());
+        };
+        let counted = self.names.iter().filter(|(node, _)| is_counted(**node));
+        let counted: BTreeSet<NameHash> = counted.map(|(_, name)| NameHash::of(name)).collect();
+        memberships.iter().all(|names| {
+            is_enough(names.iter().filter(|name| counted.contains(name)).count(), names.len())
+        })
+    }
+
+    /// Whether so many nodes are absent that they may include all replicas of a slot.
+    pub(crate) fn may_miss_all_replicas(&self) -> bool {
+        self.absent.len() >= self.replication_factor()
+    }
+
+    /// Whether a node is waiting to enter the view.
+    pub fn is_joining(&self, node: Incarnation) -> bool {
+        self.joining.iter().any(|member| member.id.incarnation == node)
+    }
+
+    /// The number of nodes that should store each slot, including its owner.
+    pub(crate) fn replication_factor(&self) -> usize {
+        usize::from(self.copies.max(1))
+    }
+
+    /// The number of nodes, including this one, that must store a write before this node acknowledges it. 0 means that
+    /// it may neither acknowledge nor claim.
+    pub(crate) fn required_replicas(&self) -> usize {
+        let serving =
+            if without(Rule::FixedReplicationFactor) { Serving::Degraded } else { self.serving };
+        serving.required_replicas(self.copies, self.view.len())
+    }
+
+    /// Whether the placement designates a node as a replica of a slot.
+    pub(crate) fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
+        self.placement
+            .preference_list(slot)
+            .take(self.replication_factor())
+            .any(|replica| replica == node)
+    }
+
+    /// The nodes that `owner` asks to confirm that it still owns a slot.
+    pub(crate) fn witnesses(
+        &self,
+        owner: Incarnation,
+        slot: Slot,
+    ) -> impl Iterator<Item = Incarnation> + '_ {
+        let others = self.placement.preference_list(slot).filter(move |node| *node != owner);
+        others.take(WITNESSES_MIN.max(self.replication_factor()))
+    }
+
+    /// The number of witnesses that must confirm an owner. Together with the owner, they are as many nodes as a claim
+    /// needs. A smaller group could have been partitioned off while the others continued.
+    pub(crate) fn required_confirmations(&self) -> usize {
+        let nodes = match self.required_replicas() {
+            0 => self.replication_factor(),
+            required => required,
+        };
+        nodes.max(2) - 1
+    }
+
+    /// The nodes to which `owner` replicates a slot: its followers by the placement, and joining nodes that will own or
+    /// follow the slot.
+    pub(crate) fn replication_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
+        let others = |node: &Incarnation| *node != owner && self.is_live(*node);
+        let copies = self.replication_factor();
+        let mut targets: Vec<Incarnation> =
+            self.placement.preference_list(slot).filter(others).take(copies - 1).collect();
+        let planned = self.planned.preference_list(slot).take(copies).filter(others);
+        targets.extend(planned.filter(|node| self.is_joining(*node)));
+        targets
+    }
+}

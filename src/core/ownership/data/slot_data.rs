@@ -1,0 +1,335 @@
+//! Everything that a node stores for one slot, as its owner, as a follower, or as an orphaned replica: streams,
+//! detached publications (those without a position in their stream yet), user records, values, idempotency keys, and
+//! the numbers of applied operations. `Ownership` has one `SlotData` per slot.
+mod applied;
+mod assembler;
+mod changes;
+mod detached;
+mod digest;
+mod events;
+mod idempotency;
+mod ranges;
+mod records;
+mod removed;
+mod sized_map;
+mod snapshot;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::data::lazy_box::LazyBox;
+use crate::data::stream::Stream;
+use crate::data::user::UserRecord;
+use crate::data::values::ValueTable;
+use applied::AppliedOperations;
+pub use applied::GAPS_MAX;
+pub use assembler::SnapshotAssembler;
+use detached::DetachedEntry;
+pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};
+pub(crate) use digest::hash_position;
+use events::EventQueue;
+pub use events::{EVENT_EPOCHS_MAX, EVENTS_BYTES_MAX, EVENTS_MAX};
+use idempotency::IdempotencyKeys;
+pub use idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
+use orbweb_protocol::message::{Message, OperationId, Publication};
+use orbweb_protocol::peer::{ChannelInterest, StreamTop};
+use orbweb_protocol::time::Millis;
+use ranges::ChangeRanges;
+pub use ranges::RANGES_MAX;
+pub use removed::REMOVED_POSITIONS_MAX;
+use removed::Removals;
+use sized_map::SizedMap;
+pub(crate) use sized_map::{ALLOC_OVERHEAD, MemorySize, SizeGuard};
+pub use snapshot::SNAPSHOT_PART_BYTES;
+pub(crate) use snapshot::{ENTRY_OVERHEAD_BYTES, snapshot_bytes};
+
+/// The data that a node stores for one slot.
+#[derive(Clone, Debug, Default)]
+pub struct SlotData {
+    streams: SizedMap<Box<Stream>>,
+    applied: AppliedOperations,
+    detached: BTreeMap<Channel, Vec<DetachedEntry>>,
+    keys: LazyBox<IdempotencyKeys>,
+    /// Keyed by inbox.
+    users: SizedMap<UserRecord>,
+    ranges: LazyBox<ChangeRanges>,
+    removed: LazyBox<Removals>,
+    events: LazyBox<EventQueue>,
+    /// Values and jobs. They have their own fingerprint.
+    pub values: LazyBox<ValueTable>,
+    /// The cached fingerprint of everything else, computed on demand.
+    digest: Cell<Option<u64>>,
+}
+
+/// A committed publication, ready for delivery.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CommittedPublication {
+    /// The previous position, as gateways know it.
+    pub previous: Position,
+    /// The publication.
+    pub publication: Publication,
+    /// The operation that created it.
+    pub operation: OperationId,
+}
+
+impl PartialEq for SlotData {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.events, &self.values, &self.ranges) == (&other.events, &other.values, &other.ranges)
+            && (
+                &self.streams,
+                &self.applied,
+                &self.detached,
+                &self.keys,
+                &self.users,
+                &self.removed,
+            ) == (
+                &other.streams,
+                &other.applied,
+                &other.detached,
+                &other.keys,
+                &other.users,
+                &other.removed,
+            )
+    }
+}
+
+// Queries.
+impl SlotData {
+    /// The stream of a channel.
+    pub fn stream(&self, channel: &Channel) -> Option<&Stream> {
+        self.streams.get(channel).map(Box::as_ref)
+    }
+
+    /// The stream of a channel, for mutation. The guard keeps the memory accounting correct.
+    pub(crate) fn stream_mut(&mut self, channel: &Channel) -> Option<SizeGuard<'_, Box<Stream>>> {
+        self.streams.get_mut(channel)
+    }
+
+    /// The numbers of the applied operations.
+    pub fn applied(&self) -> &AppliedOperations {
+        &self.applied
+    }
+
+    /// All streams, ordered by channel.
+    pub fn streams(&self) -> impl Iterator<Item = (&Channel, &Stream)> {
+        self.streams.iter().map(|(channel, stream)| (channel, &**stream))
+    }
+
+    /// Approximate memory usage in bytes, including payloads.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        // This runs on every change, and there are usually no detached publications.
+        let detached = match self.detached.is_empty() {
+            true => 0,
+            false => {
+                self.detached.values().flatten().map(DetachedEntry::memory_size).sum::<usize>()
+            }
+        };
+        let mut optional = if self.removed.is_unallocated() { 0 } else { self.removed.bytes() };
+        optional += if self.events.is_unallocated() { 0 } else { self.events.bytes() };
+        optional += if self.ranges.is_unallocated() { 0 } else { self.ranges.bytes() };
+        optional += if self.values.is_unallocated() { 0 } else { self.values.bytes() };
+        let operations = self.applied.bytes() + self.keys.bytes();
+        self.streams.bytes() + self.users.bytes() + operations + detached + optional
+    }
+
+    /// The memory usage of the streams and of the user records. Both are included in `bytes()`.
+    pub fn stream_and_user_bytes(&self) -> [usize; 2] {
+        [self.streams.bytes(), self.users.bytes()]
+    }
+
+    /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
+    pub fn is_size_consistent(&self) -> bool {
+        let streams = self.streams.iter().all(|(_, stream)| stream.is_size_consistent());
+        let optional = self.keys.is_size_consistent() && self.values.is_size_consistent();
+        streams && self.streams.is_size_consistent() && self.users.is_size_consistent() && optional
+    }
+
+    /// The number of streams.
+    pub fn stream_count(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// All stored publications, in streams or detached, as (channel, operation, message).
+    pub fn publications(&self) -> impl Iterator<Item = (&Channel, OperationId, &Message)> {
+        let attached = self
+            .streams
+            .iter()
+            .flat_map(|(channel, stream)| stream.entries().map(move |entry| (channel, entry)));
+        let detached = self.detached.iter();
+        let detached =
+            detached.flat_map(|(channel, all)| all.iter().map(move |l| (channel, &l.entry)));
+        attached.chain(detached).map(|(c, entry)| (c, entry.operation, &*entry.publication.message))
+    }
+
+    /// Whether nothing is stored.
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+            && self.applied.is_empty()
+            && self.detached.is_empty()
+            && self.keys.is_empty()
+            && self.users.is_empty()
+            && self.ranges.all().is_empty()
+            && self.removed.is_empty()
+            && self.events.is_empty()
+            && self.values.is_empty()
+    }
+
+    /// The last position of each stream, committed or not.
+    pub fn last_positions(&self) -> Vec<StreamTop> {
+        let streams = self.streams.iter();
+        let positions = streams.map(|(channel, stream)| StreamTop {
+            channel: channel.clone(),
+            position: stream.position(),
+        });
+        positions.collect()
+    }
+
+    /// The highest epoch in the streams of these channels, in the records of these inboxes, and in the values.
+    pub fn max_epoch_of(&self, channels: &[Channel]) -> Option<Epoch> {
+        let streams = channels.iter().filter_map(|channel| self.streams.get(channel));
+        let users = channels.iter().filter_map(|channel| self.users.get(channel)?.epoch());
+        let values = Some(self.values.epoch()).filter(|epoch| *epoch != Epoch::NONE);
+        streams.map(|stream| stream.position().epoch.epoch).chain(users).chain(values).max()
+    }
+
+    /// Empty streams that no client can resume any more, each with its last position.
+    pub fn idle_streams(&self, now: Millis) -> Vec<(Channel, Position)> {
+        let idle = self.streams.iter().filter(|(_, stream)| stream.is_idle(now));
+        idle.map(|(channel, stream)| (channel.clone(), stream.position())).collect()
+    }
+}
+
+// Mutations: the owner makes them, and followers replay them.
+impl SlotData {
+    /// Creates an empty stream, unless the channel already has one. A stream from an earlier epoch is restarted if
+    /// nothing was ever published to it.
+    pub fn create_stream(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        epoch: StreamEpoch,
+        now: Millis,
+    ) {
+        if let Some(mut stream) = self.streams.get_mut(channel) {
+            if !stream.is_superseded_by(epoch) {
+                return;
+            }
+            stream.restart(options, epoch, now);
+        } else {
+            let new = Stream::new(options, epoch, now);
+            self.streams.insert(channel.clone(), Box::new(new));
+        }
+        self.invalidate_digest();
+    }
+
+    /// Appends a publication under the owner's `epoch`. `index` is the index of the change. Returns the previous
+    /// position and the publication.
+    #[expect(clippy::too_many_arguments, reason = "one publication and its position")]
+    pub fn append(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        (epoch, index): (Epoch, u64),
+        operation: OperationId,
+        message: Arc<Message>,
+        key: Option<Arc<str>>,
+        now: Millis,
+    ) -> (Position, Publication) {
+        self.invalidate_digest();
+        self.applied.record(operation);
+        let create = || Box::new(Stream::new(options, StreamEpoch { epoch, index }, now));
+        let mut stream = self.streams.get_or_insert_with(channel, create);
+        let (previous, publication) = stream.append(epoch, index, options, operation, message, now);
+        let ttl_ms = options.history_ttl_ms;
+        self.keys.record(channel, key, (operation, publication.position()), ttl_ms, now);
+        (previous, publication)
+    }
+
+    /// Marks the publication at a position, and all earlier ones on the branch, as committed. Returns it, or `None` if
+    /// it isn't on the branch.
+    pub fn commit(
+        &mut self,
+        channel: &Channel,
+        position: Position,
+    ) -> Option<CommittedPublication> {
+        let mut stream = self.streams.get_mut(channel)?;
+        let (previous, entry) = stream.entry(position.offset)?;
+        let (publication, operation) = (entry.publication.clone(), entry.operation);
+        if publication.epoch != position.epoch {
+            return None;
+        }
+        stream.commit(position.offset);
+        let previous = stream.previous_for_clients(previous);
+        drop(stream);
+        self.drop_removed(channel, true);
+        Some(CommittedPublication { previous, publication, operation })
+    }
+
+    /// Marks as committed the publications that a gateway has delivered on its channels of interest. Removed
+    /// publications are then dropped.
+    pub fn commit_delivered(&mut self, channels: &[ChannelInterest]) {
+        for ChannelInterest { channel, position, .. } in channels {
+            let Some(position) = *position else { continue };
+            if let Some(mut stream) =
+                self.streams.get_mut(channel).filter(|s| s.is_on_branch(position))
+            {
+                stream.commit(position.offset);
+            }
+            self.drop_removed(channel, true);
+        }
+    }
+
+    /// Marks everything in the streams, the records and the values as committed.
+    pub fn commit_all(&mut self) {
+        self.users.for_each_mut(UserRecord::commit_all);
+        self.values.existing_mut().into_iter().for_each(ValueTable::commit_all);
+        self.streams.for_each_mut(|stream| stream.commit(u64::MAX));
+        self.drop_all_removed(true);
+    }
+
+    /// Removes an empty stream, unless it has advanced past `position` in the meantime.
+    pub fn remove_stream(&mut self, channel: &Channel, position: Position) {
+        let is_unchanged = |stream: &Stream| stream.position() == position && stream.is_empty();
+        if self.stream(channel).is_some_and(is_unchanged) {
+            self.invalidate_digest();
+            self.streams.remove(channel);
+        }
+    }
+
+    /// Discards the operation numbers of dead gateways, if too many gateways are tracked.
+    pub fn prune_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) {
+        if self.applied.prune_gateways(is_live) {
+            self.invalidate_digest();
+        }
+    }
+
+    /// Drops expired data, but never a stream; see [`SlotData::idle_streams`]. The slot's owner keeps uncommitted data.
+    pub fn expire(&mut self, now: Millis, is_owner: bool) {
+        let mut pruned = false;
+        self.streams.for_each_mut(|stream| pruned |= stream.expire(now, is_owner));
+        if pruned {
+            self.invalidate_digest();
+        }
+        if self.keys.expire(now) {
+            self.prune_superseded_versions();
+        }
+        self.expire_removals(now);
+        self.values.existing_mut().into_iter().for_each(|values| values.expire(now));
+        self.values.free_if_empty();
+        let before = self.detached_count();
+        self.detached.retain(|_, detached| {
+            detached.retain(|l| l.entry.expires_at > now);
+            !detached.is_empty()
+        });
+        if self.detached_count() != before {
+            self.invalidate_digest();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

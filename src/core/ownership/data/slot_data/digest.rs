@@ -1,0 +1,65 @@
+//! The fingerprint that nodes compare to check that they store the same data for a slot. It is cached until the data
+//! changes.
+use xxhash_rust::xxh3::Xxh3;
+
+use super::SlotData;
+use super::detached::DetachedEntry;
+use orbweb_protocol::ids::{Position, StreamEpoch};
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::user::Stamp;
+
+impl SlotData {
+    /// Returns the fingerprint. Equal content has the same fingerprint on every node.
+    pub fn digest(&self) -> u64 {
+        let values = self.values.fingerprint();
+        if let Some(cached) = self.digest.get() {
+            return cached ^ values;
+        }
+        let mut hash = Xxh3::new();
+        for (channel, stream) in self.streams.iter() {
+            hash.update(channel.as_str().as_bytes());
+            hash_position(&mut hash, stream.position());
+            stream.gaps().for_each(|gap_end| hash.update(&gap_end.to_le_bytes()));
+            stream.fork_positions().for_each(|position| hash_position(&mut hash, position));
+        }
+        for OperationId { gateway, number } in self.applied.last_operations() {
+            hash.update(&gateway.0.to_le_bytes());
+            hash.update(&number.to_le_bytes());
+        }
+        for (channel, detached) in &self.detached {
+            hash.update(channel.as_str().as_bytes());
+            for DetachedEntry { entry, .. } in detached {
+                hash.update(&entry.operation.gateway.0.to_le_bytes());
+                hash.update(&entry.operation.number.to_le_bytes());
+            }
+        }
+        for (user, record) in self.users.iter() {
+            hash.update(user.as_str().as_bytes());
+            record.hash_into(&mut hash);
+        }
+        self.ranges.hash_into(&mut hash);
+        for (channel, position) in self.removed.positions() {
+            hash.update(channel.as_str().as_bytes());
+            hash_position(&mut hash, position);
+        }
+        for Stamp { epoch, index } in self.events.stamps() {
+            let epoch = StreamEpoch { epoch, index };
+            hash_position(&mut hash, Position { epoch, offset: 0 });
+        }
+        let digest = hash.digest();
+        self.digest.set(Some(digest));
+        digest ^ values
+    }
+
+    pub(super) fn invalidate_digest(&mut self) {
+        self.digest.set(None);
+    }
+}
+
+/// Adds a position to a fingerprint.
+pub(crate) fn hash_position(hash: &mut Xxh3, position: Position) {
+    hash.update(&position.epoch.epoch.term.to_le_bytes());
+    hash.update(&position.epoch.epoch.owner.0.to_le_bytes());
+    hash.update(&position.epoch.index.to_le_bytes());
+    hash.update(&position.offset.to_le_bytes());
+}

@@ -1,0 +1,169 @@
+//! The user records of a slot, keyed by inbox. The slot's owner decides how they change and when they are removed.
+//! `data/user.rs` defines the record itself.
+use std::collections::BTreeMap;
+
+use super::{SlotData, ranges};
+use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
+use crate::data::values::STALE_VALUES_MS;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{ChangeRange, RecordsPart, UserSnapshot};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::{Stamp, StampedChange};
+
+impl SlotData {
+    /// The record of the user with this inbox.
+    pub fn user(&self, user: &Channel) -> Option<&UserRecord> {
+        self.users.get(user)
+    }
+
+    /// All records, ordered by inbox.
+    pub fn users(&self) -> impl Iterator<Item = (&Channel, &UserRecord)> {
+        self.users.iter()
+    }
+
+    /// Applies a change to a record, which is then retained for at least `ttl_ms`.
+    pub fn update_user(
+        &mut self,
+        user: &Channel,
+        ttl_ms: u64,
+        operation: Option<OperationId>,
+        stamped: StampedChange,
+        now: Millis,
+    ) {
+        self.invalidate_digest();
+        if let Some(operation) = operation {
+            self.applied.record(operation);
+        }
+        let mut record = self.users.get_or_insert_with(user, || UserRecord::new(now));
+        record.apply(stamped, ttl_ms, now);
+    }
+
+    /// Records that this replica has applied the changes in a range.
+    pub fn record_range(&mut self, range: Option<ChangeRange>, now: Millis) {
+        if let Some(range) = range {
+            self.invalidate_digest();
+            self.ranges.add(range, now);
+        }
+    }
+
+    /// Clears the change ranges. Returns whether there were any.
+    pub fn drop_ranges(&mut self) -> bool {
+        let had_ranges = !self.ranges.take().all().is_empty();
+        if had_ranges {
+            self.invalidate_digest();
+        }
+        had_ranges
+    }
+
+    /// Merges the records of a snapshot. If one replica has applied a field's change but no longer has the field, the
+    /// field was deleted, however long ago.
+    pub(super) fn merge_records(
+        &mut self,
+        users: Vec<UserSnapshot>,
+        part: Option<RecordsPart>,
+        now: Millis,
+    ) {
+        let theirs = match part {
+            Some(RecordsPart::Last(ranges)) => ranges,
+            Some(RecordsPart::More) | None => Vec::new(),
+        };
+        let detect_deletions = !without(Rule::RangesImplyDeletions);
+        if !theirs.is_empty() && detect_deletions {
+            self.drop_deleted(&users, &theirs);
+        }
+        for mut snapshot in users {
+            let mut record = self.users.get_or_insert_with(&snapshot.user, || UserRecord::new(now));
+            snapshot.fields.retain(|field| {
+                let ours = record.last(&field.stamped.change.field()).map(|last| last.stamp);
+                ours >= Some(field.stamped.stamp)
+                    || !(ranges::cover(self.ranges.all(), &field.stamped) && detect_deletions)
+            });
+            let applied_locally = |last: &StampedChange| ranges::cover(self.ranges.all(), last);
+            record.merge(snapshot, applied_locally, |last| ranges::cover(&theirs, last), now);
+        }
+        self.users.retain(|record| !record.is_empty());
+        theirs.into_iter().for_each(|range| self.ranges.add(range, now));
+    }
+
+    /// Drops the fields that another replica is missing, or has an older change for, although its ranges cover their
+    /// changes.
+    fn drop_deleted(&mut self, users: &[UserSnapshot], theirs: &[ChangeRange]) {
+        let fields = users.iter().flat_map(|snapshot| {
+            snapshot
+                .fields
+                .iter()
+                .map(|it| ((&snapshot.user, it.stamped.change.field()), it.stamped.stamp))
+        });
+        let fields: BTreeMap<_, _> = fields.collect();
+        for user in self.users.iter().map(|(user, _)| user.clone()).collect::<Vec<_>>() {
+            let Some(mut record) = self.users.get_mut(&user) else { continue };
+            record.retain(|last| {
+                !ranges::cover(theirs, last)
+                    || fields.get(&(&user, last.change.field())) >= Some(&last.stamp)
+            });
+        }
+    }
+
+    /// Marks a change as committed, and returns the notification for subscribers.
+    pub fn commit_user(&mut self, user: &Channel, stamped: &StampedChange) -> UserNotification {
+        self.users.get_mut(user).map_or(UserNotification::None, |mut record| record.commit(stamped))
+    }
+
+    /// The records with tombstones that can be purged, each with the stamp up to which to purge.
+    pub fn purgeable_user_tombstones(&self, now: Millis) -> Vec<(Channel, Stamp)> {
+        let records = self.users.iter();
+        records
+            .filter_map(|(user, record)| Some((user.clone(), record.purgeable_upto(now)?)))
+            .collect()
+    }
+
+    /// Purges a record's tombstones up to a stamp, and removes the record if it is then empty.
+    pub fn purge_user_tombstones(&mut self, user: &Channel, upto: Stamp) {
+        let Some(mut record) = self.users.get_mut(user) else { return };
+        record.purge_tombstones(upto);
+        let is_empty = record.is_empty();
+        drop(record);
+        if is_empty {
+            self.users.remove(user);
+        }
+        self.invalidate_digest();
+    }
+
+    /// Resets the staleness timer of records and values, because this node is the slot's owner or a designated replica.
+    pub fn touch(&mut self, now: Millis) {
+        self.values.existing_mut().into_iter().for_each(|values| values.touch(now));
+        self.ranges.existing_mut().into_iter().for_each(|ranges| ranges.touched_at = now);
+        self.users.for_each_mut(|record| record.touch(now));
+    }
+
+    /// Discards the data that other nodes may have deleted without a trace during this node's absence. Deletions
+    /// covered by the value history or by the change ranges are detectable.
+    pub fn discard_after_absence(&mut self, absent_ms: u64) {
+        if absent_ms >= STALE_VALUES_MS && !self.values.has_history() {
+            self.values.take();
+        }
+        self.users.for_each_mut(|record| {
+            record.discard_after_absence(absent_ms, |last| ranges::cover(self.ranges.all(), last))
+        });
+        self.users.retain(|record| !record.is_empty());
+    }
+
+    /// Discards records and values if this node has been neither owner nor follower for a long time.
+    pub fn discard_stale(&mut self, now: Millis) {
+        if self.values.is_stale(now) {
+            self.values.take();
+        }
+        let before = self.users.len();
+        self.users.retain(|record| !record.is_stale(now));
+        let has_dropped = self.users.len() != before;
+        if has_dropped {
+            self.invalidate_digest();
+        }
+        // Ranges without their records would imply that those records were deleted.
+        if has_dropped || now.since(self.ranges.touched_at) >= RECORD_TTL_MIN_MS {
+            self.drop_ranges();
+        }
+    }
+}

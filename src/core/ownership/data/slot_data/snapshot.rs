@@ -1,0 +1,315 @@
+//! Snapshots of slot data for a node that is missing some of it, and how that node merges them. A snapshot is sent in
+//! parts. They are ordered so that a node never counts an operation as applied before it has the operation's effects.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::SlotData;
+use super::detached::{Appended, DetachedEntry};
+use super::idempotency::KeyUse;
+use crate::data::stream::{Entry, MergeOutcome, Stream};
+use crate::data::values::ValueTable;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Position, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{
+    ChangeRange, DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
+    RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot, StreamTop, TablePart,
+    ValuesSnapshot,
+};
+use orbweb_protocol::time::Millis;
+
+/// Payload size of one snapshot part. Parts are small, so that other traffic can interleave with them.
+pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
+/// Size counted for each snapshot entry in addition to its payload.
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// Within this time, an owner learns that there is still interest in an idle stream.
+const INTEREST_GRACE_MS: u64 = 10_000;
+
+impl SlotData {
+    /// Builds a snapshot of the data that a node is missing, in parts of about [`SNAPSHOT_PART_BYTES`]. `known_positions` lists the last
+    /// positions of that node's streams.
+    pub fn snapshot_parts(
+        &self,
+        slot: Slot,
+        known_positions: &[StreamTop],
+        now: Millis,
+    ) -> Vec<SlotSnapshot> {
+        let known_positions: BTreeMap<&Channel, Position> =
+            known_positions.iter().map(|top| (&top.channel, top.position)).collect();
+        let mut builder = SnapshotBuilder::new(slot);
+        // Events go before the records that would make them look delivered.
+        for snapshot in self.events.snapshot_chunks(SNAPSHOT_PART_BYTES, now) {
+            builder.part_for(snapshot.size_bytes()).extras_mut().add_events(snapshot);
+        }
+        // Records go before anything that marks an operation as applied: a node that knows an operation's number must
+        // have its effect on the record.
+        for snapshot in
+            self.users.iter().flat_map(|(user, record)| record.snapshot_chunks(user, now))
+        {
+            let bytes =
+                snapshot.fields.iter().map(|f| f.stamped.change.len() + ENTRY_OVERHEAD_BYTES).sum();
+            builder.part_for(bytes).users.push(snapshot);
+        }
+        // Keys go before the publications that used them: after each part, an owner appends detached publications, and
+        // must know their keys by then.
+        for (channel, key, key_use) in self.keys.all() {
+            let (channel, key, ttl_ms) =
+                (channel.clone(), key.clone(), key_use.expires_at.since(now));
+            let KeyUse { operation, position, .. } = *key_use;
+            let snapshot = KeySnapshot { channel, key, operation, ttl_ms, position };
+            builder.part_for(snapshot.key.len() + ENTRY_OVERHEAD_BYTES).keys.push(snapshot);
+        }
+        builder.finish_records(self.ranges.all());
+        // Removed positions go before the streams: a node must never deliver a removed publication again.
+        for snapshot in self.removed.snapshots(now) {
+            builder
+                .part_for(snapshot.removal.last_positions.len() * ENTRY_OVERHEAD_BYTES)
+                .extras_mut()
+                .removed
+                .push(snapshot);
+        }
+        for (channel, stream) in self.streams.iter() {
+            let after = match known_positions.get(channel) {
+                // Only the commit state can be new to the node.
+                Some(position) if *position == stream.position() => {
+                    let snapshot = stream.metadata_snapshot(channel, now);
+                    builder.part_for(stream_snapshot_bytes(&snapshot)).streams.push(snapshot);
+                    continue;
+                }
+                Some(position) if stream.is_on_branch(*position) => position.offset,
+                _ => 0,
+            };
+            for snapshot in split_into_chunks(stream.snapshot(channel, after, now)) {
+                let size = stream_snapshot_bytes(&snapshot);
+                builder.part_for(size).streams.push(snapshot);
+            }
+        }
+        for (channel, detached) in &self.detached {
+            for DetachedEntry { options, previous, entry } in detached {
+                let (options, previous, entry) = (*options, *previous, entry.to_snapshot(now));
+                let size = entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES;
+                let publication = DetachedPublication { options, follows: previous, entry };
+                let snapshot = DetachedSnapshot { channel: channel.clone(), publication };
+                builder.part_for(size).detached.push(snapshot);
+            }
+        }
+        builder.add_values(&self.values, now);
+        // Operation numbers go last: a node that knows an operation's number must have its publication.
+        builder.part_for(0).applied = self.applied.to_snapshot();
+        builder.parts
+    }
+
+    /// Merges a snapshot part into this data. `owner` is set if it comes from the slot's owner. Returns false if data
+    /// that precedes the part is missing here.
+    pub fn merge_from(&mut self, snapshot: SlotSnapshot, from_owner: bool, now: Millis) -> bool {
+        self.invalidate_digest();
+        let mut is_complete = true;
+        let SnapshotExtras { removed, events, values, table_part, records_part } =
+            snapshot.extras.map(|extras| *extras).unwrap_or_default();
+        let events = events.filter(|events| *events != EventsSnapshot::default());
+        events.into_iter().for_each(|events| self.merge_events(events, now));
+        self.merge_records(snapshot.users, records_part, now);
+        for KeySnapshot { channel, key, operation, ttl_ms, position } in snapshot.keys {
+            self.keys.insert(
+                channel,
+                key,
+                KeyUse { operation, position, expires_at: now + ttl_ms },
+            );
+        }
+        if !without(Rule::RemovedStaysRemoved) {
+            removed.iter().for_each(|it| self.record_removal(&it.channel, &it.removal, now));
+        }
+        for stream in snapshot.streams {
+            let operations: Vec<_> = stream.entries.iter().map(|entry| entry.operation).collect();
+            let merged = self.merge_stream(stream, from_owner, now);
+            is_complete &= merged;
+            if merged {
+                operations.into_iter().for_each(|operation| self.applied.record(operation));
+            }
+        }
+        let mut detached_channels = BTreeSet::new();
+        for DetachedSnapshot { channel, publication } in snapshot.detached {
+            let DetachedPublication { options, follows: previous, entry } = publication;
+            let entry = Entry::from_snapshot(entry, now);
+            self.applied.record(entry.operation);
+            self.add_detached(&channel, DetachedEntry { options, previous, entry }, now);
+            detached_channels.insert(channel);
+        }
+        for channel in detached_channels {
+            self.reattach(&channel, Appended::Any, now);
+            self.drop_removed(&channel, true);
+        }
+        match (values, table_part) {
+            (Some(values), Some(TablePart::Last(version))) => {
+                self.values.merge_table(&values, version, now);
+            }
+            (Some(values), None) => self.values.merge_part(&values, now),
+            // `SnapshotAssembler` reassembles the parts of a table.
+            (Some(_), Some(TablePart::More)) | (None, _) => {}
+        }
+        // If data is missing, a number may refer to a publication that isn't here.
+        if is_complete {
+            self.applied.merge_snapshot(&snapshot.applied);
+        }
+        if from_owner {
+            self.drop_all_removed(false);
+        }
+        is_complete
+    }
+
+    fn merge_stream(&mut self, snapshot: StreamSnapshot, from_owner: bool, now: Millis) -> bool {
+        let (channel, options) = (snapshot.channel.clone(), snapshot.options);
+        let Some(mut ours) = self.streams.get_mut(&channel) else {
+            // A stream that the owner still has is always kept.
+            let idle_ms = 2 * options.history_ttl_ms + INTEREST_GRACE_MS;
+            let has_no_interest = !from_owner && !self.idempotency_keys().has_any_for(&channel);
+            let idle =
+                has_no_interest && snapshot.entries.is_empty() && snapshot.idle_ms >= idle_ms;
+            let restored = Stream::from_snapshot(snapshot, now);
+            let is_complete = restored.is_some();
+            // A stream in which no position can resume isn't restored.
+            if let Some(stream) = restored.filter(|_| !idle) {
+                self.streams.insert(channel.clone(), Box::new(stream));
+            }
+            self.reattach(&channel, Appended::Any, now);
+            self.drop_removed(&channel, true);
+            return is_complete;
+        };
+        let merged = ours.merge_from(snapshot, from_owner, now);
+        drop(ours);
+        let is_complete = merged != MergeOutcome::Incomplete;
+        if let MergeOutcome::Diverged(missing) = merged {
+            for (previous, entry) in missing {
+                self.add_detached(&channel, DetachedEntry { options, previous, entry }, now);
+            }
+        }
+        self.reattach(&channel, Appended::Any, now);
+        self.drop_removed(&channel, true);
+        is_complete
+    }
+}
+
+/// Collects the parts of a snapshot.
+struct SnapshotBuilder {
+    slot: Slot,
+    parts: Vec<SlotSnapshot>,
+    bytes: usize,
+}
+
+impl SnapshotBuilder {
+    fn new(slot: Slot) -> Self {
+        Self { slot, parts: vec![Self::empty(slot)], bytes: 0 }
+    }
+
+    fn empty(slot: Slot) -> SlotSnapshot {
+        let (applied, streams, detached, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
+        SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }
+    }
+
+    /// Marks the parts so far as containing all records and keys of a replica with these change ranges.
+    fn finish_records(&mut self, ranges: &[ChangeRange]) {
+        if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
+            earlier
+                .iter_mut()
+                .for_each(|it| it.extras_mut().records_part = Some(RecordsPart::More));
+            last.extras_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
+        }
+    }
+
+    /// Adds the values, and then the replies that depend on them.
+    fn add_values(&mut self, table: &ValueTable, now: Millis) {
+        let (epoch, version) = (table.epoch(), table.version());
+        let first = self.parts.len() - 1;
+        if version.is_none() {
+            // These parts are merged one by one, and no node may rerun an operation on values that already include its
+            // result.
+            for snapshot in table
+                .replies()
+                .snapshot_entries(now)
+                .map(|snapshot| ReplySnapshot { reply: None, ..snapshot })
+            {
+                self.part_for(snapshot.size_bytes())
+                    .extras_mut()
+                    .values_mut(epoch)
+                    .replies
+                    .push(snapshot);
+            }
+        }
+        for snapshot in table.snapshot_entries(now) {
+            self.part_for(snapshot.size_bytes())
+                .extras_mut()
+                .values_mut(epoch)
+                .values
+                .push(snapshot);
+        }
+        for snapshot in table.replies().snapshot_entries(now) {
+            self.part_for(snapshot.size_bytes())
+                .extras_mut()
+                .values_mut(epoch)
+                .replies
+                .push(snapshot);
+        }
+        let Some(version) = version else { return };
+        for part in &mut self.parts[first..] {
+            part.extras_mut().values_mut(epoch);
+            part.extras_mut().table_part = Some(TablePart::More);
+        }
+        self.part_for(0).extras_mut().table_part = Some(TablePart::Last(version));
+    }
+
+    /// Returns a part with capacity for `bytes` more bytes.
+    fn part_for(&mut self, bytes: usize) -> &mut SlotSnapshot {
+        if self.bytes > 0 && self.bytes + bytes > SNAPSHOT_PART_BYTES {
+            self.parts.push(Self::empty(self.slot));
+            self.bytes = 0;
+        }
+        self.bytes += bytes;
+        let last = self.parts.len() - 1;
+        &mut self.parts[last]
+    }
+}
+
+/// Approximate size of a snapshot part in bytes.
+pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
+    let SlotSnapshot { applied, streams, detached, keys, users, extras, .. } = snapshot;
+    let values = extras.as_ref().and_then(|extras| extras.values.as_ref());
+    let fields = users.iter().flat_map(|user| &user.fields);
+    let records =
+        fields.map(|field| field.stamped.change.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
+    let detached = detached.iter().map(|it| it.publication.entry.publication.message.size_bytes());
+    let others = applied.len() + detached.len() + keys.len() + 1;
+    streams.iter().map(stream_snapshot_bytes).sum::<usize>()
+        + records
+        + values.map_or(0, ValuesSnapshot::size_bytes)
+        + detached.sum::<usize>()
+        + others * ENTRY_OVERHEAD_BYTES
+}
+
+fn stream_snapshot_bytes(snapshot: &StreamSnapshot) -> usize {
+    let entries =
+        snapshot.entries.iter().map(|e| e.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES);
+    let ForksSnapshot { epochs, aliases: positions, truncated: gaps, merged } = &snapshot.forks;
+    let metadata_entries =
+        snapshot.lineage.len() + epochs.len() + positions.len() + gaps.len() + merged.len();
+    entries.sum::<usize>()
+        + snapshot.channel.as_str().len()
+        + metadata_entries * ENTRY_OVERHEAD_BYTES
+}
+
+/// Splits a stream snapshot into consecutive chunks of about [`SNAPSHOT_PART_BYTES`].
+fn split_into_chunks(mut snapshot: StreamSnapshot) -> Vec<StreamSnapshot> {
+    let (mut chunks, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for entry in std::mem::take(&mut snapshot.entries) {
+        let entry_bytes = entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES;
+        if bytes > 0 && bytes + entry_bytes > SNAPSHOT_PART_BYTES {
+            let entries = std::mem::take(&mut chunk);
+            // Only the first chunk carries the forks.
+            let forks = std::mem::take(&mut snapshot.forks);
+            chunks.push(StreamSnapshot { entries, has_more: true, forks, ..snapshot.clone() });
+            bytes = 0;
+        }
+        bytes += entry_bytes;
+        chunk.push(entry);
+    }
+    chunks.push(StreamSnapshot { entries: chunk, ..snapshot });
+    chunks
+}

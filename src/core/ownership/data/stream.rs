@@ -1,0 +1,400 @@
+//! A stream: the ordered publications of one channel or inbox, bounded by size and TTL. It is part of a slot's data and
+//! knows nothing about nodes or requests.
+//!
+//! A *branch* is one sequence of a channel's publications, and each publication has a position on it. If several owners
+//! append to the channel during a network partition, their branches diverge.
+mod entry;
+mod forks;
+mod merge;
+mod read;
+mod removal;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use crate::data::slot_data::{ALLOC_OVERHEAD, MemorySize};
+pub use entry::Entry;
+use forks::Forks;
+pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};
+pub use merge::MergeOutcome;
+use orbweb_protocol::channel::ChannelOptions;
+use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
+use orbweb_protocol::message::{Message, OperationId, Publication};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::EpochStart;
+use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
+pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, READ_BYTES_MAX, READ_LEN_MAX, Resume};
+
+/// Maximum number of epochs in a lineage. Each owner change adds one, so a position can resume across this many
+/// changes.
+pub const LINEAGE_LEN_MAX: usize = 256;
+/// Hard limit on the publications in a stream, regardless of configuration. That is about 100 MB of small ones.
+pub const HISTORY_SIZE_MAX: u32 = 1_000_000;
+/// The capacity, in entries, that an empty stream may keep allocated.
+const CAPACITY_MIN: usize = 4;
+
+/// The ordered publications of one channel or inbox. Streams with the same content are equal.
+#[derive(Clone, Debug)]
+pub struct Stream {
+    options: ChannelOptions,
+    lineage: Vec<EpochStart>,
+    entries: VecDeque<Entry>,
+    /// Total size of the entries' messages.
+    payload_bytes: usize,
+    last_offset: u64,
+    dropped_upto: u64,
+    /// Publications up to this offset are committed.
+    committed: u64,
+    touched_at: Millis,
+    /// Whether replicated data arrived since the last local append. The next publication then starts a new epoch.
+    /// Otherwise, after an older replica has come back, it could get a position that was already assigned.
+    needs_new_epoch: bool,
+    forks: Forks,
+    /// Positions before this offset can't resume: another branch had dropped publications there, and is no longer
+    /// tracked as a fork.
+    min_resume_offset: u64,
+}
+
+impl PartialEq for Stream {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.options, &self.lineage, &self.entries)
+            == (&other.options, &other.lineage, &other.entries)
+            && (self.last_offset, self.dropped_upto, self.committed)
+                == (other.last_offset, other.dropped_upto, other.committed)
+            && (&self.forks, self.min_resume_offset) == (&other.forks, other.min_resume_offset)
+    }
+}
+
+impl Stream {
+    /// Creates an empty stream whose first epoch is `epoch`.
+    pub fn new(options: ChannelOptions, epoch: StreamEpoch, now: Millis) -> Self {
+        Self {
+            options,
+            lineage: vec![EpochStart { epoch: initial_epoch(epoch), first: 1 }],
+            entries: VecDeque::new(),
+            payload_bytes: 0,
+            last_offset: 0,
+            dropped_upto: 0,
+            committed: 0,
+            touched_at: now,
+            needs_new_epoch: false,
+            forks: Forks::default(),
+            min_resume_offset: 0,
+        }
+    }
+
+    /// The last position, committed or not.
+    pub fn position(&self) -> Position {
+        Position { epoch: self.epoch(), offset: self.last_offset }
+    }
+
+    /// The last committed position. For clients and gateways, the stream ends here.
+    pub fn committed(&self) -> Position {
+        self.position_at(self.committed)
+    }
+
+    /// Whether a stream that a later owner creates under `epoch` replaces this one. It does if nothing was ever
+    /// published here.
+    pub fn is_superseded_by(&self, epoch: StreamEpoch) -> bool {
+        self.last_offset == 0 && self.epoch() < epoch
+    }
+
+    /// Restarts the stream under a later owner's epoch; see [`Stream::is_superseded_by`]. A position on the old branch can
+    /// still resume, because a client there has seen nothing.
+    pub fn restart(&mut self, options: ChannelOptions, epoch: StreamEpoch, now: Millis) {
+        let Self { lineage, forks, .. } = std::mem::replace(self, Self::new(options, epoch, now));
+        self.forks = forks;
+        self.record_fork(&lineage, &VecDeque::new(), (0, false));
+    }
+
+    /// Marks the publications up to `offset` as committed.
+    pub fn commit(&mut self, offset: u64) {
+        self.committed = self.committed.max(offset.min(self.last_offset));
+        self.trim();
+    }
+
+    /// Publications that aren't known to be committed, oldest first.
+    pub fn uncommitted(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries_after(self.committed)
+    }
+
+    /// All entries, oldest first.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter()
+    }
+
+    /// The epochs of the branch, oldest first.
+    pub fn lineage(&self) -> &[EpochStart] {
+        &self.lineage
+    }
+
+    /// Returns the entry at `offset`, along with the position before it.
+    pub fn entry(&self, offset: u64) -> Option<(Position, &Entry)> {
+        let first = self.last_offset + 1 - self.entries.len() as u64;
+        let entry = self.entries.get(usize::try_from(offset.checked_sub(first)?).ok()?)?;
+        Some((self.position_at(offset - 1), entry))
+    }
+
+    /// The position of an offset on this branch.
+    fn position_at(&self, offset: u64) -> Position {
+        if offset == self.last_offset {
+            return self.position();
+        }
+        position_in(&self.lineage, offset).unwrap_or_else(|| self.position())
+    }
+
+    /// Positions to include in fingerprints. Streams with different forks yield different lists.
+    pub fn fork_positions(&self) -> impl Iterator<Item = Position> {
+        self.forks.fingerprint_positions()
+    }
+
+    /// The offset just after each gap. Ignore a 0: clients needn't know about that gap. A client before a gap can
+    /// resume only if it has seen the missing publications.
+    pub fn gaps(&self) -> impl Iterator<Item = u64> {
+        [self.min_resume_offset].into_iter().chain(self.forks.gaps())
+    }
+
+    /// The channel's configuration as of the last publication.
+    pub fn options(&self) -> ChannelOptions {
+        self.options
+    }
+
+    /// The index of an epoch in the lineage.
+    fn index_of(&self, epoch: StreamEpoch) -> Option<usize> {
+        self.lineage.iter().position(|start| start.epoch == epoch)
+    }
+
+    fn epoch(&self) -> StreamEpoch {
+        // A lineage is never empty: `new` and `Stream::from_snapshot` ensure that.
+        self.lineage[self.lineage.len() - 1].epoch
+    }
+
+    /// Appends a publication under the owner's `epoch`. `index` is the index of this change in the slot, and is used if
+    /// a new stream epoch starts here. Returns the previous position and the publication.
+    pub fn append(
+        &mut self,
+        epoch: Epoch,
+        index: u64,
+        options: ChannelOptions,
+        operation: OperationId,
+        message: Arc<Message>,
+        now: Millis,
+    ) -> (Position, Publication) {
+        let previous = self.position();
+        let starts_epoch = previous.epoch.epoch != epoch || self.needs_new_epoch;
+        if starts_epoch && !without(Rule::NewEpoch) {
+            self.add_epoch(EpochStart {
+                epoch: StreamEpoch { epoch, index },
+                first: self.last_offset + 1,
+            });
+        }
+        self.set_options(options);
+        self.needs_new_epoch = false;
+        self.last_offset += 1;
+        let publication = Publication { epoch: self.epoch(), offset: self.last_offset, message };
+        let expires_at = now + options.history_ttl_ms;
+        self.push(Entry { publication: publication.clone(), operation, expires_at }, now);
+        (previous, publication)
+    }
+
+    /// Makes the next publication start a new epoch, because it was sent before others that are already on the branch.
+    pub fn force_new_epoch(&mut self) {
+        self.needs_new_epoch = true;
+    }
+
+    /// Makes the next publication start a new epoch if the current epoch has a later operation from the same gateway.
+    /// This keeps each sender's publications in order within an epoch.
+    pub fn preserve_sender_order(&mut self, next: OperationId) {
+        let epoch = self.epoch();
+        let current = self.entries.iter().rev().take_while(|it| it.publication.epoch == epoch);
+        let mut others = current.map(|entry| entry.operation);
+        if others.any(|other| other.gateway == next.gateway && other.number > next.number) {
+            self.force_new_epoch();
+        }
+    }
+
+    fn add_epoch(&mut self, start: EpochStart) {
+        if self.lineage.len() == LINEAGE_LEN_MAX {
+            self.lineage.remove(0);
+        }
+        self.lineage.push(start);
+    }
+
+    fn push(&mut self, entry: Entry, now: Millis) {
+        self.touched_at = now;
+        self.payload_bytes += entry.payload_bytes();
+        self.entries.push_back(entry);
+        self.trim();
+    }
+
+    /// Drops the oldest publications above the size limit. Uncommitted ones stay, because their senders are waiting.
+    fn trim(&mut self) {
+        let size = self.options.history_size.min(HISTORY_SIZE_MAX) as usize;
+        while self.entries.len() > size
+            && self.last_offset - (self.entries.len() as u64) < self.committed
+        {
+            self.drop_oldest();
+        }
+    }
+
+    /// Appends an entry that already has a position, if the position before it is the last one of the branch. Otherwise
+    /// returns the entry.
+    pub fn append_replicated(
+        &mut self,
+        previous: Position,
+        entry: Entry,
+        now: Millis,
+    ) -> Result<(), Entry> {
+        if previous != self.position() {
+            return Err(entry);
+        }
+        let Position { epoch, offset } = entry.publication.position();
+        if epoch != previous.epoch {
+            self.add_epoch(EpochStart { epoch, first: offset });
+        }
+        (self.last_offset, self.needs_new_epoch) = (offset, true);
+        self.push(entry, now);
+        Ok(())
+    }
+
+    /// Adopts the channel's configuration, unless that would disable history. A node without history may publish here
+    /// only because of an idempotency key. The stream then keeps its old configuration, so the publications of other
+    /// nodes stay.
+    pub fn set_options(&mut self, options: ChannelOptions) {
+        if options.is_stream() || !self.options.is_stream() {
+            self.options = options;
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some(entry) = self.entries.pop_front() {
+            self.payload_bytes -= entry.payload_bytes();
+            self.dropped_upto = self.dropped_upto.max(entry.publication.offset);
+            self.committed = self.committed.max(self.dropped_upto);
+        }
+    }
+
+    /// Returns the previous position to send to gateways. This is the given position, unless a gap comes right after
+    /// it. In that case it is a position that matches no gateway's own, so each gateway detects the gap and queries the
+    /// owner.
+    pub fn previous_for_clients(&self, previous: Position) -> Position {
+        match self.gaps().any(|gap_end| gap_end == previous.offset + 1) {
+            true => Position { epoch: StreamEpoch::NONE, ..previous },
+            false => previous,
+        }
+    }
+
+    /// Drops expired publications. An uncommitted one stays longer: on the owner until it is committed, and on other
+    /// nodes for as long as its sender may retry. Returns whether any forks were pruned, too.
+    pub fn expire(&mut self, now: Millis, is_owner: bool) -> bool {
+        let committed = self.committed;
+        let is_expired = |entry: &Entry| match entry.publication.offset <= committed {
+            true => entry.expires_at <= now,
+            false => !is_owner && now.since(entry.expires_at) > PARKED_TIMEOUT_MS,
+        };
+        while self.entries.front().is_some_and(is_expired) {
+            self.drop_oldest();
+        }
+        // Release capacity that a burst allocated and that is mostly unused.
+        if self.entries.capacity() > CAPACITY_MIN.max(4 * self.entries.len()) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+        self.prune_forks()
+    }
+
+    /// Whether the tracked size of the messages is correct. Slow: it scans all entries.
+    pub fn is_size_consistent(&self) -> bool {
+        self.payload_bytes == self.entries.iter().map(Entry::payload_bytes).sum::<usize>()
+    }
+
+    /// Drops all entries.
+    fn clear(&mut self) {
+        self.entries.clear();
+        self.payload_bytes = 0;
+    }
+
+    /// Whether the stream can be removed: it is empty, and had no publication and no interest for twice its TTL. No
+    /// position in it can resume by then.
+    pub fn is_idle(&self, now: Millis) -> bool {
+        self.entries.is_empty() && now.since(self.touched_at) >= self.options.history_ttl_ms * 2
+    }
+
+    /// Records that there is still interest in the stream.
+    pub fn touch(&mut self, now: Millis) {
+        self.touched_at = now;
+    }
+
+    /// The last offset of the epoch at this lineage index.
+    fn epoch_end(&self, index: usize) -> u64 {
+        self.lineage.get(index + 1).map_or(self.last_offset, |next| next.first - 1)
+    }
+
+    /// The entries after `offset`. Entry offsets are contiguous.
+    fn entries_after(&self, offset: u64) -> impl DoubleEndedIterator<Item = &Entry> {
+        let first = self.last_offset + 1 - self.entries.len() as u64;
+        let skip = (offset + 1).saturating_sub(first).min(self.entries.len() as u64);
+        self.entries.range(skip as usize..)
+    }
+
+    /// Whether the stream has dropped publications because of its limits.
+    pub fn has_dropped(&self) -> bool {
+        self.dropped_upto > 0
+    }
+
+    /// The position of an operation's publication, if it is still retained.
+    pub fn find(&self, operation: OperationId) -> Option<Position> {
+        let entry = self.entries.iter().rev().find(|entry| entry.operation == operation)?;
+        Some(entry.publication.position())
+    }
+
+    /// The positions of all retained publications, by operation. Use this for many lookups.
+    pub fn positions_by_operation(&self) -> HashMap<OperationId, Position> {
+        let positions = self.entries.iter().map(|e| (e.operation, e.publication.position()));
+        positions.collect()
+    }
+
+    /// Approximate memory usage in bytes.
+    pub fn bytes(&self) -> usize {
+        let entries = self.entries.capacity() * size_of::<Entry>();
+        let lineage = self.lineage.capacity() * size_of::<EpochStart>();
+        size_of::<Self>()
+            + ALLOC_OVERHEAD
+            + self.payload_bytes
+            + entries
+            + lineage
+            + self.forks.memory_size()
+    }
+
+    /// The number of retained publications.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether no publications are retained.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}
+
+impl MemorySize for Box<Stream> {
+    fn memory_size(&self) -> usize {
+        self.bytes()
+    }
+}
+
+/// The position of an offset on a branch with this lineage.
+fn position_in(lineage: &[EpochStart], offset: u64) -> Option<Position> {
+    let start = lineage.iter().rev().find(|start| start.first <= offset).or(lineage.first());
+    start.map(|start| Position { epoch: start.epoch, offset })
+}
+
+/// The first epoch of a new stream.
+fn initial_epoch(epoch: StreamEpoch) -> StreamEpoch {
+    match without(Rule::IndexInEpoch) {
+        true => StreamEpoch { index: 0, ..epoch },
+        false => epoch,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,240 @@
+//! Tests of user records: which change of a field wins, which one is visible, and how records merge.
+use proptest::prelude::*;
+
+use super::*;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::user::Stamp;
+
+const NOW: Millis = Millis(1_000_000);
+const TTL_MS: u64 = RECORD_TTL_MIN_MS;
+
+fn channel(name: &str) -> Channel {
+    Channel::parse(name).expect("a name")
+}
+
+fn stamp(term: u64, index: u64) -> Stamp {
+    Stamp { epoch: Epoch { term, owner: Incarnation(u128::from(term)) }, index }
+}
+
+fn set(key: &str, value: &'static str) -> UserChange {
+    UserChange::Set { key: key.into(), value: value.into() }
+}
+
+fn delete(key: &str) -> UserChange {
+    UserChange::Delete { key: key.into() }
+}
+
+/// Builds a record from these changes, with consecutive indexes, all committed.
+fn record(changes: &[UserChange]) -> UserRecord {
+    let mut record = UserRecord::new(NOW);
+    for (index, change) in (1..).zip(changes) {
+        record.apply(StampedChange { stamp: stamp(1, index), change: change.clone() }, TTL_MS, NOW);
+    }
+    record.commit_all();
+    record
+}
+
+fn merged(mut one: UserRecord, other: &UserRecord) -> UserRecord {
+    for snapshot in other.snapshot_chunks(&channel("#u"), NOW) {
+        one.merge(snapshot, |_| false, |_| false, NOW);
+    }
+    one
+}
+
+fn visible_attributes(record: &UserRecord) -> Vec<(String, String)> {
+    let to_string = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+    let attributes = record.attributes(None);
+    attributes.iter().map(|it| (it.key.to_string(), to_string(&it.value))).collect()
+}
+
+#[test]
+fn the_later_change_of_a_field_wins_in_any_arrival_order() {
+    let mut one = UserRecord::new(NOW);
+    let old = StampedChange { stamp: stamp(1, 9), change: set("k", "1") };
+    let new = StampedChange { stamp: stamp(2, 1), change: delete("k") };
+    assert!(one.apply(new, TTL_MS, NOW));
+    assert!(!one.apply(old, TTL_MS, NOW));
+    one.commit_all();
+    assert_eq!(visible_attributes(&one), []);
+}
+
+#[test]
+fn the_last_committed_change_stays_visible_under_uncommitted_ones() {
+    let mut one = record(&[set("k", "1")]);
+    let second = StampedChange { stamp: stamp(1, 2), change: set("k", "2") };
+    let third = StampedChange { stamp: stamp(1, 3), change: set("k", "3") };
+    one.apply(second.clone(), TTL_MS, NOW);
+    one.apply(third.clone(), TTL_MS, NOW);
+    assert_eq!(visible_attributes(&one)[0].1, "1");
+    one.commit(&second);
+    assert_eq!(visible_attributes(&one)[0].1, "2");
+    assert_eq!(one.uncommitted().collect::<Vec<_>>(), [&third]);
+    one.commit(&third);
+    assert_eq!((visible_attributes(&one)[0].1.as_str(), one.uncommitted().count()), ("3", 0));
+}
+
+#[test]
+fn a_commit_reports_whether_subscriptions_have_changed() {
+    let mut one = UserRecord::new(NOW);
+    let mut change = |index, change| {
+        let stamped = StampedChange { stamp: stamp(1, index), change };
+        one.apply(stamped.clone(), TTL_MS, NOW);
+        one.commit(&stamped)
+    };
+    let news = || channel("news");
+    assert_eq!(change(1, UserChange::Unsubscribe(news())), UserNotification::None);
+    assert_eq!(change(2, UserChange::Subscribe(news())), UserNotification::Connections);
+    assert_eq!(change(3, UserChange::Subscribe(news())), UserNotification::None);
+    assert_eq!(change(4, set("k", "1")), UserNotification::None);
+    assert_eq!(change(5, UserChange::Unsubscribe(news())), UserNotification::Connections);
+}
+
+#[test]
+fn a_tombstone_is_kept_while_older_data_may_come_back() {
+    let old = record(&[set("k", "1")]);
+    let mut new = record(&[set("k", "1"), delete("k")]);
+    let late = NOW + 2 * TTL_MS;
+    assert_eq!(new.purgeable_upto(late - 1), None);
+    let same = merged(new.clone(), &old);
+    assert_eq!((same == new, visible_attributes(&same)), (true, vec![]));
+    let upto = new.purgeable_upto(late).expect("the tombstone is old enough");
+    new.purge_tombstones(upto);
+    assert!(new.is_empty());
+}
+
+#[test]
+fn a_live_field_is_never_purged() {
+    let mut one = record(&[set("a", "1"), delete("b")]);
+    let late = NOW + 9 * TTL_MS;
+    let upto = one.purgeable_upto(late).expect("one tombstone");
+    one.purge_tombstones(upto);
+    assert_eq!((visible_attributes(&one).len(), one.purgeable_upto(late)), (1, None));
+}
+
+#[test]
+fn an_expired_tombstone_is_not_restored() {
+    let orphan = record(&[delete("k")]);
+    let late = NOW + 2 * TTL_MS;
+    let mut owner = UserRecord::new(late);
+    orphan
+        .snapshot_chunks(&channel("#u"), late)
+        .into_iter()
+        .for_each(|snapshot| owner.merge(snapshot, |_| false, |_| false, late));
+    assert!(owner.is_empty());
+}
+
+#[test]
+fn a_user_has_limits() {
+    let many: Vec<UserChange> = (0..ATTRIBUTES_MAX).map(|n| set(&format!("k{n}"), "1")).collect();
+    let mut one = record(&many);
+    assert_eq!(one.check_limits(&set("one more", "1")), Some(ErrorCode::LimitExceeded));
+    assert_eq!(one.check_limits(&set("k0", "2")), None);
+    assert_eq!(one.check_limits(&UserChange::Subscribe(channel("c"))), None);
+    one.apply(StampedChange { stamp: stamp(2, 1), change: delete("k0") }, TTL_MS, NOW);
+    assert_eq!(one.check_limits(&set("one more", "1")), None);
+    for n in one.changes().count()..FIELDS_MAX {
+        let change = delete(&format!("gone{n}"));
+        one.apply(StampedChange { stamp: stamp(3, n as u64), change }, TTL_MS, NOW);
+    }
+    assert_eq!(one.check_limits(&set("one more", "1")), Some(ErrorCode::TooManyRequests));
+    assert_eq!(one.check_limits(&delete("k1")), None);
+}
+
+#[test]
+fn revocations_have_their_own_limit_and_expiry() {
+    let revoke = |id: &str, ttl_ms| TokenRevocation::Token(id.into()).into_change(ttl_ms);
+    let mut many: Vec<UserChange> =
+        (0..REVOCATIONS_MAX).map(|n| revoke(&format!("t{n}"), 9 * TTL_MS)).collect();
+    many.push(set("k", "1"));
+    let mut one = record(&many);
+    assert_eq!(one.check_limits(&revoke("one more", 1)), Some(ErrorCode::LimitExceeded));
+    assert_eq!(
+        (one.check_limits(&revoke("t0", 1)), one.check_limits(&set("more", "1"))),
+        (None, None)
+    );
+    assert_eq!((visible_attributes(&one).len(), one.state().revoked().len()), (1, REVOCATIONS_MAX));
+
+    one.apply(StampedChange { stamp: stamp(2, 1), change: revoke("t0", TTL_MS / 2) }, TTL_MS, NOW);
+    assert_eq!(one.expired_revocations(NOW + TTL_MS / 2 - 1), []);
+    let expired = one.expired_revocations(NOW + TTL_MS / 2);
+    assert_eq!(
+        expired.iter().map(UserChange::field).collect::<Vec<_>>(),
+        [revoke("t0", 1).field()]
+    );
+    assert_eq!(
+        one.expiry_changes(TTL_MS, NOW + TTL_MS),
+        [delete("k")],
+        "revocations outlive the session"
+    );
+}
+
+fn change() -> impl Strategy<Value = UserChange> {
+    let name = prop::sample::select(vec!["a", "b", "c"]);
+    let value = prop::sample::select(vec!["1", "2"]);
+    prop_oneof![
+        name.clone().prop_map(|name| UserChange::Subscribe(channel(name))),
+        name.clone().prop_map(|name| UserChange::Unsubscribe(channel(name))),
+        (name.clone(), value).prop_map(|(key, value)| set(key, value)),
+        name.prop_map(delete),
+    ]
+}
+
+/// Records as nodes store them: changes from several owners, some of them committed. Unlike in a real cluster, two
+/// changes may have the same stamp here.
+fn any_record() -> impl Strategy<Value = UserRecord> {
+    let one = (1_u64..4, 1_u64..6, change(), any::<bool>());
+    prop::collection::vec(one, 0..12).prop_map(|changes| {
+        let mut record = UserRecord::new(NOW);
+        for (term, index, change, committed) in changes {
+            let stamped = StampedChange { stamp: stamp(term, index), change };
+            record.apply(stamped.clone(), TTL_MS, NOW);
+            if committed {
+                record.commit(&stamped);
+            }
+        }
+        record
+    })
+}
+
+/// Everything on which merged records must agree.
+fn state(record: &UserRecord) -> (Vec<StampedChange>, u64) {
+    let mut hash = Xxh3::new();
+    record.hash_into(&mut hash);
+    (record.changes().cloned().collect(), hash.digest())
+}
+
+proptest! {
+    #[test]
+    fn merging_is_commutative(one in any_record(), other in any_record()) {
+        let (left, right) = (merged(one.clone(), &other), merged(other, &one));
+        prop_assert_eq!(state(&left), state(&right));
+    }
+
+    #[test]
+    fn merging_is_associative(a in any_record(), b in any_record(), c in any_record()) {
+        let left = merged(merged(a.clone(), &b), &c);
+        let right = merged(a, &merged(b, &c));
+        prop_assert_eq!(state(&left), state(&right));
+    }
+
+    #[test]
+    fn merging_is_idempotent(one in any_record(), other in any_record()) {
+        prop_assert_eq!(state(&merged(one.clone(), &one)), state(&one));
+        let once = merged(one, &other);
+        prop_assert_eq!(state(&merged(once.clone(), &other)), state(&once));
+    }
+
+    #[test]
+    fn purging_keeps_live_fields(one in any_record()) {
+        let alive = |r: &UserRecord| -> Vec<StampedChange> {
+            r.changes().filter(|s| !s.change.is_tombstone()).cloned().collect()
+        };
+        let mut left = one.clone();
+        left.commit_all();
+        if let Some(upto) = left.purgeable_upto(NOW + 2 * TTL_MS) {
+            left.purge_tombstones(upto);
+            prop_assert!(left.changes().all(|stamped| !stamped.change.is_tombstone()));
+        }
+        prop_assert_eq!(alive(&left), alive(&one));
+    }
+}

@@ -1,0 +1,336 @@
+//! The values of a slot: a replicated key-value table. Each key stores its last change, and the table's history records
+//! which changes it has applied. A deleted or expired value leaves a tombstone for a while, so that a guard detects the
+//! change. A job is a value that never expires: its expiry time is the end of its reservation by a worker.
+//!
+//! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
+//! tombstones prevent deleted values from reappearing.
+mod changes;
+mod expiry;
+mod merge;
+mod replies;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::data::lazy_box::HasEmpty;
+use crate::data::slot_data::ALLOC_OVERHEAD;
+use changes::BufferedChanges;
+pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
+use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{TableVersion, ValueHistory, ValueSnapshot, ValuesSnapshot};
+use orbweb_protocol::small_map::SmallMap;
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+use orbweb_protocol::value::{
+    KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState,
+    ValueVersion,
+};
+pub use replies::{REPLY_TTL_MS, ReplyCache};
+
+/// Size of a map entry, excluding the key's name and the value. B-tree nodes are one third empty.
+const KEY_OVERHEAD_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOC_OVERHEAD;
+
+/// The last change of a key.
+#[derive(Clone, Debug)]
+struct LastChange {
+    stamp: Stamp,
+    /// Empty in a tombstone.
+    bytes: Bytes,
+    /// When the value expires or expired. For a queued job, when its reservation expires.
+    expires_at: Option<Millis>,
+    /// See [`ValueSnapshot::in_transaction`].
+    in_transaction: bool,
+    /// Whether this node created the tombstone because the value expired by its own clock.
+    has_expired: bool,
+}
+
+impl LastChange {
+    fn memory_size(&self, key: &ValueKey) -> usize {
+        KEY_OVERHEAD_BYTES + key.name().len() + self.bytes.len()
+    }
+
+    fn fingerprint(&self, key: &ValueKey) -> u64 {
+        let Stamp { epoch, index } = self.stamp;
+        let seed = epoch.term.rotate_left(40) ^ epoch.owner.0 as u64 ^ index;
+        xxh3_64_with_seed(key.name(), seed)
+    }
+
+    /// The current value, assuming that this isn't a tombstone.
+    fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
+        let ttl_ms = self.expires_at.map(|expires_at| expires_at.since(now));
+        let ttl_ms = match (ttl_ms, key.space()) {
+            (Some(0), KeySpace::Jobs) => None,
+            (Some(0), _) => return None,
+            (ttl_ms, _) => ttl_ms,
+        };
+        Some(StoredValue { bytes: self.bytes.clone(), ttl_ms })
+    }
+}
+
+/// The values and jobs of one slot, with the cached replies that depend on them.
+#[derive(Clone, Debug)]
+pub struct ValueTable {
+    /// The epoch of the last owner that operated on the table.
+    epoch: Epoch,
+    history: Option<ValueHistory>,
+    /// Changes up to this stamp are known to be committed.
+    committed: Stamp,
+    buffered: Option<Box<BufferedChanges>>,
+    /// Values may stay here for a few seconds after they expire.
+    live: SmallMap<ValueKey, LastChange>,
+    /// Stored separately, so that scans for jobs or keys don't have to skip them.
+    tombstones: SmallMap<ValueKey, LastChange>,
+    replies: ReplyCache,
+    bytes: usize,
+    /// The sum of the fingerprints of all keys.
+    keys_fingerprint: u64,
+    /// Before this time, no value expires and no tombstone can be purged.
+    next_expiry: Millis,
+    /// No tombstone is purged before this time.
+    keep_tombstones_until: Millis,
+    /// When this node was last the slot's owner or a designated replica.
+    touched_at: Millis,
+}
+
+impl HasEmpty for ValueTable {
+    const EMPTY: &'static Self = &Self {
+        epoch: Epoch::NONE,
+        history: None,
+        committed: Stamp { epoch: Epoch::NONE, index: 0 },
+        buffered: None,
+        live: SmallMap::new(),
+        tombstones: SmallMap::new(),
+        replies: ReplyCache::new(),
+        bytes: 0,
+        keys_fingerprint: 0,
+        next_expiry: Millis(u64::MAX),
+        keep_tombstones_until: Millis(0),
+        touched_at: Millis(0),
+    };
+}
+
+impl Default for ValueTable {
+    fn default() -> Self {
+        Self::EMPTY.clone()
+    }
+}
+
+/// Compares the changes, and whether there is any other content. Times are ignored, because each node has its own
+/// clock.
+impl PartialEq for ValueTable {
+    fn eq(&self, other: &Self) -> bool {
+        let summary = |it: &Self| (it.fingerprint(), it.is_empty(), it.has_buffered_changes());
+        summary(self) == summary(other)
+    }
+}
+
+// Queries.
+impl ValueTable {
+    /// Whether nothing is stored.
+    pub fn is_empty(&self) -> bool {
+        self.history.is_none()
+            && self.live.is_empty()
+            && self.tombstones.is_empty()
+            && self.replies.is_empty()
+    }
+
+    /// Approximate memory usage in bytes.
+    pub fn bytes(&self) -> usize {
+        let buffered = self.buffered.as_deref().map_or(0, BufferedChanges::bytes);
+        let history = self.history.as_ref().map_or(0, ValueHistory::bytes);
+        match self.is_empty() {
+            true => buffered,
+            false => size_of::<Self>() + self.bytes + self.replies.bytes() + history + buffered,
+        }
+    }
+
+    /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
+    pub fn is_size_consistent(&self) -> bool {
+        let all = self.live.iter().chain(&self.tombstones);
+        self.bytes == all.map(|(key, last)| last.memory_size(key)).sum::<usize>()
+            && self.replies.is_size_consistent()
+    }
+
+    /// Tables with the same changes have the same fingerprint on every node. It is 0 if there are no changes.
+    pub fn fingerprint(&self) -> u64 {
+        self.history.as_ref().map_or(self.keys_fingerprint, |it| it.fingerprint(self.epoch))
+    }
+
+    /// The epoch of the last owner that operated on the table.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Changes up to this stamp are known to be committed.
+    pub fn committed(&self) -> Stamp {
+        self.committed
+    }
+
+    /// Whether the table has a history.
+    pub fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
+    /// The version to send with a snapshot, or `None` if the table has no history.
+    pub fn version(&self) -> Option<TableVersion> {
+        Some(TableVersion { history: self.history.clone()?, committed: self.committed })
+    }
+
+    /// The cached replies of operations.
+    pub fn replies(&self) -> &ReplyCache {
+        &self.replies
+    }
+
+    /// The current state of a key, committed or not.
+    pub fn state(&self, key: &ValueKey, now: Millis) -> ValueState {
+        self.look_up(key, now).0
+    }
+
+    /// The value of a key, and whether a multi-key transaction wrote it.
+    pub fn value(&self, key: &ValueKey, now: Millis) -> (Option<StoredValue>, bool) {
+        let last = self.live.get(key);
+        let value = last.and_then(|last| last.value(key, now));
+        let in_transaction = value.is_some() && last.is_some_and(|last| last.in_transaction);
+        (value, in_transaction)
+    }
+
+    /// The current state of a key, if its last change is known to be committed.
+    pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        let (state, last) = self.look_up(key, now);
+        let is_committed = last.is_none_or(|last| last.stamp <= self.committed);
+        let has_expired = last.is_some() && state.value.is_none() && self.has_expired(key, now);
+        (is_committed && !has_expired).then_some(state)
+    }
+
+    /// Whether a value has expired locally without a logged change. Another replica may have received it later, and
+    /// still have it.
+    pub fn has_expired(&self, key: &ValueKey, now: Millis) -> bool {
+        let has_expired = match self.live.get(key) {
+            Some(last) => last.value(key, now).is_none(),
+            None => self.tombstones.get(key).is_some_and(|last| last.has_expired),
+        };
+        has_expired && !without(Rule::ExpiryIsLogged)
+    }
+
+    fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
+        let live = self.live.get(key);
+        let value = live.and_then(|last| last.value(key, now));
+        let last = live.or_else(|| self.tombstones.get(key));
+        let version = ValueVersion { stamp: last.map(|it| it.stamp), exists: value.is_some() };
+        (ValueState { version, value }, last)
+    }
+
+    /// Whether the last change of a key is known to be committed, if there is one.
+    pub fn is_committed(&self, key: &ValueKey) -> bool {
+        self.last(key).is_none_or(|last| last.stamp <= self.committed)
+    }
+
+    /// The first job of a queue that isn't reserved.
+    pub fn next_job(&self, queue: &QueueName, now: Millis) -> Option<&ValueKey> {
+        let lower_bound = queue.job_key(Stamp { epoch: Epoch::NONE, index: 0 });
+        let mut jobs =
+            self.live.iter_after(&lower_bound).take_while(|(key, _)| queue.contains(key));
+        jobs.find(|(_, last)| last.expires_at.is_none_or(|reserved_until| reserved_until <= now))
+            .map(|(key, _)| key)
+    }
+
+    /// Lists the keys of a key space that have values, starting at the cursor `from`.
+    pub fn list(&self, space: KeySpace, from: u32, now: Millis) -> ValueResponse {
+        let first = ValueKey::first_at_cursor(space, from);
+        let at_first = self.live.get(&first).map(|last| (&first, last));
+        let all = at_first.into_iter().chain(self.live.iter_after(&first));
+        let mut keys: Vec<ValueKey> = Vec::new();
+        for (key, last) in all.take_while(|(key, _)| key.space() == space) {
+            if keys.len() >= LIST_KEYS_MAX
+                && keys.last().is_some_and(|it| it.cursor() < key.cursor())
+            {
+                return ValueResponse::Keys { keys, next: Some(key.cursor()) };
+            }
+            keys.extend(last.value(key, now).map(|_| key.clone()));
+        }
+        ValueResponse::Keys { keys, next: None }
+    }
+
+    /// The last change of each key.
+    pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ValueSnapshot> {
+        let to_snapshot = move |key: &ValueKey, last: &LastChange, value| ValueSnapshot {
+            key: key.clone(),
+            stamp: last.stamp,
+            value,
+            deleted_ago_ms: last.expires_at.map_or(0, |expires_at| now.since(expires_at)),
+            committed: last.stamp <= self.committed,
+            in_transaction: last.in_transaction,
+        };
+        let live =
+            self.live.iter().map(move |(key, last)| to_snapshot(key, last, last.value(key, now)));
+        live.chain(self.tombstones.iter().map(move |(key, last)| to_snapshot(key, last, None)))
+    }
+
+    fn last(&self, key: &ValueKey) -> Option<&LastChange> {
+        self.live.get(key).or_else(|| self.tombstones.get(key))
+    }
+}
+
+// Mutations.
+impl ValueTable {
+    /// Merges the later change of each key, and the replies. The gateways of those replies have no pending operation
+    /// below `lowest_pending`.
+    fn merge_by_stamps(&mut self, snapshot: &ValuesSnapshot, lowest_pending: u64, now: Millis) {
+        self.touched_at = now;
+        self.replies.merge(snapshot, self.epoch, lowest_pending, now);
+        self.epoch = self.epoch.max(snapshot.epoch);
+        snapshot.values.iter().for_each(|value| self.merge_value(value, now));
+    }
+
+    fn merge_value(&mut self, snapshot: &ValueSnapshot, now: Millis) {
+        let ValueSnapshot {
+            key,
+            stamp,
+            value,
+            deleted_ago_ms: deleted_ms,
+            committed,
+            in_transaction,
+        } = snapshot;
+        if *committed {
+            self.committed = self.committed.max(*stamp);
+        }
+        match self.last(key).map(|last| last.stamp) {
+            Some(known) if known >= *stamp && !without(Rule::LaterValueWins) => return,
+            Some(_) => self.remove(key),
+            None if value.is_none() && *deleted_ms >= TOMBSTONE_TTL_MS && !self.has_history() => {
+                return;
+            }
+            None => {}
+        }
+        let (bytes, expires_at) = match value {
+            Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
+            None => (Bytes::new(), Some(now - *deleted_ms)),
+        };
+        let last = LastChange {
+            stamp: *stamp,
+            bytes,
+            expires_at,
+            in_transaction: *in_transaction,
+            has_expired: false,
+        };
+        self.insert(key.clone(), last, value.is_some());
+    }
+
+    fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
+        self.bytes += last.memory_size(&key);
+        self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
+        self.next_expiry = self.next_expiry.min(expiry::deadline(&key, &last, is_live));
+        let map = if is_live { &mut self.live } else { &mut self.tombstones };
+        map.insert(key, last);
+    }
+
+    fn remove(&mut self, key: &ValueKey) {
+        if let Some(last) = self.live.remove(key).or_else(|| self.tombstones.remove(key)) {
+            self.bytes -= last.memory_size(key);
+            self.keys_fingerprint = self.keys_fingerprint.wrapping_sub(last.fingerprint(key));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Applies the changes of a slot's owner, on the owner and on its followers. A table applies a change only directly
+//! after its predecessor. So every table is in a state that an owner has had, and transactions are atomic.
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::ValueTable;
+use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+
+/// Maximum size of the changes buffered while waiting for a snapshot. Above it, the oldest are dropped: the snapshot
+/// most likely includes them.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
+
+/// Changes that arrived before the table that they apply to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BufferedChanges {
+    changes: VecDeque<(Arc<ValuesSnapshot>, u64, ChangeLink)>,
+    bytes: usize,
+}
+
+impl BufferedChanges {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn push(&mut self, change: &Arc<ValuesSnapshot>, lowest_pending: u64, link: ChangeLink) {
+        if self.changes.back().is_some_and(|(last, ..)| last.epoch != change.epoch) {
+            *self = Self::default();
+        }
+        self.bytes += change.size_bytes();
+        self.changes.push_back((change.clone(), lowest_pending, link));
+        while self.bytes > BUFFERED_BYTES_MAX && self.changes.len() > 1 {
+            self.bytes -= self.changes.pop_front().map_or(0, |(oldest, ..)| oldest.size_bytes());
+        }
+    }
+}
+
+impl ValueTable {
+    /// Lets the owner of `epoch` take over the table, if it matches the owner's table, whose fingerprint is `base`. An
+    /// owner without a table starts a new history, which any table can continue.
+    pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
+        let is_taken_over = self.history.is_some() && epoch <= self.epoch;
+        if is_taken_over || base != 0 && base != self.fingerprint() {
+            return;
+        }
+        let is_new = base == 0 || self.history.is_none();
+        let has_other_keys = self.history.is_none() && base != self.keys_fingerprint;
+        let history = self.history.get_or_insert_default();
+        if has_other_keys {
+            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+        }
+        if is_new {
+            history.add_origin(HistoryOrigin::of(epoch));
+        }
+        (self.epoch, self.touched_at, self.buffered) = (epoch.max(self.epoch), now, None);
+    }
+
+    /// Whether the owner of an epoch has taken the table over.
+    pub fn is_taken_over_in(&self, epoch: Epoch) -> bool {
+        self.history.is_some() && self.epoch == epoch
+    }
+
+    /// The link for the change that the owner logs at `index`, or `None` if the table has no history.
+    pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
+        Some(ChangeLink { follows: self.history.as_ref()?.last(self.epoch), index })
+    }
+
+    /// Applies a change. The gateways of its operations have no pending operation below `lowest_pending`. A change has no
+    /// `link` while the cluster has nodes of protocol version 4, and such a change drops the history.
+    pub fn apply(
+        &mut self,
+        change: &Arc<ValuesSnapshot>,
+        lowest_pending: u64,
+        link: Option<ChangeLink>,
+        now: Millis,
+    ) {
+        let Some(link) = link else {
+            self.drop_history();
+            return self.merge_by_stamps(change, lowest_pending, now);
+        };
+        let last = self.history.as_ref().map(|history| history.last(change.epoch));
+        let continues = last.is_some_and(|last| (link.follows..link.index).contains(&last));
+        match &mut self.history {
+            Some(history) if change.epoch == self.epoch && continues => {
+                history.add(Stamp { epoch: change.epoch, index: link.index });
+                self.merge_by_stamps(change, lowest_pending, now);
+            }
+            Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
+            _ => {
+                self.touched_at = now;
+                self.buffered.get_or_insert_default().push(change, lowest_pending, link);
+            }
+        }
+    }
+
+    pub(super) fn apply_buffered(&mut self, buffered: Option<Box<BufferedChanges>>, now: Millis) {
+        for (change, lowest_pending, link) in
+            buffered.into_iter().flat_map(|buffered| buffered.changes)
+        {
+            self.apply(&change, lowest_pending, Some(link), now);
+        }
+    }
+
+    /// Whether changes are buffered because they don't continue the table.
+    pub fn has_buffered_changes(&self) -> bool {
+        self.buffered.is_some()
+    }
+
+    /// The epoch of the buffered changes.
+    pub fn buffered_epoch(&self) -> Option<Epoch> {
+        self.buffered.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
+    }
+
+    /// Drops the history. The table is then merged by stamps alone, as on nodes of protocol version 4.
+    pub fn drop_history(&mut self) {
+        (self.history, self.buffered) = (None, None);
+    }
+
+    /// Marks the changes up to a stamp as committed, if the table has them.
+    pub fn commit(&mut self, stamp: Stamp) {
+        let is_applied = |last| stamp.epoch == self.epoch && stamp.index <= last;
+        if self.history.as_ref().is_none_or(|history| is_applied(history.last(stamp.epoch))) {
+            self.committed = self.committed.max(stamp);
+        }
+    }
+
+    /// Records that the owner's log has no uncommitted change. That says nothing about a table that the owner has only
+    /// taken over.
+    pub fn commit_all(&mut self) {
+        let epoch = self.epoch;
+        let last = match &self.history {
+            Some(history) => {
+                Some(Stamp { epoch, index: history.last(epoch) }).filter(|it| it.index > 0)
+            }
+            None => self.live.values().chain(self.tombstones.values()).map(|last| last.stamp).max(),
+        };
+        last.into_iter().for_each(|last| self.commit(last));
+    }
+}

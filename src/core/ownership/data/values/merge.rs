@@ -1,0 +1,126 @@
+//! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
+//! owner never committed. Tables are merged key by key only if each has committed changes of its own: both sides of a
+//! partition have served, or the slot started empty while its replicas were missing. If both ran transactions on a key,
+//! the transactions of one table are rolled back, so that none stays half applied.
+use std::collections::BTreeMap;
+
+use super::{LastChange, ValueTable};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValueHistory, ValuesSnapshot};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::ValueKey;
+
+impl ValueTable {
+    /// Merges the complete table of another node.
+    pub fn merge_table(&mut self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) {
+        let TableVersion { history, committed } = version;
+        let mut other = Self { history: Some(history), ..Self::default() };
+        other.merge_by_stamps(snapshot, 0, now);
+        (other.committed, other.keep_tombstones_until) = (committed, self.keep_tombstones_until);
+        let buffered = std::mem::take(&mut self.buffered);
+        if self.supersedes(&other) {
+            self.adopt_commits(&other);
+        } else if other.supersedes(self) {
+            other.adopt_commits(self);
+            *self = other;
+        } else {
+            self.merge_by_key(other, now);
+        }
+        self.touched_at = now;
+        self.apply_buffered(buffered, now);
+    }
+
+    /// Merges a part of a table without a history, from a node of protocol version 4 or from its disk.
+    pub fn merge_part(&mut self, snapshot: &ValuesSnapshot, now: Millis) {
+        let before = self.keys_fingerprint;
+        self.merge_by_stamps(snapshot, 0, now);
+        if let Some(history) = self.history.as_mut().filter(|_| self.keys_fingerprint != before) {
+            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+        }
+    }
+
+    /// Whether this table makes all of `other` obsolete.
+    fn supersedes(&self, other: &Self) -> bool {
+        let Some(history) = &self.history else { return false };
+        let Some(theirs) = &other.history else { return other.is_empty() };
+        // The owner of a later epoch has continued without the changes that it didn't find.
+        let is_later = self.epoch > other.epoch && !without(Rule::LaterHistoryWins);
+        self.epoch >= other.epoch && history.covers(theirs)
+            || is_later && history.covers_committed(theirs, other.committed)
+    }
+
+    /// Adopts the commit point of a table that this one supersedes.
+    fn adopt_commits(&mut self, other: &Self) {
+        self.committed = self.committed.max(other.committed);
+    }
+
+    /// Merges key by key. The later change of each key wins.
+    fn merge_by_key(&mut self, mut other: Self, now: Millis) {
+        if self.history.is_some() {
+            let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
+            ours.iter().for_each(|key| self.remove(key));
+            theirs.iter().for_each(|key| other.remove(key));
+            let (ours, theirs) = (self.rolled_back_by(&other), other.rolled_back_by(self));
+            ours.iter().for_each(|key| self.remove(key));
+            theirs.iter().for_each(|key| other.remove(key));
+        }
+        let mut history = other.history.take().unwrap_or_default();
+        match &self.history {
+            Some(ours) => history.add_all(ours),
+            None if [0, other.keys_fingerprint].contains(&self.keys_fingerprint) => {}
+            None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
+        }
+        let (values, replies) =
+            (other.snapshot_entries(now).collect(), other.replies.snapshot_entries(now).collect());
+        self.merge_by_stamps(&ValuesSnapshot { epoch: other.epoch, values, replies }, 0, now);
+        self.history = Some(history);
+        self.adopt_commits(&other);
+    }
+
+    /// Returns a predicate for whether `other` has applied a change of this table.
+    fn is_known_to<'a>(&self, other: &'a Self) -> impl Fn(&LastChange) -> bool + use<'a> {
+        let histories = self.history.as_ref().zip(other.history.as_ref());
+        let horizon = histories.map_or(0, |(ours, theirs)| ValueHistory::horizon_for(theirs, ours));
+        move |last| {
+            other.history.as_ref().is_some_and(|theirs| theirs.contains(last.stamp, horizon))
+        }
+    }
+
+    fn last_changes(&self) -> impl Iterator<Item = (&ValueKey, &LastChange)> {
+        self.live.iter().chain(&self.tombstones)
+    }
+
+    /// The keys whose last change `other` has applied, and has since deleted or rolled back.
+    fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
+        let is_known = self.is_known_to(other);
+        let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
+            other.last(key).is_none_or(|theirs| theirs.stamp < last.stamp)
+                && is_known(last)
+                && !without(Rule::HistoryImpliesDeletions)
+        };
+        self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// The keys that roll back to their state in `other`: both tables ran concurrent transactions on a key with the
+    /// same hash tag, and `other` has the latest of them.
+    fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
+        let (is_known, is_known_here) = (self.is_known_to(other), other.is_known_to(self));
+        let unshared = || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
+        // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
+        let mut latest = BTreeMap::new();
+        for (key, ours) in unshared() {
+            if let Some(theirs) =
+                other.last(key).filter(|it| it.in_transaction && !is_known_here(it))
+            {
+                let conflict = (ours.stamp, false).max((theirs.stamp, theirs.stamp > ours.stamp));
+                let known = latest.entry(key.tag()).or_insert(conflict);
+                *known = conflict.max(*known);
+            }
+        }
+        let has_lost = |key: &&ValueKey| {
+            latest.get(key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
+                && !without(Rule::AtomicRollback)
+        };
+        unshared().map(|(key, _)| key).filter(has_lost).cloned().collect()
+    }
+}

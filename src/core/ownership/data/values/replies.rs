@@ -1,0 +1,114 @@
+//! The reply cache for operations on values. A gateway retries an operation until it gets a reply, possibly with the
+//! next owner, and must get the original reply. Otherwise a counter would be incremented twice, or a caller would find
+//! its own lock taken.
+//!
+//! Replies are part of the table. If two tables are merged key by key, only the replies of the later one stay valid.
+//! The other operations are only known to have possibly run.
+use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::peer::{ReplySnapshot, ValuesSnapshot};
+use orbweb_protocol::small_map::SmallMap;
+use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
+use orbweb_protocol::value::ValueReply;
+
+/// How long a reply is cached. The operation's sender has timed out by then.
+pub const REPLY_TTL_MS: u64 = 2 * PARKED_TIMEOUT_MS;
+
+#[derive(Clone, Debug)]
+struct CachedReply {
+    reply: Option<ValueReply>,
+    expires_at: Millis,
+}
+
+impl CachedReply {
+    fn memory_size(&self) -> usize {
+        size_of::<(OperationId, Self)>() + self.reply.as_ref().map_or(0, ValueReply::size_bytes)
+    }
+}
+
+/// The cached replies of a table, by operation.
+#[derive(Clone, Debug)]
+pub struct ReplyCache {
+    by_operation: SmallMap<OperationId, CachedReply>,
+    bytes: usize,
+}
+
+impl ReplyCache {
+    pub(super) const fn new() -> Self {
+        Self { by_operation: SmallMap::new(), bytes: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_operation.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn is_size_consistent(&self) -> bool {
+        self.bytes == self.by_operation.values().map(CachedReply::memory_size).sum::<usize>()
+    }
+
+    /// Whether an operation has run, or may have.
+    pub fn contains(&self, operation: OperationId) -> bool {
+        self.by_operation.contains_key(&operation)
+    }
+
+    /// The reply of an operation, if it is still valid.
+    pub fn get(&self, operation: OperationId) -> Option<&ValueReply> {
+        self.by_operation.get(&operation)?.reply.as_ref()
+    }
+
+    /// All cached replies, for a snapshot.
+    pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ReplySnapshot> {
+        self.by_operation.iter().map(move |(operation, cached)| ReplySnapshot {
+            operation: *operation,
+            reply: cached.reply.clone(),
+            ttl_ms: cached.expires_at.since(now),
+        })
+    }
+
+    /// Merges the replies of a change or a snapshot into those of a table of this `epoch`.
+    pub(super) fn merge(
+        &mut self,
+        snapshot: &ValuesSnapshot,
+        epoch: Epoch,
+        lowest_pending: u64,
+        now: Millis,
+    ) {
+        if snapshot.epoch > epoch {
+            self.by_operation.values_mut().for_each(|cached| cached.reply = None);
+            self.recompute_size();
+        }
+        for ReplySnapshot { operation, reply, ttl_ms } in &snapshot.replies {
+            self.remove_before(OperationId { number: lowest_pending, ..*operation });
+            let reply = reply.as_ref().filter(|_| snapshot.epoch >= epoch);
+            if reply.is_some() || !self.contains(*operation) {
+                let cached = CachedReply { reply: reply.cloned(), expires_at: now + *ttl_ms };
+                self.bytes += cached.memory_size();
+                self.bytes -=
+                    self.by_operation.insert(*operation, cached).map_or(0, |it| it.memory_size());
+            }
+        }
+    }
+
+    /// Removes a gateway's earlier operations.
+    fn remove_before(&mut self, lowest_pending: OperationId) {
+        let lower_bound = OperationId { number: 0, ..lowest_pending };
+        loop {
+            let first = self.by_operation.iter_after(&lower_bound).next().map(|(first, _)| *first);
+            let Some(first) = first.filter(|first| *first < lowest_pending) else { return };
+            self.bytes -= self.by_operation.remove(&first).map_or(0, |cached| cached.memory_size());
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Millis) {
+        self.by_operation.retain(|_, cached| cached.expires_at > now);
+        self.recompute_size();
+    }
+
+    fn recompute_size(&mut self) {
+        self.bytes = self.by_operation.values().map(CachedReply::memory_size).sum();
+    }
+}

@@ -1,0 +1,170 @@
+//! Tests of tables with a history: which one wins, and what remains when two have diverged.
+use super::*;
+use orbweb_protocol::peer::HISTORY_EPOCHS_MAX;
+
+const NOW: Millis = Millis(0);
+
+/// A table that the owner of this term has taken over.
+fn taken_over(table: &ValueTable, term: u64) -> ValueTable {
+    let mut table = table.clone();
+    table.take_over(epoch(term), table.fingerprint(), NOW);
+    table
+}
+
+/// Sets or deletes keys with one change each, as the table's owner does.
+fn write(table: &mut ValueTable, keys: &[(usize, bool)], commits: bool) {
+    for (n, exists) in keys {
+        let (term, index) =
+            (table.epoch().term, table.next_link(0).expect("a history").follows + 1);
+        let update = change(key(*n), term, index, value(None).filter(|_| *exists));
+        table.apply(&update.into(), 0, table.next_link(index), NOW);
+        if commits {
+            table.commit(Stamp { epoch: epoch(term), index });
+        }
+    }
+}
+
+/// A table of term 1 with the keys 1 and 2.
+fn initial_table() -> ValueTable {
+    let mut table = taken_over(&ValueTable::default(), 1);
+    write(&mut table, &[(1, true), (2, true)], true);
+    table
+}
+
+fn merge(table: &mut ValueTable, other: &ValueTable) {
+    let snapshot = ValuesSnapshot {
+        values: other.snapshot_entries(NOW).collect(),
+        ..ValuesSnapshot::new(other.epoch())
+    };
+    table.merge_table(&snapshot, other.version().expect("a history"), NOW);
+}
+
+/// The keys that exist after two tables are merged. The result must not depend on which one pulls the other.
+fn keys_after_merging(one: &ValueTable, other: &ValueTable) -> Vec<usize> {
+    let [one, other] = [(one, other), (other, one)].map(|(table, pulled)| {
+        let mut table = table.clone();
+        merge(&mut table, pulled);
+        let keys: Vec<_> = (0..10).filter(|n| table.state(&key(*n), NOW).value.is_some()).collect();
+        assert!(table.is_size_consistent());
+        (table.fingerprint(), keys)
+    });
+    assert_eq!(one, other);
+    one.1
+}
+
+fn purge_tombstones(table: &mut ValueTable) {
+    table.expire(NOW + TOMBSTONE_TTL_MS);
+    assert!(table.tombstones.is_empty());
+}
+
+#[test]
+fn uncommitted_changes_of_a_replaced_owner_are_discarded() {
+    let (mut isolated, later) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut isolated, &[(1, false), (3, true)], false);
+    assert_eq!(keys_after_merging(&isolated, &later), [1, 2]);
+}
+
+#[test]
+fn if_both_sides_of_a_partition_served_each_key_keeps_its_later_change() {
+    let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut one, &[(1, false), (3, true), (4, true)], true);
+    write(&mut other, &[(1, true), (4, false), (5, true)], true);
+    assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 5]);
+}
+
+#[test]
+fn keys_deleted_on_either_side_stay_deleted_without_their_tombstones() {
+    let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut one, &[(1, false), (3, true)], true);
+    write(&mut other, &[(2, false), (4, true)], true);
+    [&mut one, &mut other].into_iter().for_each(purge_tombstones);
+    assert_eq!(keys_after_merging(&one, &other), [3, 4]);
+}
+
+#[test]
+fn a_table_that_started_empty_merges_values_restored_from_disk() {
+    let mut disk = taken_over(&ValueTable::default(), 1);
+    write(&mut disk, &[(1, true)], false);
+    let mut fresh = taken_over(&ValueTable::default(), 5);
+    write(&mut fresh, &[(2, true)], true);
+    assert_eq!(keys_after_merging(&disk, &fresh), [1, 2]);
+}
+
+#[test]
+fn a_history_stays_bounded_and_still_covers_a_very_old_table() {
+    let mut table = initial_table();
+    write(&mut table, &[(1, false)], true);
+    for term in 2..3 * HISTORY_EPOCHS_MAX as u64 {
+        table = taken_over(&table, term);
+        write(&mut table, &[(3, true)], true);
+    }
+    purge_tombstones(&mut table);
+    assert_eq!(table.version().map(|it| it.history.epochs.len()), Some(HISTORY_EPOCHS_MAX));
+    assert_eq!(keys_after_merging(&initial_table(), &table), [2, 3]);
+}
+
+#[test]
+fn changes_are_buffered_until_their_base_table_arrives() {
+    let (snapshot, mut owner, mut follower) =
+        (initial_table(), initial_table(), ValueTable::default());
+    let (update, link) = (change(key(3), 1, 7, value(None)).into(), owner.next_link(7));
+    [&mut owner, &mut follower].into_iter().for_each(|table| table.apply(&update, 0, link, NOW));
+    assert!(follower.is_empty() && follower.has_buffered_changes());
+    merge(&mut follower, &snapshot);
+    assert!(follower == owner && follower.state(&key(3), NOW).value.is_some());
+}
+
+#[test]
+fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
+    let (mut one, mut longer) = (taken_over(&ValueTable::default(), 3), initial_table());
+    write(&mut one, &[(4, true)], true);
+    write(&mut longer, &[(3, true)], true);
+    let mut other = one.clone();
+    merge(&mut one, &initial_table());
+    merge(&mut other, &longer);
+    assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 4]);
+}
+
+/// Commits one transaction that sets these keys, which share a hash tag, to the number of its term.
+fn transact(table: &mut ValueTable, names: &[&str]) {
+    let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
+    let stamp = Stamp { epoch, index };
+    let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
+    let written = names.iter().map(|name| ValueSnapshot {
+        key: named(name),
+        stamp,
+        value: value.clone(),
+        deleted_ago_ms: 0,
+        committed: true,
+        in_transaction: true,
+    });
+    let update = ValuesSnapshot { values: written.collect(), ..ValuesSnapshot::new(epoch) };
+    table.apply(&update.into(), 0, table.next_link(index), NOW);
+}
+
+fn named(name: &str) -> ValueKey {
+    ValueKey::new(SPACE, name.as_bytes()).expect("a short key")
+}
+
+#[test]
+fn a_conflicting_transaction_is_rolled_back_atomically() {
+    let mut common = initial_table();
+    transact(&mut common, &["{x}a", "{x}b", "{x}c"]);
+    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
+    transact(&mut earlier, &["{x}a", "{x}b"]);
+    let mut advanced = earlier.clone();
+    transact(&mut advanced, &["{y}a", "{y}b"]);
+    transact(&mut later, &["{x}b", "{x}c"]);
+    let orders = [
+        [&earlier, &later, &advanced],
+        [&later, &earlier, &advanced],
+        [&advanced, &later, &earlier],
+    ];
+    for [table, others @ ..] in orders {
+        let mut table = table.clone();
+        others.into_iter().for_each(|other| merge(&mut table, other));
+        let terms = ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]
+            .map(|name| table.value(&named(name), NOW).0.expect("a value").bytes);
+        assert_eq!(terms, ["1", "3", "3", "2", "2"]);
+    }
+}

@@ -1,0 +1,340 @@
+//! `Ownership`: this node's state in all slots, as owner, claimant and replica. It dispatches each event to one slot,
+//! which makes its own decisions, or to a procedure that spans several slots. Frames to send go into [`Output`].
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::cluster::state::ClusterState;
+use super::data::slot_data::SlotData;
+use super::procedures::claim::Claims;
+use super::procedures::learner::Learner;
+use super::procedures::leases::Leases;
+use super::procedures::orphans::Orphans;
+use super::procedures::pull::Pulls;
+use super::procedures::registration::Registrations;
+use super::procedures::replication::ReplicationTimers;
+pub use super::procedures::slots::Roles;
+use super::procedures::slots::Slots;
+use super::procedures::webhooks::WebhookDispatch;
+pub use super::slot::counters::SlotCounters;
+use super::slot::headroom::MemoryUsage;
+use super::slot::node_state::NodeState;
+use super::slot::output::Output;
+use super::slot::owned::OwnerState;
+use super::slot::presence::SessionTimeouts;
+use super::slot::state::{Role, SlotState};
+use crate::slot::registry::are_still_missing;
+use orbweb_protocol::backend::EventFilter;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::headroom::Headroom;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotTail};
+use orbweb_protocol::time::Millis;
+
+/// The ownership state machine of one node.
+#[derive(Debug)]
+pub struct Ownership {
+    pub(super) node: NodeState,
+    pub(super) slots: Slots,
+    /// This node's `copies` setting. The replication factor in effect is the one in the cluster state.
+    pub(super) configured_replication_factor: u8,
+    pub(super) claims: Claims,
+    pub(super) pulls: Pulls,
+    pub(super) orphans: Orphans,
+    pub(super) leases: Leases,
+    pub(super) registrations: Registrations,
+    pub(super) webhooks: WebhookDispatch,
+    learner: Learner,
+    replication_timers: ReplicationTimers,
+}
+
+impl Ownership {
+    /// Creates the state of a node that has just started. `replication_factor` is the configured value, 1 to 5, which
+    /// this node only reports. `seed` seeds the backoff jitter.
+    pub fn new(
+        me: Incarnation,
+        slots: u16,
+        replication_factor: u8,
+        sessions: SessionTimeouts,
+        seed: u64,
+    ) -> Self {
+        Self {
+            node: NodeState::new(me, sessions),
+            slots: Slots::new(slots),
+            configured_replication_factor: replication_factor,
+            claims: Claims::new(seed),
+            pulls: Pulls::default(),
+            orphans: Orphans::default(),
+            leases: Leases::default(),
+            registrations: Registrations::default(),
+            webhooks: WebhookDispatch::default(),
+            learner: Learner::default(),
+            replication_timers: ReplicationTimers::default(),
+        }
+    }
+
+    /// Applies a new cluster state: removes dead nodes, claims the slots whose preferred owner is this node, and
+    /// assigns new followers.
+    pub fn set_cluster_state(&mut self, cluster: Arc<ClusterState>, now: Millis, out: &mut Output) {
+        let me = self.node.me;
+        let before = self.node.cluster.clone();
+        for node in before.live.iter().copied().filter(|node| !cluster.is_live(*node)) {
+            self.node.departures.record_departure(node, &before, now);
+            self.slots.remove_gateway(node, &mut self.node.context(now, out));
+        }
+        let joined = cluster.live.iter().filter(|node| !before.is_live(**node) && **node != me);
+        let joined: Vec<Incarnation> = joined.copied().collect();
+        self.node.departures.record_arrivals(&joined, &cluster, now);
+        let owned = self.slots.iter().filter(|slot| slot.owner().is_some()).map(|slot| slot.id);
+        self.slots.announce(Lane::Data, &joined, (owned, false), out);
+        self.node.departures.record_replication_factor((before.copies, cluster.copies), now);
+        if before.view != cluster.view {
+            self.claims.handle_view_change(cluster.view.len(), now);
+        }
+        self.node.cluster = cluster;
+        let NodeState { cluster, abandoned, .. } = &mut self.node;
+        abandoned.retain(|_, missing| are_still_missing(missing, cluster));
+        if self.node.cluster.has_older_nodes != before.has_older_nodes {
+            self.abort_served_pulls(out);
+        }
+        self.update_registrations(&before);
+        self.slots.invalidate_roles();
+        self.update_claims(now, out);
+        let (slots, cluster) = (&self.slots, &self.node.cluster);
+        self.claims.handle_cluster_change(now, |slot| cluster.is_live(slots.promised(slot).owner));
+        let is_ours =
+            |slot| slots.owns(slot) || cluster.placement.preferred_owner(slot) == Some(me);
+        self.orphans.retain(|node| cluster.is_live(node), is_ours);
+        self.slots.iter_mut().for_each(SlotState::reset_replicated_digest);
+        self.node.pending.orphan_report.schedule_soon(now);
+        self.claim_due_slots(now, out);
+        self.slots.all_owned().for_each(|mut slot| slot.assign_followers(now, &mut self.node));
+        if without(Rule::KeepOrphans) {
+            for slot in self.slots.iter_mut() {
+                if !self.node.cluster.is_designated_replica(me, slot.id) {
+                    slot.drop_data(&mut self.node);
+                }
+            }
+        }
+        self.learner.check_caught_up(&self.node, out);
+        for slot in self.node.parked.slots() {
+            let role = self.slots.get(slot).map(SlotState::role);
+            if !matches!(role, Some(Role::Claimant(_))) {
+                self.serve_parked(slot, now, out);
+            }
+        }
+    }
+
+    /// Runs all work that is due at `now`.
+    pub fn tick(&mut self, now: Millis, out: &mut Output) {
+        self.detect_stall(now);
+        self.node.parked.expire(now);
+        self.node.refusals.expire(now);
+        self.pulls.expire(&self.slots, now, out);
+        self.check_claim_timeouts(now, out);
+        self.claim_due_slots(now, out);
+        let cx = &mut self.node.context(now, out);
+        self.replication_timers.tick(&mut self.slots, &self.pulls.served, cx);
+        self.pull_snapshots(now, out);
+        self.check_leases(now, out);
+        self.schedule_reconciles(now);
+        self.send_batches(now, out);
+        self.learner.check_bootstrap(&self.node, now, out);
+        self.announce_misplaced(now, out);
+        self.report_orphans(now, out);
+        let cx = &mut self.node.context(now, out);
+        self.slots.expire_some(cx);
+        self.slots.fire_offline_timers(cx);
+        self.slots.recheck_connections(cx);
+        self.dispatch_webhooks(now, out);
+        self.slots.sweep_subscribers(&mut self.node.context(now, out));
+        self.slots.measure_memory(now, &mut self.node);
+    }
+
+    /// Sends what was buffered while an event was handled, such as changes for followers. The delivery state machine
+    /// calls this after each event.
+    pub fn flush(&mut self, now: Millis, out: &mut Output) {
+        self.reconcile_replicas(now, out);
+        self.slots.send_tails(&mut self.node.context(now, out));
+        if !self.node.pending.urgent_snapshots.is_empty() {
+            let (urgent, served) =
+                (std::mem::take(&mut self.node.pending.urgent_snapshots), &self.pulls.served);
+            self.slots.request_snapshots_for(urgent, served, &mut self.node.context(now, out));
+        }
+        self.send_lease_requests(now, out);
+        self.node.replies.flush(out);
+    }
+
+    /// Whether the last flush has created more work, so that another one is needed.
+    pub fn needs_flush(&self) -> bool {
+        !self.node.pending.to_reconcile.is_empty()
+    }
+
+    /// Handles a frame for an owner, claimant or replica. Returns any other frame unhandled.
+    pub fn handle(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        now: Millis,
+        out: &mut Output,
+    ) -> Option<PeerFrame> {
+        self.detect_stall(now);
+        match frame {
+            PeerFrame::Operation(_)
+            | PeerFrame::Fanout { .. }
+            | PeerFrame::Query { .. }
+            | PeerFrame::Unsubscribe { .. }
+            | PeerFrame::Interest { .. } => self.handle_request(from, frame, now, out),
+            PeerFrame::Digest { slots } => {
+                self.slots.compare_interest(from, &slots, &mut self.node.context(now, out));
+            }
+            PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
+            PeerFrame::Pull { claim, pull, slots } => {
+                self.pulls.served.start(from, (claim, pull), slots, (&self.slots, now), out);
+            }
+            PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
+                self.handle_pulled(from, claim, (pull, number), (snapshots, last), now, out);
+            }
+            PeerFrame::OrphanReport { slots } => self.handle_orphan_report(from, slots, now, out),
+            PeerFrame::PulledAck { pull, number } => {
+                self.pulls.served.acknowledge(from, (pull, number), (&self.slots, now), out);
+            }
+            PeerFrame::Replicated { slots } => {
+                self.slots.handle_acks(from, slots, &mut self.node.context(now, out));
+            }
+            PeerFrame::Fenced { slots } => self.handle_fenced(&slots, now, out),
+            PeerFrame::Follow { slots } => self.handle_follow(from, &slots, now, out),
+            PeerFrame::Followed { slots } => {
+                self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
+            }
+            PeerFrame::Confirm { number, slots } => {
+                self.handle_confirm(from, (number, slots), now, out);
+            }
+            PeerFrame::Confirmed { number, slots } => {
+                self.handle_confirmed(from, number, slots, now, out);
+            }
+            PeerFrame::OrphanAck { slots } => {
+                for AckedOrphan { slot, digest, is_complete: is_full_replica } in slots {
+                    let state = self.slots.get_mut(slot).filter(|it| it.promised().owner == from);
+                    let node = &mut self.node;
+                    state
+                        .into_iter()
+                        .for_each(|state| state.record_replicated(digest, is_full_replica, node));
+                }
+            }
+            PeerFrame::Register { number, sets } => {
+                self.handle_register(from, (number, &sets), now, out)
+            }
+            PeerFrame::Registered { number, rejected } => {
+                self.handle_registered(from, (number, &rejected), now, out);
+            }
+            PeerFrame::CaughtUp => self.learner.record_caught_up(from, &self.node, out),
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Applies changes from an owner. `awaits_position` returns whether this node waits for the owner's response about
+    /// a channel's position. If it does for a channel with a new publication, there is no early delivery: the owner
+    /// delivers all of the slot's new publications.
+    pub fn handle_replicate(
+        &mut self,
+        owner: Incarnation,
+        tails: Vec<SlotTail>,
+        awaits_position: impl Fn(Slot, &Channel) -> bool,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.detect_stall(now);
+        for tail in tails {
+            let (slot, epoch) = (tail.slot, Epoch { term: tail.term, owner });
+            if let Some(higher) = self.promise_to(slot, epoch, now) {
+                self.node.replies.fence(owner, slot, higher);
+            } else if let Some(state) = self.slots.get_mut(slot) {
+                state.apply_tail(tail, &awaits_position, &mut self.node.context(now, out));
+            }
+        }
+    }
+
+    /// Sets which webhook events the backend subscribes to. Call this before the first cluster state is set.
+    pub fn set_webhook_filter(&mut self, filter: EventFilter) {
+        self.node.webhook_filter = filter;
+    }
+
+    /// Sets how many bytes streams, records and waiting operations may use together.
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.node.memory.usage.max_bytes = bytes;
+    }
+
+    /// Sets the headroom of the other nodes that have little or none.
+    pub fn set_peer_headroom(&mut self, headroom: BTreeMap<Incarnation, Headroom>) {
+        self.node.memory.peers = headroom;
+    }
+}
+
+// Read-only accessors.
+impl Ownership {
+    /// The highest epoch that this node has promised for a slot.
+    pub fn promised(&self, slot: Slot) -> Epoch {
+        self.slots.promised(slot)
+    }
+
+    /// Whether this node owns a slot.
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.owns(slot)
+    }
+
+    /// This node's data for a slot, if it has any.
+    pub fn slot_data(&self, slot: Slot) -> Option<&SlotData> {
+        self.slots.data(slot)
+    }
+
+    /// Whether an owned slot was won recently while a node was missing.
+    pub fn is_incomplete(&self, slot: Slot, now: Millis) -> bool {
+        let owned = self.slots.get(slot).and_then(SlotState::owner);
+        owned.is_some_and(|owned: &OwnerState| owned.is_incomplete(now))
+    }
+
+    /// Whether members disappeared recently without a graceful leave.
+    pub fn has_missing_members(&self, now: Millis) -> bool {
+        self.node.departures.has_recent_failures(now)
+    }
+
+    /// The latest cluster state.
+    pub fn cluster_state(&self) -> &ClusterState {
+        &self.node.cluster
+    }
+
+    /// The slots that this node owns, and how many it is claiming.
+    pub fn roles(&self) -> Roles {
+        let NodeState { me, cluster, .. } = &self.node;
+        self.slots.roles(|slot| cluster.placement.preferred_owner(slot) == Some(*me))
+    }
+
+    /// The number of slots with data on this node, and the number of parked requests.
+    pub fn sizes(&self) -> (usize, u64) {
+        (self.node.slots_with_data.len(), self.node.parked.len() as u64)
+    }
+
+    /// The counters of this node's slots since it started.
+    pub fn counters(&self) -> SlotCounters {
+        let (claims_started, refused_for_memory) =
+            (self.claims.started(), self.node.memory.refused());
+        SlotCounters { claims_started, refused_for_memory, ..self.node.counters }
+    }
+
+    /// The memory usage.
+    pub fn usage(&self) -> MemoryUsage {
+        let usage = self.node.memory.usage;
+        let is_disk_failing = self.node.journal.unsynced.is_disk_failing();
+        MemoryUsage {
+            headroom: if is_disk_failing { Headroom::DiskFailed } else { usage.headroom },
+            ..usage
+        }
+    }
+
+    /// Whether the backend gets an event for each connection.
+    pub fn reports_connections(&self) -> bool {
+        self.node.webhook_filter.connections
+    }
+}

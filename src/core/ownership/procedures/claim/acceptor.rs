@@ -1,0 +1,150 @@
+//! The acceptor's side of a claim. An acceptor promises the slots, unless it has promised higher epochs. It reports its
+//! data and its clients' interest for them, and ends its own role in them. The response is sent in parts.
+use std::collections::BTreeSet;
+
+use crate::owner::Ownership;
+use crate::slot::output::Output;
+use crate::slot::subscribers::{self, Subscribers, split_interest};
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{
+    ChannelInterest, ClaimResponse, CompactResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
+    SlotEpoch, SlotInterest,
+};
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of slots in one part of a response. That keeps a part under about 100 KiB.
+const SLOTS_PER_PART: usize = 2_048;
+
+/// A received [`PeerFrame::Prepare`].
+pub struct IncomingPrepare<'a> {
+    /// The claimant.
+    pub from: Incarnation,
+    /// The claimant's number for the claim.
+    pub claim: u64,
+    /// The number of this attempt of the claim.
+    pub attempt: u32,
+    /// The claimed slots, with their terms.
+    pub ranges: &'a [RangeTerm],
+    /// The hash of the claimant's live nodes, if it accepts compact responses.
+    pub live_hash: Option<u64>,
+}
+
+/// The interest of this node's own clients in the slots of a claim.
+pub struct LocalInterest<F> {
+    /// Returns their interest in a slot.
+    pub interest: F,
+    /// Whether a request waits for the owner of one of the slots.
+    pub has_waiters: bool,
+}
+
+impl Ownership {
+    /// Responds to a claimant: promises the slots, and reports this node's data and interest for them.
+    pub fn handle_prepare(
+        &mut self,
+        IncomingPrepare { from, claim, attempt, ranges, live_hash }: IncomingPrepare<'_>,
+        LocalInterest { interest, has_waiters }: LocalInterest<
+            impl Fn(Slot) -> Vec<ChannelInterest>,
+        >,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let same_live_nodes = live_hash.is_some_and(|hash| {
+            hash == self.node.cluster.live_hash() || without(Rule::ListLiveNodes)
+        });
+        let mut rejected = Vec::new();
+        let mut digests = Vec::new();
+        let mut interests = Vec::new();
+        // The claimant must also ask the gateways that this owner serves. It may not know them yet.
+        let mut live = BTreeSet::new();
+        for RangeTerm { slots, term } in ranges.iter().copied() {
+            for slot in slots.iter() {
+                let Some(state) = self.slots.get(slot) else { continue };
+                let epoch = Epoch { term, owner: from };
+                live.extend(state.subscribers().into_iter().flat_map(Subscribers::all_gateways));
+                if let Some(higher) = self.promise_to_claimant(slot, epoch, same_live_nodes, now) {
+                    rejected.push(SlotEpoch { slot, epoch: higher });
+                    continue;
+                }
+                let state = self.slots.get_mut(slot).filter(|state| state.has_data());
+                if let Some((state, digest)) =
+                    state.and_then(|it| it.digest().map(|fingerprint| (it, fingerprint)))
+                {
+                    digests.push(SlotDigest { slot, digest });
+                    state.handoff_mut().report(digest);
+                }
+                let interest = split_interest(interest(slot));
+                let interest = interest.into_iter().filter(|(channels, _)| !channels.is_empty());
+                interests.extend(interest.map(|(channels, _)| SlotInterest { slot, channels }));
+                if from != self.node.me {
+                    // Requests may have been parked for this node's own claim. Their senders are redirected to the new
+                    // claimant.
+                    let parked = self.node.parked.take(slot);
+                    parked.into_iter().for_each(|it| it.redirect(Some(from), out));
+                }
+            }
+        }
+        let cluster = &self.node.cluster;
+        let compact = live_hash.map(|_| CompactResponse {
+            same_live_nodes,
+            is_unaffected: !has_waiters
+                && rejected.is_empty()
+                && digests.is_empty()
+                && interests.is_empty(),
+        });
+        match same_live_nodes {
+            true => live.retain(|node| !cluster.is_live(*node)),
+            false => live.extend(&cluster.live),
+        }
+        let mut parts = split_response((claim, attempt), rejected, digests, interests);
+        if let Some(last_part) = parts.last_mut() {
+            (last_part.live, last_part.failed) =
+                (live.into_iter().collect(), self.node.departures.recent_failures(now));
+            (last_part.last, last_part.compact) = (true, compact);
+            last_part.replica_sets =
+                compact.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
+        }
+        for part in parts {
+            out.send(from, Lane::Data, PeerFrame::Promise(part));
+        }
+    }
+}
+
+/// Splits the lists of a response into one or more parts.
+fn split_response(
+    (claim, attempt): (u64, u32),
+    rejected: Vec<SlotEpoch>,
+    digests: Vec<SlotDigest>,
+    interests: Vec<SlotInterest>,
+) -> Vec<ClaimResponse> {
+    let mut frames: Vec<ClaimResponse> = Vec::new();
+    let mut push = |rejected: &[SlotEpoch], digests: &[SlotDigest], interest: &[SlotInterest]| {
+        frames.push(ClaimResponse {
+            claim,
+            attempt,
+            part: frames.len() as u32,
+            rejected: rejected.to_vec(),
+            digests: digests.to_vec(),
+            interest: interest.to_vec(),
+            live: vec![],
+            failed: vec![],
+            last: false,
+            compact: None,
+            replica_sets: vec![],
+        });
+    };
+    rejected.chunks(SLOTS_PER_PART).for_each(|chunk| push(chunk, &[], &[]));
+    digests.chunks(SLOTS_PER_PART).for_each(|chunk| push(&[], chunk, &[]));
+    let mut first = 0;
+    let mut bytes = 0;
+    for (at, slot) in interests.iter().enumerate() {
+        let added_bytes = subscribers::interest_bytes(&slot.channels);
+        if bytes + added_bytes > subscribers::PART_BYTES && at > first {
+            push(&[], &[], &interests[first..at]);
+            (first, bytes) = (at, 0);
+        }
+        bytes += added_bytes;
+    }
+    push(&[], &[], &interests[first..]);
+    frames
+}

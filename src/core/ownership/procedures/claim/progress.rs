@@ -1,0 +1,128 @@
+//! A claimant's state for one acceptor: the number of attempts, the parts of the response that have arrived, and the
+//! pulls that are still open. This is only bookkeeping, and sends nothing.
+use std::collections::{BTreeMap, BTreeSet};
+
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of incomplete responses per node. Above it, the oldest is dropped.
+const PARTIAL_RESPONSES_MAX: usize = 8;
+
+/// The parts of a response that have arrived, and their total number.
+#[derive(Clone, Debug, Default)]
+struct PartialResponse {
+    received: BTreeSet<u32>,
+    total: Option<u32>,
+}
+
+/// The progress of one acceptor.
+#[derive(Clone, Debug)]
+pub(super) struct AcceptorProgress {
+    pub(super) first_asked_at: Millis,
+    pub(super) last_heard_at: Millis,
+    /// How many timeouts it has had since its last frame.
+    pub(super) timeouts: u64,
+    /// The number of the last attempt.
+    pub(super) attempt: u32,
+    /// Incomplete responses, by attempt. Over a slow link, a response may arrive after the next attempt was sent.
+    responses: BTreeMap<u32, PartialResponse>,
+    pub(super) promised: bool,
+    pub(super) pulls: BTreeSet<u64>,
+    pub(super) missing: bool,
+    /// Whether its last response says that it needs no announcement when the slots are won.
+    pub(super) skips_announcement: bool,
+}
+
+impl AcceptorProgress {
+    /// Creates the state of a node that is asked for the first time.
+    pub(super) fn new(now: Millis) -> Self {
+        Self {
+            first_asked_at: now,
+            last_heard_at: now,
+            timeouts: 0,
+            attempt: 0,
+            responses: BTreeMap::new(),
+            promised: false,
+            pulls: BTreeSet::new(),
+            missing: false,
+            skips_announcement: false,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.promised && self.pulls.is_empty()
+    }
+
+    /// Starts another attempt and returns its number. The last request or its response may be lost.
+    pub(super) fn next_attempt(&mut self) -> u32 {
+        self.attempt += 1;
+        self.attempt
+    }
+
+    /// Starts over, because snapshots that were pulled for the node's response may be lost. Drops all received parts,
+    /// starts another attempt, and returns its number.
+    pub(super) fn restart(&mut self) -> u32 {
+        self.pulls.clear();
+        self.promised = false;
+        self.responses.clear();
+        self.next_attempt()
+    }
+
+    /// Records a part of a response. The node has promised once all parts of one response have arrived, for any
+    /// attempt.
+    pub(super) fn record_part(&mut self, attempt: u32, part: u32, last: bool) {
+        if self.promised || attempt > self.attempt {
+            return;
+        }
+        let parts = self.responses.entry(attempt).or_default();
+        parts.received.insert(part);
+        if last {
+            parts.total = Some(part.saturating_add(1));
+        }
+        let is_complete = |total: u32| parts.received.range(..total).count() == total as usize;
+        self.promised = parts.total.is_some_and(is_complete);
+        if self.promised {
+            self.responses.clear();
+        } else if self.responses.len() > PARTIAL_RESPONSES_MAX {
+            self.responses.pop_first();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_counts_even_after_a_retry_was_sent() {
+        let mut acceptor = AcceptorProgress::new(Millis(0));
+        acceptor.record_part(0, 0, false);
+        assert_eq!(acceptor.next_attempt(), 1);
+        acceptor.record_part(1, 0, false);
+        acceptor.record_part(2, 1, true);
+        assert!(!acceptor.promised, "attempt 2 was never sent");
+        acceptor.record_part(0, 1, true);
+        assert!(acceptor.is_done());
+    }
+
+    #[test]
+    fn parts_of_two_responses_are_not_combined() {
+        let mut acceptor = AcceptorProgress::new(Millis(0));
+        acceptor.record_part(0, 0, false);
+        acceptor.next_attempt();
+        acceptor.record_part(1, 1, true);
+        assert!(!acceptor.promised);
+        acceptor.record_part(1, 0, false);
+        assert!(acceptor.promised);
+    }
+
+    #[test]
+    fn parts_from_before_a_restart_do_not_count() {
+        let mut acceptor = AcceptorProgress::new(Millis(0));
+        acceptor.record_part(0, 0, false);
+        acceptor.restart();
+        acceptor.record_part(0, 1, true);
+        assert!(!acceptor.promised, "the pull for the first part was lost");
+        acceptor.record_part(0, 0, false);
+        assert!(acceptor.promised, "the first part arrived again");
+    }
+}

@@ -1,0 +1,230 @@
+//! Decides for each slot of a claim whether the winner has its latest values. That is the case once a replica of the
+//! latest registered set has promised the slot, and the winner has pulled its data: that replica has every commit, and
+//! prevents further ones. Until then the owner refuses requests for the slot's values, and the claim stays open.
+//!
+//! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
+//! abandons the missing values. Otherwise the owner continues with the values that it has after a few seconds.
+use std::collections::{BTreeMap, BTreeSet};
+
+use smallvec::SmallVec;
+
+use super::Claim;
+use crate::cluster::departures::REJOIN_WINDOW_MS;
+use crate::cluster::state::ClusterState;
+use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
+use crate::slot::registry::{ReplicaSetRegistry, are_still_missing};
+use crate::slot::state::SlotState;
+use crate::slot::values::{OwnedValues, ValueSource};
+use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of missing replicas that a slot remembers: those of its last few failures.
+const MISSING_MAX: usize = 16;
+
+/// The slots whose latest values are on missing nodes, for status and metrics.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MissingValues {
+    /// Owned slots for which requests for values are refused.
+    pub waiting: u32,
+    /// Slots that have continued without their latest values. They count until a missing replica returns, or an
+    /// operator abandons the missing values.
+    pub abandoned: u32,
+    /// The missing replicas of both kinds of slots, sorted. If a slot's replicas are unknown, the absent nodes.
+    pub nodes: Vec<String>,
+}
+
+/// What the responses to a claim reveal about the values of its slots.
+#[derive(Debug, Default)]
+pub(super) struct ValueRecovery {
+    /// The slots for which it is still unknown whether the claimant has their latest values.
+    pub(super) undecided: BTreeSet<Slot>,
+    /// The nodes that have promised, and whose data has been pulled.
+    responded: BTreeSet<Incarnation>,
+    /// For each slot, the nodes that got a replica set directly from its owner. Others may have lost one in a restart.
+    informed: BTreeMap<Slot, SmallVec<[Incarnation; 4]>>,
+    /// Until when previous owners may have leases.
+    lease_deadlines: BTreeMap<Incarnation, Millis>,
+}
+
+impl ValueRecovery {
+    /// Records the replica sets in a response.
+    pub(super) fn record_sets(
+        &mut self,
+        from: Incarnation,
+        sets: &[KnownReplicaSet],
+        registry: &mut ReplicaSetRegistry,
+        now: Millis,
+    ) {
+        for KnownReplicaSet { set, slots, is_from_owner, lease_remaining_ms: leased_ms } in sets {
+            let leased = self.lease_deadlines.entry(set.epoch.owner).or_default();
+            *leased = (now + u64::from(*leased_ms)).max(*leased);
+            for slot in slots.iter().flat_map(|range| range.iter()) {
+                registry.learn(slot, set, false);
+                let informed = self.informed.entry(slot).or_default();
+                if *is_from_owner && !informed.contains(&from) {
+                    informed.push(from);
+                }
+            }
+        }
+    }
+
+    /// Whether a replica has responded, or a later incarnation of its node.
+    fn has_responded(&self, replica: &NodeId, cluster: &ClusterState) -> bool {
+        let has_same_name = |node: &Incarnation| cluster.names.get(node) == Some(&replica.name);
+        self.responded.contains(&replica.incarnation) || self.responded.iter().any(has_same_name)
+    }
+
+    /// Whether no node can have later values for a slot than the claimant.
+    fn is_complete(&self, slot: Slot, set: Option<&ReplicaSet>, cluster: &ClusterState) -> bool {
+        let is_responder = |node: Incarnation| self.responded.contains(&node);
+        let Some(set) = set else {
+            // The slot is new, or all nodes that have responded have lost its set.
+            return cluster.memberships.is_none()
+                || cluster.is_unanimous(is_responder)
+                || without(Rule::UnknownSetWaits);
+        };
+        let all_responded =
+            || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
+        // A node that has restarted may have lost its last changes, even with a disk.
+        let has_replica =
+            set.replicas.iter().any(|it| is_responder(it.incarnation)) || all_responded();
+        let is_informed = |node: Incarnation| {
+            self.informed.get(&slot).is_some_and(|informed| informed.contains(&node))
+                || without(Rule::MajorityKnowsSet)
+        };
+        let is_latest = || {
+            cluster.memberships.is_none()
+                || cluster.is_majority(|node| is_responder(node) && is_informed(node))
+                || all_responded() && cluster.is_unanimous(is_responder)
+        };
+        has_replica && is_latest()
+    }
+
+    /// Until when the owner that chose a set may still serve reads of values.
+    fn leased_until(&self, set: &ReplicaSet, cluster: &ClusterState) -> Millis {
+        let owner = set.epoch.owner;
+        let lease_is_over = self.responded.contains(&owner) || cluster.dead.contains(&owner);
+        let leased = self
+            .lease_deadlines
+            .get(&owner)
+            .filter(|_| !lease_is_over && !without(Rule::WaitOutLease));
+        leased.copied().unwrap_or_default()
+    }
+
+    /// The nodes that may have values which a slot is missing when it continues.
+    fn abandoned_replicas(
+        &self,
+        set: Option<&ReplicaSet>,
+        is_complete: bool,
+        cluster: &ClusterState,
+    ) -> Vec<NodeId> {
+        let Some(set) = set else {
+            // All nodes have restarted, so any of the absent ones may be the replicas.
+            let names = cluster.absent.iter().filter(|_| cluster.may_miss_all_replicas());
+            let names = names.filter_map(|name| name.parse().ok()).take(MISSING_MAX);
+            return names.map(|name| NodeId { name, incarnation: Incarnation(0) }).collect();
+        };
+        let newly_missing = self.missing(set, cluster).filter(|_| !is_complete);
+        newly_missing.chain(&set.missing).take(MISSING_MAX).cloned().collect()
+    }
+
+    fn missing<'a>(
+        &'a self,
+        set: &'a ReplicaSet,
+        cluster: &'a ClusterState,
+    ) -> impl Iterator<Item = &'a NodeId> {
+        set.replicas.iter().filter(|replica| !self.has_responded(replica, cluster))
+    }
+}
+
+impl Ownership {
+    /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them continue.
+    pub(super) fn decide_values(&mut self, number: u64, force: bool, now: Millis) {
+        let Some(Claim { values, acceptors, won_at: Some(won_at), .. }) =
+            self.claims.open.get_mut(&number)
+        else {
+            return;
+        };
+        values
+            .responded
+            .extend(acceptors.iter().filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
+        let NodeState { cluster, registry, pending, abandoned, .. } = &mut self.node;
+        let has_majority_rule = cluster.memberships.is_some();
+        let is_overdue = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
+        let must_continue =
+            force || without(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
+        for slot in std::mem::take(&mut values.undecided) {
+            // The slot may have been lost, or won again by a later claim.
+            let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)
+            else {
+                continue;
+            };
+            let set = registry.get(slot).map(|known| &*known.set);
+            let is_complete = values.is_complete(slot, set, cluster);
+            // Without the majority rule, nodes that disappeared recently may have continued with another set.
+            let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
+            if (is_early || !is_complete && !is_overdue) && !must_continue {
+                values.undecided.insert(slot);
+                continue;
+            }
+            abandoned.remove(&slot);
+            let mut missing = values.abandoned_replicas(set, is_complete, cluster);
+            if !must_continue && are_still_missing(&mut missing, cluster) {
+                abandoned.insert(slot, missing);
+            }
+            owned.state.values.source = match set {
+                Some(set) => {
+                    ValueSource::Replica { leased_until: values.leased_until(set, cluster) }
+                }
+                None => ValueSource::Unregistered,
+            };
+            if has_majority_rule || registry.is_active() || OwnedValues(&mut owned).has_values() {
+                pending.to_reconcile.insert(slot);
+            }
+        }
+    }
+
+    /// Makes all slots that wait for missing replicas continue, and stops reporting those that have continued.
+    pub fn abandon_missing_values(&mut self, now: Millis) {
+        for number in self.claims.open.keys().copied().collect::<Vec<_>>() {
+            self.decide_values(number, true, now);
+        }
+        let NodeState { abandoned, pending, .. } = &mut self.node;
+        pending.to_reconcile.extend(std::mem::take(abandoned).into_keys());
+    }
+
+    /// The slots whose latest values are on missing nodes.
+    pub fn missing_values(&self) -> MissingValues {
+        let NodeState { cluster, registry, abandoned, .. } = &self.node;
+        let is_reported = |slot: &Slot| registry.is_active() && self.slots.owns(*slot);
+        let abandoned = abandoned.iter().filter(|(slot, _)| is_reported(slot));
+        let replicas = abandoned.clone().flat_map(|(_, replicas)| replicas);
+        let mut nodes: BTreeSet<&str> = replicas.map(|it| it.name.as_str()).collect();
+        let (mut waiting, mut has_unknown_replicas) = (0, false);
+        for Claim { values, won_at, .. } in self.claims.open.values() {
+            let is_waiting = |slot: &&Slot| {
+                self.slots
+                    .get(**slot)
+                    .and_then(SlotState::owner)
+                    .is_some_and(|it| Some(it.won_at) == *won_at)
+            };
+            for slot in values.undecided.iter().filter(is_waiting) {
+                let set = registry.get(*slot).map(|known| &*known.set);
+                // Without a set, the default partition policy waits for no node.
+                waiting += u32::from(set.is_some() || cluster.memberships.is_some());
+                let mut missing =
+                    set.into_iter().flat_map(|it| values.missing(it, cluster)).peekable();
+                has_unknown_replicas |= missing.peek().is_none();
+                nodes.extend(missing.map(|it| it.name.as_str()));
+            }
+        }
+        if has_unknown_replicas {
+            nodes.extend(cluster.absent.iter().map(String::as_str));
+        }
+        let nodes = nodes.into_iter().map(str::to_owned).collect();
+        MissingValues { waiting, abandoned: abandoned.count() as u32, nodes }
+    }
+}

@@ -1,0 +1,81 @@
+//! Winning a claim. Nodes that were missing may still respond later.
+use super::stale_requests::StaleRequests;
+use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
+use crate::owner::Ownership;
+use crate::slot::output::Output;
+use crate::slot::state::SlotState;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::Lane;
+use orbweb_protocol::time::Millis;
+
+impl Ownership {
+    pub(super) fn win(&mut self, number: u64, complete: bool, now: Millis, out: &mut Output) {
+        let Some(claim) = self.claims.open.get_mut(&number) else { return };
+        let slots = claim.slots.clone();
+        claim.won_at = Some(now);
+        let counters = &mut self.node.counters;
+        counters.claim_durations.record(now.since(claim.started_at) * 1_000);
+        counters.slots_won += slots.len() as u64;
+        counters.slots_won_incomplete += if complete { 0 } else { slots.len() as u64 };
+        // An unresponsive live node may have data that was acknowledged with fewer replicas, so it counts as missing
+        // from this moment. A node that is known only from other nodes may be dead, so it counts as missing from the
+        // first request.
+        let cluster = self.node.cluster.clone();
+        let unresponsive = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.is_done());
+        let missing_since =
+            unresponsive.map(
+                |(node, acceptor)| {
+                    if cluster.is_live(*node) { now } else { acceptor.first_asked_at }
+                },
+            );
+        let until = missing_since.max().map(|at| at + REJOIN_WINDOW_MS).unwrap_or_default();
+        let unreported = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.promised);
+        let unreported: Vec<Incarnation> = unreported.map(|(node, _)| *node).collect();
+        // An incomplete claim has taken long, so its responses are stale.
+        let skips_announcement = |node: &Incarnation| {
+            complete
+                && claim.acceptors.get(node).is_some_and(|acceptor| acceptor.skips_announcement)
+                && !without(Rule::TargetedOwnerAnnouncement)
+        };
+        let recipients: Vec<Incarnation> =
+            cluster.live.iter().copied().filter(|it| !skips_announcement(it)).collect();
+        let stale = StaleRequests::new(claim);
+        let replication_factor = cluster.replication_factor();
+        let mut missing =
+            self.node.departures.missing_data_window(replication_factor, &claim.skipped, now);
+        claim.values.undecided.clone_from(&slots);
+        let MissingDataWindow { incomplete_until, committed_missing_until: data_missing_until } =
+            &mut missing;
+        (*incomplete_until, *data_missing_until) =
+            (until.max(*incomplete_until), until.max(*data_missing_until));
+        for slot in &slots {
+            let mut interest = self.slots.win(*slot, now, missing);
+            // A gateway's interest counts even if this node doesn't know the gateway yet, but not if this node saw it
+            // disappear.
+            interest.retain(|(gateway, _)| !self.node.departures.has(*gateway));
+            if let Some(mut owned) = self.slots.owned(*slot) {
+                owned.state.unreported_gateways.clone_from(&unreported);
+                owned.start_ownership(interest, &mut self.node.context(now, out));
+            }
+        }
+        self.decide_values(number, false, now);
+        if let Some(claim) = self.claims.open.get_mut(&number) {
+            // Nodes that start in the meantime learn from this owner which replicas these slots wait for.
+            claim.values.undecided.iter().for_each(|slot| self.node.registry.publish(*slot));
+            self.node.pending.to_reconcile.extend(&claim.values.undecided);
+            if complete {
+                claim.slots.clone_from(&claim.values.undecided);
+            }
+            if claim.slots.is_empty() {
+                self.claims.open.remove(&number);
+            }
+        }
+        self.slots.announce(Lane::Data, &recipients, (slots.iter().copied(), false), out);
+        for slot in slots {
+            let subscribers = self.slots.get(slot).and_then(SlotState::subscribers);
+            self.node.parked.drop_if(slot, |request| stale.contains(request, subscribers));
+            self.serve_parked(slot, now, out);
+        }
+    }
+}

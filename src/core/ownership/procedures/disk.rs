@@ -1,0 +1,96 @@
+//! The state machines' interface to the node's disk: they produce the writes, and get their data back after a restart.
+use std::collections::BTreeMap;
+
+use super::slots::Slots;
+use crate::owner::Ownership;
+use crate::slot::journal::Batch;
+use crate::slot::node_state::NodeState;
+use crate::slot::output::Output;
+use crate::slot::state::SlotState;
+use crate::slot::unsynced::InFlightBatch;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame};
+use orbweb_protocol::time::Millis;
+
+/// A handle to the journal and the slots, for the code that reads and writes the disk.
+pub struct DiskState<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) node: &'a mut NodeState,
+}
+
+impl DiskState<'_> {
+    /// Makes this node count as a replica only for what is on its disk. Call this before the first cluster state is
+    /// set.
+    pub fn require_sync(&mut self) {
+        self.node.journal.unsynced.enable();
+    }
+
+    /// Starts to buffer writes for the disk. The disk may already have data for the slots in `known`.
+    pub fn enable_journal(&mut self, known: impl IntoIterator<Item = Slot>) {
+        self.node.journal.enabled = true;
+        let slots_with_data = self.node.slots_with_data.clone();
+        self.rewrite(known.into_iter().chain(slots_with_data));
+    }
+
+    /// Marks slots to be rewritten in full: the disk has lost them, or their old file will be deleted.
+    pub fn rewrite(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        let slots = slots.into_iter().filter(|slot| self.slots.get(*slot).is_some());
+        slots.for_each(|slot| self.node.journal.mark_for_rewrite(slot));
+    }
+
+    /// Takes the next batch to write. Call it again at once if there is more. Among the slots to rewrite, those in
+    /// `priority` come first.
+    pub fn take_batch(&mut self, now: Millis, priority: &[Slot]) -> Batch {
+        let slots = &*self.slots;
+        let slot_records =
+            |slot| slots.get(slot).map(|slot| slot.to_records(now)).unwrap_or_default();
+        let applied = |slot| slots.get(slot).and_then(SlotState::applied_range);
+        self.node.journal.take_batch(priority, slot_records, applied)
+    }
+
+    /// Records that a write takes too long. It may still succeed.
+    pub fn record_stall(&mut self) {
+        self.node.journal.unsynced.record_stall();
+    }
+
+    /// Records that a batch couldn't be written. These slots must be rewritten in full.
+    pub fn record_write_failure(&mut self, number: u64, slots: Vec<Slot>) {
+        self.node.journal.unsynced.record_write_failure(number);
+        self.rewrite(slots);
+    }
+}
+
+impl Ownership {
+    /// The interface for this node's disk.
+    pub fn disk(&mut self) -> DiskState<'_> {
+        DiskState { slots: &mut self.slots, node: &mut self.node }
+    }
+
+    /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
+    #[inline]
+    pub fn needs_disk_write(&mut self) -> bool {
+        self.node.journal.unsynced.needs_disk_write()
+    }
+
+    /// Handles the notification that the batch with this number and all earlier ones are synced.
+    pub fn handle_synced(&mut self, number: u64, now: Millis, out: &mut Output) {
+        let mut acks: BTreeMap<Incarnation, Vec<FollowAck>> = BTreeMap::new();
+        for InFlightBatch { ranges: applied, snapshots, .. } in
+            self.node.journal.unsynced.record_synced(number)
+        {
+            for applied in applied {
+                let state = self.slots.get_mut(applied.slot);
+                let cx = &mut self.node.context(now, out);
+                state.into_iter().for_each(|state| state.record_synced(applied, cx));
+            }
+            for (owner, snapshot) in snapshots.into_values() {
+                if self.slots.promised(snapshot.slot) == (Epoch { term: snapshot.term, owner }) {
+                    acks.entry(owner).or_default().push(snapshot);
+                }
+            }
+        }
+        for (owner, slots) in acks {
+            out.send(owner, Lane::Control, PeerFrame::Followed { slots });
+        }
+    }
+}

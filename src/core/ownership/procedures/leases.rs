@@ -1,0 +1,193 @@
+//! Requests and grants read leases: other nodes, the *witnesses*, confirm that an owner still owns its slots.
+//! `slot/lease.rs` explains why.
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::owner::Ownership;
+use crate::slot::lease::LEASE_MS;
+use crate::slot::output::Output;
+use crate::slot::parked::PARKED_TIMEOUT_MS;
+use crate::slot::state::SlotState;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotTerm};
+use orbweb_protocol::time::Millis;
+
+/// If this process has handled no event for this long, it has stalled. Another node may have taken over its slots.
+const STALL_MS: u64 = 300;
+/// After this time a lease has expired, even if the owner's clock runs slower than that of its witness.
+const GRANT_MS: u64 = LEASE_MS / 4 * 5;
+/// The maximum number of slots in one frame.
+const SLOTS_PER_FRAME: usize = 2_048;
+
+/// The leases that this node has requested and granted.
+#[derive(Debug, Default)]
+pub(crate) struct Leases {
+    /// When each request was sent, by its number. A request is kept as long as a response can be useful.
+    requests: BTreeMap<u64, Millis>,
+    last_request: u64,
+    /// When the last request that a witness has confirmed was sent, by slot and term. Empty if one witness is enough,
+    /// and no values are read.
+    confirmed: BTreeMap<(Slot, u64, Incarnation), Millis>,
+    /// When this node last granted a lease to each owner.
+    granted: BTreeMap<Incarnation, Millis>,
+    last_event_at: Option<Millis>,
+}
+
+impl Leases {
+    /// Whether this process has handled no event for so long that its leases are invalid.
+    pub(super) fn has_stalled(&self, now: Millis) -> bool {
+        self.last_event_at.is_some_and(|last| now.since(last) >= STALL_MS)
+    }
+
+    /// Milliseconds until all leases that this node has granted to an owner have expired.
+    pub(super) fn remaining_grant_ms(&self, owner: Incarnation, now: Millis) -> u32 {
+        self.granted.get(&owner).map_or(0, |at| GRANT_MS.saturating_sub(now.since(*at)) as u32)
+    }
+
+    /// Records that a witness has confirmed a request sent at `at`. If enough witnesses have confirmed the slot
+    /// recently, returns the time of the oldest of their requests.
+    fn record_confirmation(
+        &mut self,
+        SlotTerm { slot, term }: SlotTerm,
+        witness: Incarnation,
+        at: Millis,
+        is_quorum: impl Fn(&[Incarnation]) -> bool,
+    ) -> Option<Millis> {
+        if is_quorum(&[witness]) {
+            return Some(at);
+        }
+        let last = self.confirmed.entry((slot, term, witness)).or_insert(at);
+        *last = at.max(*last);
+        let all = (slot, term, Incarnation(0))..=(slot, term, Incarnation(u128::MAX));
+        let all = self.confirmed.range(all).map(|((.., witness), time)| (*time, *witness));
+        let mut latest: Vec<_> = all.filter(|(time, _)| at.since(*time) < LEASE_MS).collect();
+        latest.sort_unstable_by(|a, b| b.cmp(a));
+        let witnesses: Vec<Incarnation> = latest.iter().map(|(_, witness)| *witness).collect();
+        (0..latest.len()).find(|last| is_quorum(&witnesses[..=*last])).map(|last| latest[last].0)
+    }
+}
+
+impl Ownership {
+    /// Records the time of the current event, and detects whether this process has stalled since the previous one.
+    pub(crate) fn detect_stall(&mut self, now: Millis) {
+        if self.leases.has_stalled(now) {
+            self.node.stalled_at = Some(now);
+            self.leases.confirmed.clear();
+            self.slots.all_owned().for_each(|slot| slot.state.lease.invalidate(now));
+        }
+        self.leases.last_event_at = Some(now);
+    }
+
+    /// Sends the lease requests that are due.
+    pub(crate) fn send_lease_requests(&mut self, now: Millis, out: &mut Output) {
+        if self.node.pending.needs_lease.is_empty() {
+            return;
+        }
+        let mut requests: BTreeMap<Incarnation, Vec<SlotTerm>> = BTreeMap::new();
+        let due = std::mem::take(&mut self.node.pending.needs_lease);
+        let timed_out = std::mem::take(&mut self.node.pending.lease_timed_out);
+        // A slot may have been lost since. Its term is then the new owner's, and this node must not request a lease for
+        // it.
+        for slot in due.into_iter().filter(|slot| self.slots.owns(*slot)) {
+            let term = self.slots.promised(slot).term;
+            let set = self.slots.get(slot).and_then(|it| it.owner()?.values.set.as_deref());
+            let followers = set.iter().flat_map(|set| &set.replicas).map(|it| it.incarnation);
+            // A majority can confirm in place of an unresponsive replica.
+            let broadcast = set.is_some() && timed_out.contains(&slot);
+            let others = self.node.cluster.live.iter().copied().take_while(|_| broadcast);
+            let witnesses =
+                self.node.cluster.witnesses(self.node.me, slot).chain(followers).chain(others);
+            for node in witnesses.filter(|node| *node != self.node.me).collect::<BTreeSet<_>>() {
+                requests.entry(node).or_default().push(SlotTerm { slot, term });
+            }
+        }
+        for (node, slots) in requests {
+            for slots in slots.chunks(SLOTS_PER_FRAME) {
+                self.leases.last_request += 1;
+                let number = self.leases.last_request;
+                self.leases.requests.insert(number, now);
+                let slots = slots.to_vec();
+                out.send(node, Lane::Control, PeerFrame::Confirm { number, slots });
+            }
+        }
+    }
+
+    /// Retries the lease requests of slots that still have parked requests, and drops old lease requests.
+    pub(crate) fn check_leases(&mut self, now: Millis, out: &mut Output) {
+        self.leases.requests.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
+        self.leases.confirmed.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
+        self.leases.granted.retain(|_, at| now.since(*at) < GRANT_MS);
+        for slot in std::mem::take(&mut self.node.pending.lease_requested) {
+            let Some(owned) = self.slots.get_mut(slot).and_then(SlotState::owner_mut) else {
+                continue;
+            };
+            if owned.lease.is_request_pending(now) {
+                self.node.pending.lease_requested.insert(slot);
+            } else if owned.lease.cancel_request() && self.node.parked.has_requests(slot) {
+                self.node.pending.lease_timed_out.insert(slot);
+                self.serve_parked(slot, now, out);
+            }
+        }
+    }
+
+    /// Confirms to an owner which of its epochs are still the highest that this node has promised.
+    pub(crate) fn handle_confirm(
+        &mut self,
+        owner: Incarnation,
+        (number, slots): (u64, Vec<SlotTerm>),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let mut confirmed = Vec::new();
+        for SlotTerm { slot, term } in slots {
+            match self.promise_to(slot, Epoch { term, owner }, now) {
+                None => confirmed.push(SlotTerm { slot, term }),
+                Some(higher) => self.node.replies.fence(owner, slot, higher),
+            }
+        }
+        // A node that sees too few others may have missed a claim, just like the requesting owner.
+        let cluster = &self.node.cluster;
+        let is_partitioned =
+            cluster.required_replicas() == 0 && cluster.view.len() < cluster.replication_factor();
+        if !confirmed.is_empty() && !is_partitioned {
+            self.leases.granted.insert(owner, now);
+            let slots = confirmed;
+            out.send(owner, Lane::Control, PeerFrame::Confirmed { number, slots });
+        }
+    }
+
+    /// Handles a confirmation. If it is the last one that a slot needs, serves the parked requests.
+    pub(crate) fn handle_confirmed(
+        &mut self,
+        witness: Incarnation,
+        number: u64,
+        slots: Vec<SlotTerm>,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let Some(at) = self.leases.requests.get(&number).copied() else { return };
+        let (me, cluster) = (self.node.me, self.node.cluster.clone());
+        let needed = cluster.required_confirmations();
+        for slot_term @ SlotTerm { slot, term } in slots {
+            let Some(owned) = self.slots.owned_in(slot, term) else { continue };
+            let mut confirmed =
+                self.leases.record_confirmation(slot_term, witness, at, |all| all.len() >= needed);
+            confirmed.into_iter().for_each(|at| owned.state.lease.confirm(at, now));
+            let values = &mut owned.state.values;
+            if let Some(set) = values.set.as_deref() {
+                // The next owner gets a response from a replica, and from a majority that knows the set.
+                let knows_set = |node| self.registrations.has_registered(node, set.number);
+                let is_quorum = |all: &[Incarnation]| {
+                    let confirms = |node| node == me || all.contains(&node) && knows_set(node);
+                    set.replicas.iter().all(|it| confirms(it.incarnation))
+                        || cluster.is_majority(confirms)
+                };
+                let at = self.leases.record_confirmation(slot_term, witness, at, is_quorum);
+                (values.lease_confirmed_at, confirmed) =
+                    (values.lease_confirmed_at.max(at), confirmed.or(at));
+            }
+            if confirmed.is_some() {
+                self.serve_parked(slot, now, out);
+            }
+        }
+    }
+}

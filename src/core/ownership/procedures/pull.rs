@@ -1,0 +1,269 @@
+//! Pulls: a node requests the data that it is missing for some slots from a node with a replica, the *sender*. The
+//! snapshots arrive in parts, within a byte budget, so that they neither overflow a link nor delay other frames on it.
+//! This file is the requester's side, and `pull/sender.rs` is the sender's.
+mod sender;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use super::slots::Slots;
+use crate::data::slot_data::SnapshotAssembler;
+use crate::owner::Ownership;
+use crate::procedures::claim::NO_CLAIM;
+use crate::procedures::snapshot_transfer::PendingSnapshots;
+use crate::slot::output::Output;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotSnapshot, SlotTops};
+use orbweb_protocol::time::Millis;
+pub use sender::PARTS_IN_FLIGHT;
+pub(crate) use sender::ServedPulls;
+
+/// Sent in place of a part's number to cancel the pull.
+const CANCEL_PULL: u64 = 0;
+/// Both sides abandon a pull that has made no progress for this long.
+const IDLE_TIMEOUT_MS: u64 = 5_000;
+/// A pull is lost if its first part hasn't arrived after this time and the sender isn't sending it. A round trip takes
+/// less.
+const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
+/// The same timeout once a part has arrived. It is longer, because the next part may be on a slow link.
+const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
+/// While the sender sends parts of other pulls, a pull is abandoned only after this time. It may be queued behind them,
+/// or the sender may never have received the request.
+const QUEUED_TIMEOUT_MS: u64 = 15_000;
+
+/// A pull that this node has started.
+#[derive(Debug)]
+struct Pull {
+    from: Incarnation,
+    slots: Vec<Slot>,
+    received: u64,
+    assembler: SnapshotAssembler,
+    /// The orphaned replicas that it transfers, with their fingerprints.
+    orphans: Vec<SlotDigest>,
+    last_progress_at: Millis,
+}
+
+impl Pull {
+    fn is_lost(&self, now: Millis) -> bool {
+        let timeout_ms =
+            if self.received == 0 { FIRST_PART_TIMEOUT_MS } else { NEXT_PART_TIMEOUT_MS };
+        now.since(self.last_progress_at) >= timeout_ms
+    }
+}
+
+/// The pulls that this node has started, by number, the snapshots that it has yet to pull, and the pulls that it
+/// serves.
+#[derive(Debug, Default)]
+pub(crate) struct Pulls {
+    open: BTreeMap<u64, Pull>,
+    started: u64,
+    /// Slots for which a snapshot didn't continue the local data. The next pull requests everything.
+    needs_full_pull: BTreeSet<Slot>,
+    pub(crate) pending_snapshots: PendingSnapshots,
+    /// The pulls of other nodes.
+    pub(crate) served: ServedPulls,
+}
+
+/// The result of receiving a part.
+enum PartResult {
+    /// The part was received before.
+    Duplicate,
+    /// The part can't be used, and the pull is aborted.
+    Refused,
+    /// The part completes these snapshots.
+    Accepted(Vec<SlotSnapshot>),
+}
+
+impl Pulls {
+    /// The last positions of this node's streams in a slot. The sender sends what follows them.
+    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotTops {
+        let known = slots.data(slot).filter(|_| !self.needs_full_pull.contains(&slot));
+        SlotTops { slot, streams: known.map(|data| data.last_positions()).unwrap_or_default() }
+    }
+
+    /// Requests the missing data of these slots from a node. Returns the pull's number.
+    pub(crate) fn start(
+        &mut self,
+        from: Incarnation,
+        claim: u64,
+        slots: Vec<SlotTops>,
+        now: Millis,
+        out: &mut Output,
+    ) -> u64 {
+        self.started += 1;
+        let pull = self.started;
+        let slot_ids = slots.iter().map(|positions| positions.slot).collect();
+        let new = Pull {
+            from,
+            slots: slot_ids,
+            received: 0,
+            assembler: SnapshotAssembler::default(),
+            orphans: vec![],
+            last_progress_at: now,
+        };
+        self.open.insert(pull, new);
+        out.send(from, Lane::Control, PeerFrame::Pull { claim, pull, slots });
+        pull
+    }
+
+    /// Sets the orphaned replicas that a pull transfers. When it finishes, this node has all their data.
+    pub(crate) fn set_orphans(&mut self, pull: u64, orphans: Vec<SlotDigest>) {
+        if let Some(pull) = self.open.get_mut(&pull) {
+            pull.orphans = orphans;
+        }
+    }
+
+    /// Whether a pull is still in progress.
+    pub(crate) fn is_open(&self, pull: u64) -> bool {
+        self.open.contains_key(&pull)
+    }
+
+    /// Whether a pull from this node already transfers an orphaned replica with this fingerprint.
+    pub(crate) fn is_pulling(&self, from: Incarnation, orphan: SlotDigest) -> bool {
+        self.open.values().any(|pull| pull.from == from && pull.orphans.contains(&orphan))
+    }
+
+    /// The orphaned replicas that these pulls transfer, with their fingerprints.
+    pub(crate) fn orphans<'a>(&self, pulls: impl Iterator<Item = &'a u64>) -> HashSet<SlotDigest> {
+        let pulls = pulls.filter_map(|pull| self.open.get(pull));
+        pulls.flat_map(|pull| &pull.orphans).copied().collect()
+    }
+
+    /// Drops the lost pulls of an orphaned replica that a node has reported. A node doesn't report a replica while it
+    /// is sending it.
+    pub(crate) fn drop_lost_for_orphan(
+        &mut self,
+        from: Incarnation,
+        orphan: SlotDigest,
+        now: Millis,
+    ) {
+        let is_match = |pull: &Pull| pull.from == from && pull.orphans.contains(&orphan);
+        self.open.retain(|_, pull| !is_match(pull) || !pull.is_lost(now));
+    }
+
+    /// Drops a pull if it is lost. Call this when the sender signals that it isn't sending it.
+    pub(crate) fn drop_if_lost(&mut self, pull: u64, now: Millis) {
+        if self.open.get(&pull).is_some_and(|pull| pull.is_lost(now)) {
+            self.open.remove(&pull);
+        }
+    }
+
+    /// Abandons incoming and outgoing pulls that make no progress.
+    pub(crate) fn expire(&mut self, slots: &Slots, now: Millis, out: &mut Output) {
+        self.served.expire(slots, now, out);
+        let mut last_progress: BTreeMap<Incarnation, Millis> = BTreeMap::new();
+        for pull in self.open.values() {
+            let last = last_progress.entry(pull.from).or_default();
+            *last = pull.last_progress_at.max(*last);
+        }
+        self.open.retain(|_, pull| {
+            let idle_ms = now.since(pull.last_progress_at);
+            let is_queued =
+                last_progress.get(&pull.from).is_some_and(|at| now.since(*at) < IDLE_TIMEOUT_MS);
+            idle_ms < if is_queued { QUEUED_TIMEOUT_MS } else { IDLE_TIMEOUT_MS }
+        });
+    }
+
+    fn receive_part(
+        &mut self,
+        (from, pull): (Incarnation, u64),
+        number: u64,
+        snapshots: Vec<SlotSnapshot>,
+        now: Millis,
+    ) -> PartResult {
+        let Some(open) = self.open.get_mut(&pull).filter(|open| open.from == from) else {
+            return PartResult::Refused;
+        };
+        if number <= open.received {
+            return PartResult::Duplicate;
+        }
+        let lost = number > open.received + 1;
+        (open.received, open.last_progress_at) = (number, now);
+        let assembled = snapshots.into_iter().map(|snapshot| open.assembler.push(snapshot));
+        match if lost { None } else { assembled.collect() } {
+            Some(snapshots) => PartResult::Accepted(snapshots),
+            None => {
+                // A part is missing. The next pull resumes from the local data.
+                self.open.remove(&pull);
+                PartResult::Refused
+            }
+        }
+    }
+}
+
+impl Ownership {
+    /// Handles a new link to a node. Frames on the old link are lost. This node's pulls from the peer are dropped, and
+    /// will be restarted. The peer is notified that parts of its own pulls are lost.
+    pub fn handle_reconnect(&mut self, node: Incarnation, now: Millis, out: &mut Output) {
+        self.pulls.open.retain(|_, pull| pull.from != node);
+        self.node.pending.orphan_report.schedule_soon(now);
+        self.pulls.served.abort_pulls(node, out);
+    }
+
+    /// Aborts the pulls of all other nodes. A snapshot whose parts had different protocol versions could be mistaken
+    /// for a complete one.
+    pub(crate) fn abort_served_pulls(&mut self, out: &mut Output) {
+        self.node.cluster.live.iter().for_each(|node| self.pulls.served.abort_pulls(*node, out));
+    }
+
+    /// Handles a part of a pull.
+    pub(crate) fn handle_pulled(
+        &mut self,
+        from: Incarnation,
+        claim: u64,
+        (pull, number): (u64, u64),
+        (snapshots, last): (Vec<SlotSnapshot>, bool),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        // This counts even for an abandoned pull: the snapshots that a claim waits for may come after its parts.
+        self.claims.record_transfer(from, now);
+        let assembled = match self.pulls.receive_part((from, pull), number, snapshots, now) {
+            PartResult::Duplicate => return,
+            PartResult::Refused => return cancel_pull(from, pull, out),
+            PartResult::Accepted(snapshots) => snapshots,
+        };
+        for snapshot in assembled {
+            let slot = snapshot.slot;
+            let Some(state) = self.slots.get_mut(slot) else { continue };
+            if !snapshot.detached.is_empty() {
+                self.pulls.pending_snapshots.record_detached(slot, pull);
+            }
+            let had_data = state.has_data();
+            let merged = state.merge(snapshot, from, now, &mut self.node);
+            // An owner must not append under a lower epoch than any in its streams. If the snapshot has a higher one,
+            // the owner steps down, and claims the slot again.
+            if let Some(higher) = merged.epoch.filter(|higher| *higher > state.promised()) {
+                self.promise_to(slot, higher, now);
+            }
+            if let Some(state) = self.slots.get_mut(slot).filter(|_| merged.changed) {
+                match state.owned() {
+                    Some(mut owned) => owned.handle_merged_data(&mut self.node.context(now, out)),
+                    None => state.record_source(from, had_data, now, &mut self.node),
+                }
+            }
+            if !merged.is_complete {
+                // The branch that this part continues is gone: the branch of another snapshot has replaced it in the
+                // meantime. The next pull requests everything. The data that could be applied was handled above,
+                // because it won't be new in the next pull.
+                self.pulls.needs_full_pull.insert(slot);
+                self.pulls.open.remove(&pull);
+                return cancel_pull(from, pull, out);
+            }
+        }
+        if last && let Some(finished) = self.pulls.open.remove(&pull) {
+            self.pulls.needs_full_pull.retain(|slot| !finished.slots.contains(slot));
+            self.orphans.record_merged(&self.slots, from, &finished.orphans);
+            self.finish_snapshots(from, pull, now, out);
+        }
+        out.send(from, Lane::Control, PeerFrame::PulledAck { pull, number });
+        if last && claim != NO_CLAIM {
+            self.claims.finish_pull(claim, from, pull);
+            self.check_claim(claim, now, out);
+        }
+    }
+}
+
+/// Notifies the sender that a pull is cancelled.
+fn cancel_pull(sender: Incarnation, pull: u64, out: &mut Output) {
+    out.send(sender, Lane::Control, PeerFrame::PulledAck { pull, number: CANCEL_PULL });
+}

@@ -1,0 +1,199 @@
+//! The sender's side of a pull. It sends snapshots of slots in parts, and sends more as the requester acknowledges
+//! them.
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, IDLE_TIMEOUT_MS};
+use crate::procedures::claim::NO_CLAIM;
+use crate::procedures::slots::Slots;
+use crate::slot::output::Output;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotSnapshot, SlotTops};
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of unacknowledged parts per node. The byte budget is this times
+/// [`SNAPSHOT_PART_BYTES`](crate::data::data::SNAPSHOT_PART_BYTES).
+pub const PARTS_IN_FLIGHT: u64 = 16;
+/// The lower limit for background pulls, which no claim waits for. It leaves capacity for the snapshots that a claim
+/// waits for.
+const BACKGROUND_PARTS_IN_FLIGHT: u64 = 4;
+/// The maximum number of pulls served at once. A node whose pull isn't served retries.
+const PULLS_MAX: usize = 1_024;
+
+/// One pull of another node.
+#[derive(Debug)]
+struct ServedPull {
+    claim: u64,
+    all_slots: Vec<Slot>,
+    remaining_slots: VecDeque<SlotTops>,
+    parts: VecDeque<SlotSnapshot>,
+    sent: u64,
+    acknowledged: u64,
+    /// Whether the last part was sent.
+    all_sent: bool,
+    last_progress_at: Millis,
+}
+
+impl ServedPull {
+    fn in_flight(&self) -> u64 {
+        self.sent - self.acknowledged
+    }
+
+    fn is_progressing(&self, now: Millis) -> bool {
+        now.since(self.last_progress_at) < FIRST_PART_TIMEOUT_MS
+    }
+}
+
+/// The pulls of other nodes, by node and pull number.
+#[derive(Debug, Default)]
+pub(crate) struct ServedPulls(BTreeMap<(Incarnation, u64), ServedPull>);
+
+impl ServedPulls {
+    /// Starts to send the data that a node is missing.
+    pub(crate) fn start(
+        &mut self,
+        to: Incarnation,
+        (claim, pull): (u64, u64),
+        slots: Vec<SlotTops>,
+        (slot_table, now): (&Slots, Millis),
+        out: &mut Output,
+    ) {
+        if self.0.len() >= PULLS_MAX {
+            return;
+        }
+        let all_slots = slots.iter().map(|positions| positions.slot).collect();
+        let (slots, parts) = (slots.into(), VecDeque::new());
+        let (sent, acknowledged, all_sent) = (0, 0, false);
+        let new = ServedPull {
+            claim,
+            all_slots,
+            remaining_slots: slots,
+            parts,
+            sent,
+            acknowledged,
+            all_sent,
+            last_progress_at: now,
+        };
+        self.0.insert((to, pull), new);
+        self.send_parts(to, (slot_table, now), out);
+    }
+
+    /// Records the acknowledgement of a part, and sends more.
+    pub(crate) fn acknowledge(
+        &mut self,
+        to: Incarnation,
+        (pull, number): (u64, u64),
+        (slot_table, now): (&Slots, Millis),
+        out: &mut Output,
+    ) {
+        let Some(served) = self.0.get_mut(&(to, pull)) else { return };
+        if number == CANCEL_PULL {
+            self.0.remove(&(to, pull));
+        } else if number > served.acknowledged && number <= served.sent {
+            (served.acknowledged, served.last_progress_at) = (number, now);
+            if served.all_sent && served.in_flight() == 0 {
+                self.0.remove(&(to, pull));
+            }
+        } else {
+            return;
+        }
+        // The node's other pulls were queued behind this one, so their timeouts restart.
+        let waiting = self.pulls_of(to).filter(|(_, served)| served.in_flight() == 0);
+        waiting.for_each(|(_, served)| served.last_progress_at = now);
+        self.send_parts(to, (slot_table, now), out);
+    }
+
+    fn pulls_of(&mut self, node: Incarnation) -> impl Iterator<Item = (u64, &mut ServedPull)> {
+        let pulls = self.0.range_mut((node, 0)..=(node, u64::MAX));
+        pulls.map(|((_, pull), served)| (*pull, served))
+    }
+
+    /// Sends a node the next parts of its pulls, as far as the budget allows. Pulls for its claims go first,
+    /// then the older ones.
+    fn send_parts(
+        &mut self,
+        to: Incarnation,
+        (slot_table, now): (&Slots, Millis),
+        out: &mut Output,
+    ) {
+        let mut in_flight: u64 = self.pulls_of(to).map(|(_, served)| served.in_flight()).sum();
+        let pulls = self.pulls_of(to).filter(|(_, served)| !served.all_sent);
+        let mut pulls: Vec<(bool, u64)> =
+            pulls.map(|(pull, served)| (served.claim == NO_CLAIM, pull)).collect();
+        pulls.sort_unstable();
+        for (is_background, pull) in pulls {
+            let limit = if is_background { BACKGROUND_PARTS_IN_FLIGHT } else { PARTS_IN_FLIGHT };
+            let budget = limit.saturating_sub(in_flight);
+            in_flight += self.send_parts_of((to, pull), budget, (slot_table, now), out);
+        }
+    }
+
+    /// Sends up to `limit` more parts of one pull. Returns how many it sent.
+    fn send_parts_of(
+        &mut self,
+        (to, pull): (Incarnation, u64),
+        limit: u64,
+        (slot_table, now): (&Slots, Millis),
+        out: &mut Output,
+    ) -> u64 {
+        let Some(served) = self.0.get_mut(&(to, pull)) else { return 0 };
+        let before = served.sent;
+        let limit = before + limit;
+        while served.sent < limit && !served.all_sent {
+            while served.parts.is_empty()
+                && let Some(SlotTops { slot, streams }) = served.remaining_slots.pop_front()
+            {
+                let snapshots =
+                    slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));
+                served.parts.extend(snapshots.into_iter().flatten());
+            }
+            // There is no snapshot if this node has no data left for the last requested slots.
+            let snapshots: Vec<SlotSnapshot> = served.parts.pop_front().into_iter().collect();
+            served.sent += 1;
+            served.all_sent = served.parts.is_empty() && served.remaining_slots.is_empty();
+            let (claim, number, last) = (served.claim, served.sent, served.all_sent);
+            out.send(to, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
+        }
+        if served.sent > before {
+            served.last_progress_at = now;
+        }
+        served.sent - before
+    }
+
+    /// The slots that are being sent, with their receivers.
+    pub(crate) fn slots_in_flight(&self, now: Millis) -> BTreeSet<(Incarnation, Slot)> {
+        let pulls = self.0.iter().filter(|(_, pull)| pull.is_progressing(now));
+        pulls.flat_map(|((to, _), pull)| pull.all_slots.iter().map(|slot| (*to, *slot))).collect()
+    }
+
+    /// Whether a slot is being sent to a node.
+    pub(crate) fn is_sending(&self, to: Incarnation, slot: Slot, now: Millis) -> bool {
+        let mut pulls =
+            self.0.range((to, 0)..=(to, u64::MAX)).filter(|(_, pull)| pull.is_progressing(now));
+        pulls.any(|(_, pull)| pull.all_slots.contains(&slot))
+    }
+
+    /// Aborts a node's pulls, because parts on the old link are lost, and notifies the node.
+    pub(super) fn abort_pulls(&mut self, node: Incarnation, out: &mut Output) {
+        for pull in self.pulls_of(node).map(|(pull, _)| pull).collect::<Vec<_>>() {
+            let Some(ServedPull { claim, sent, .. }) = self.0.remove(&(node, pull)) else {
+                continue;
+            };
+            // This skips a number, so that the node detects a missing part.
+            let (number, snapshots, last) = (sent + 2, vec![], true);
+            out.send(node, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
+        }
+    }
+
+    /// Abandons pulls whose parts aren't acknowledged in time, and sends parts of other pulls instead.
+    pub(super) fn expire(&mut self, slot_table: &Slots, now: Millis, out: &mut Output) {
+        let mut unblocked = BTreeSet::new();
+        self.0.retain(|(node, _), pull| {
+            let abandoned = now.since(pull.last_progress_at) >= IDLE_TIMEOUT_MS;
+            unblocked.extend(abandoned.then_some(*node));
+            !abandoned
+        });
+        for node in unblocked {
+            self.send_parts(node, (slot_table, now), out);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Registers the replica sets of owned slots with all live nodes. A set is valid once a majority has acknowledged it.
+//! Each acknowledgement is also a promise, so an owner that was replaced can't register anything.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cluster::ranges::{ranges, ranges_by_term};
+use crate::cluster::state::ClusterState;
+use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
+use crate::slot::output::Output;
+use crate::slot::values::OwnedValues;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{
+    KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch,
+};
+use orbweb_protocol::time::Millis;
+
+/// The delay before an unacknowledged `Register` is sent again.
+const REGISTER_RETRY_MS: u64 = 250;
+/// The interval at which all slots that wait for replicas are reconciled. After a failover there are thousands.
+const RECONCILE_INTERVAL_MS: u64 = 500;
+/// The maximum number of slots without waiting requests that are reconciled between two ticks. All at once would stall
+/// the node.
+const RECONCILES_PER_TICK: usize = 512;
+
+/// How far another node has registered this node's batches.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    registered: u64,
+    /// When the unacknowledged frame was sent. Only one is in flight to each node.
+    sent_at: Option<Millis>,
+}
+
+/// The progress of each live node.
+#[derive(Debug, Default)]
+pub(crate) struct Registrations {
+    nodes: BTreeMap<Incarnation, Progress>,
+    /// Whether all owned slots were reconciled since the registry became active.
+    has_started: bool,
+    /// When the current interval between periodic reconciliations started.
+    reconciled_at: Millis,
+    /// How many slots without waiting requests were reconciled since the last tick.
+    reconciled_this_tick: usize,
+    /// Slots whose reconciliation is postponed to a later tick.
+    backlog: BTreeSet<Slot>,
+}
+
+impl Registrations {
+    /// Whether a node has registered a batch.
+    pub(crate) fn has_registered(&self, node: Incarnation, batch: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|progress| progress.registered >= batch)
+    }
+}
+
+/// Groups sorted slots by their replica sets, and by an additional key.
+fn group_by_set<K: Ord + Copy>(
+    slots: impl Iterator<Item = (Slot, Arc<ReplicaSet>, K)>,
+) -> impl Iterator<Item = (Arc<ReplicaSet>, K, Vec<Slot>)> {
+    let mut groups = BTreeMap::new();
+    for (slot, set, extra_key) in slots {
+        let nodes = [&set.replicas, &set.missing];
+        let nodes = nodes.map(|nodes| nodes.iter().map(|it| it.incarnation).collect::<Vec<_>>());
+        let key = (set.epoch, set.number, nodes, extra_key);
+        groups.entry(key).or_insert_with(|| (set, extra_key, Vec::new())).2.push(slot);
+    }
+    groups.into_values()
+}
+
+// The owner's side.
+impl Ownership {
+    /// Reconciles the slots whose replicas may have changed, and sends the new sets. Call this after each event.
+    pub(crate) fn reconcile_replicas(&mut self, now: Millis, out: &mut Output) {
+        if self.node.registry.is_active()
+            && !std::mem::replace(&mut self.registrations.has_started, true)
+        {
+            self.node.pending.to_reconcile.extend(self.slots.all_owned().map(|slot| slot.id));
+        }
+        while !self.node.pending.to_reconcile.is_empty() {
+            for slot in std::mem::take(&mut self.node.pending.to_reconcile) {
+                let has_waiters = self.node.pending.blocking_requests.remove(&slot)
+                    || self.node.parked.has_requests(slot);
+                if !has_waiters && self.registrations.reconciled_this_tick >= RECONCILES_PER_TICK {
+                    self.registrations.backlog.insert(slot);
+                    continue;
+                }
+                self.registrations.reconciled_this_tick += usize::from(!has_waiters);
+                let cx = &mut self.node.context(now, out);
+                self.slots
+                    .owned(slot)
+                    .iter_mut()
+                    .for_each(|owned| OwnedValues(owned).reconcile(cx));
+            }
+            if self.node.registry.close_batch() {
+                self.send_batches(now, out);
+                self.count_registrations();
+            }
+        }
+    }
+
+    /// Schedules the reconciliation of the next slots in the backlog, and of those whose wait may have expired. Call
+    /// this at each tick.
+    pub(crate) fn schedule_reconciles(&mut self, now: Millis) {
+        let (pending, Registrations { reconciled_at, reconciled_this_tick, backlog, .. }) =
+            (&mut self.node.pending, &mut self.registrations);
+        if pending.awaiting_replicas.is_empty()
+            || now.since(*reconciled_at) >= RECONCILE_INTERVAL_MS && backlog.is_empty()
+        {
+            *reconciled_at = now;
+            backlog.extend(&pending.awaiting_replicas);
+            pending.awaiting_replicas.retain(|slot| self.slots.owns(*slot));
+        }
+        *reconciled_this_tick = 0;
+        pending.to_reconcile.extend(&pending.blocking_requests);
+        pending
+            .to_reconcile
+            .extend(std::iter::from_fn(|| backlog.pop_first()).take(RECONCILES_PER_TICK));
+    }
+
+    /// Adapts to a new cluster state.
+    pub(crate) fn update_registrations(&mut self, before: &ClusterState) {
+        let had_older_nodes = before.has_older_nodes;
+        let NodeState { cluster, registry, pending, .. } = &mut self.node;
+        // Acknowledgements from a node that was still joining don't count, so it gets the sets again.
+        let has_joined = |node| cluster.view.contains(node) && !before.view.contains(node);
+        self.registrations.nodes.retain(|node, _| cluster.is_live(*node) && !has_joined(*node));
+        if cluster.has_older_nodes && !had_older_nodes {
+            registry.clear();
+            self.registrations.has_started = false;
+        }
+        if registry.is_active() || cluster.has_older_nodes != had_older_nodes {
+            pending.to_reconcile.extend(self.slots.all_owned().map(|slot| slot.id));
+        }
+        self.count_registrations();
+    }
+
+    /// Sends each live node the batches that it is missing, unless a frame to it is in flight.
+    pub(crate) fn send_batches(&mut self, now: Millis, out: &mut Output) {
+        let NodeState { me, cluster, registry, .. } = &self.node;
+        if registry.batches.is_empty() {
+            return;
+        }
+        let mut behind: BTreeMap<u64, Vec<Incarnation>> = BTreeMap::new();
+        for node in cluster.live.iter().filter(|node| *node != me) {
+            let progress = self.registrations.nodes.entry(*node).or_default();
+            let is_due = progress.sent_at.is_none_or(|at| now.since(at) >= REGISTER_RETRY_MS);
+            if progress.registered < registry.last_closed && is_due {
+                progress.sent_at = Some(now);
+                behind.entry(progress.registered).or_default().push(*node);
+            }
+        }
+        for (registered, nodes) in behind {
+            let frame = PeerFrame::Register {
+                number: registry.last_closed,
+                sets: self.sets_after(registered),
+            };
+            out.send_all(&nodes, Lane::Data, frame);
+        }
+    }
+
+    /// The sets of owned slots in the batches after this one.
+    fn sets_after(&self, batch: u64) -> Vec<Registration> {
+        let registry = &self.node.registry;
+        let later = registry
+            .batches
+            .iter()
+            .filter(|(slot, batch_number)| **batch_number > batch && self.slots.owns(**slot));
+        let sets =
+            later.filter_map(|(slot, _)| Some((*slot, registry.get(*slot)?.set.clone(), ())));
+        let with_term = |slot: Slot| (slot, self.slots.promised(slot).term);
+        let registration = |(set, (), slots): (_, _, Vec<Slot>)| Registration {
+            set,
+            slots: ranges_by_term(slots.into_iter().map(with_term)),
+        };
+        group_by_set(sets).map(registration).collect()
+    }
+
+    /// Records that a node has registered all batches up to `number`, except for the slots that this node has lost.
+    pub(crate) fn handle_registered(
+        &mut self,
+        from: Incarnation,
+        (number, rejected): (u64, &[SlotEpoch]),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.handle_fenced(rejected, now, out);
+        let progress = self.registrations.nodes.get_mut(&from);
+        let is_new =
+            |it: &&mut Progress| it.registered < number && number <= self.node.registry.last_closed;
+        if let Some(progress) = progress.filter(is_new) {
+            *progress = Progress { registered: number, sent_at: None };
+            self.count_registrations();
+            self.send_batches(now, out);
+        }
+    }
+
+    /// Finds the last batch that a majority has registered, and schedules the reconciliation of the slots that waited
+    /// for it.
+    fn count_registrations(&mut self) {
+        let NodeState { me, cluster, registry, pending, .. } = &mut self.node;
+        let (before, registrations) = (registry.last_registered, &self.registrations);
+        let acked = registrations.nodes.values().map(|progress| progress.registered);
+        let has_majority = |batch: &u64| {
+            cluster.is_majority(|node| node == *me || registrations.has_registered(node, *batch))
+        };
+        let batches = acked.chain([registry.last_closed]).filter(|batch| *batch > before);
+        if let Some(registered) = batches.filter(has_majority).max() {
+            registry.last_registered = registered;
+            let newly_registered = registry
+                .batches
+                .iter()
+                .filter(|(_, batch_number)| (before + 1..=registered).contains(batch_number));
+            pending.to_reconcile.extend(newly_registered.map(|(slot, _)| *slot));
+        }
+    }
+}
+
+// The side of all other nodes.
+impl Ownership {
+    /// Stores the replica sets of an owner, unless their slots are promised to a later owner.
+    pub(crate) fn handle_register(
+        &mut self,
+        owner: Incarnation,
+        (number, sets): (u64, &[Registration]),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let mut rejected = Vec::new();
+        for Registration { set, slots } in sets {
+            for RangeTerm { slots, term } in slots.iter().copied() {
+                let epoch = Epoch { term, owner };
+                for slot in slots.iter() {
+                    match self.promise_to(slot, epoch, now) {
+                        Some(higher) => rejected.push(SlotEpoch { slot, epoch: higher }),
+                        None => self.node.registry.learn(slot, set, set.epoch == epoch),
+                    }
+                }
+            }
+        }
+        out.send(owner, Lane::Control, PeerFrame::Registered { number, rejected });
+    }
+
+    /// The sets that this node knows for the slots of a claim.
+    pub(crate) fn known_sets(&self, claimed: &[RangeTerm], now: Millis) -> Vec<KnownReplicaSet> {
+        let registry = &self.node.registry;
+        if registry.is_empty() {
+            return Vec::new();
+        }
+        let slots = claimed.iter().flat_map(|range| range.slots.iter());
+        let sets = slots.filter_map(|slot| {
+            registry.get(slot).map(|known| (slot, known.set.clone(), known.is_from_owner))
+        });
+        let known = |(set, is_from_owner, mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
+            slots.sort_unstable();
+            let leased_ms = self.leases.remaining_grant_ms(set.epoch.owner, now);
+            KnownReplicaSet {
+                set,
+                slots: ranges(slots),
+                is_from_owner,
+                lease_remaining_ms: leased_ms,
+            }
+        };
+        group_by_set(sets).map(known).collect()
+    }
+}

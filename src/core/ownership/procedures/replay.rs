@@ -1,0 +1,241 @@
+//! Replays the records of a disk, to rebuild the data that its node had at the last sync. Ages are measured in cluster
+//! time (how long the cluster has run), not in wall-clock time.
+use std::collections::BTreeMap;
+
+use crate::data::slot_data::{SlotData, SnapshotAssembler};
+use crate::procedures::restore::StoredSlot;
+use crate::slot::follower::FollowerState;
+use orbweb_protocol::disk::{Members, Record};
+use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_protocol::time::Millis;
+
+/// The time at which the cluster first started. It isn't 0, because data from another cluster may be older.
+const TIME_ORIGIN: Millis = Millis(1 << 48);
+
+/// The state that is recovered from a disk.
+#[derive(Debug, Default)]
+pub struct RecoveredState {
+    /// How long the cluster had run, in milliseconds.
+    pub cluster_time_ms: u64,
+    /// The nodes of the cluster.
+    pub members: Members,
+    /// Whether the previous record also listed the members.
+    previous_was_members: bool,
+    /// Whether the node shut down cleanly, and so wrote everything.
+    pub stopped_cleanly: bool,
+    slots: BTreeMap<Slot, ReplayedSlot>,
+    /// The length of each file that could be read.
+    files: BTreeMap<u64, u64>,
+    /// The first file of the current unbroken sequence of files.
+    first_file_of_run: u64,
+    /// The last corrupt file; 0 = none.
+    last_corrupt_file: u64,
+}
+
+/// The recovered replica of a slot.
+#[derive(Debug)]
+struct ReplayedSlot {
+    promised: Epoch,
+    data: SlotData,
+    /// The epoch of the changes that were read last, and how far they are committed.
+    follower: (Epoch, FollowerState),
+    /// The parts of a rewrite that have been read so far.
+    rewrite: Option<PartialRewrite>,
+    /// Whether the replica has no gap. Only then may later changes be applied.
+    is_intact: bool,
+    /// The first and the last file that the replica needs. `None` if it has no data from any file.
+    files: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Default)]
+struct PartialRewrite {
+    /// The file in which the rewrite starts.
+    file: u64,
+    parts_read: u32,
+    assembler: SnapshotAssembler,
+    data: SlotData,
+}
+
+impl ReplayedSlot {
+    fn new(is_intact: bool) -> Self {
+        let (promised, follower) = (Epoch::NONE, (Epoch::NONE, FollowerState::new(0)));
+        Self {
+            promised,
+            data: SlotData::default(),
+            follower,
+            rewrite: None,
+            is_intact,
+            files: None,
+        }
+    }
+
+    /// Returns whether a change in this file may be applied. If so, adds the file to those that the replica needs.
+    fn extend_to_file(&mut self, file: u64) -> bool {
+        if self.is_intact {
+            self.files = Some((self.files.map_or(file, |(first, _)| first), file));
+        }
+        self.is_intact
+    }
+
+    /// Adds the next part of a snapshot that replaces the data once it is complete. The parts of an unfinished snapshot
+    /// are dropped.
+    fn add_part(
+        &mut self,
+        (part, parts): (u32, u32),
+        snapshot: SlotSnapshot,
+        (file, now): (u64, Millis),
+    ) {
+        if part == 0 {
+            self.rewrite = Some(PartialRewrite { file, ..PartialRewrite::default() });
+        }
+        let Some(mut rewrite) = self.rewrite.take().filter(|rewrite| rewrite.parts_read == part)
+        else {
+            return;
+        };
+        let Some(snapshot) = rewrite.assembler.push(snapshot) else { return };
+        rewrite.data.merge_from(snapshot, false, now);
+        rewrite.parts_read += 1;
+        if rewrite.parts_read == parts {
+            (self.data, self.is_intact) = (rewrite.data, true);
+            self.files = Some((rewrite.file, file));
+        } else {
+            self.rewrite = Some(rewrite);
+        }
+    }
+}
+
+impl RecoveredState {
+    /// Starts to read a file with a length of `bytes`.
+    pub fn start_file(&mut self, file: u64, bytes: u64) {
+        self.files.insert(file, bytes);
+    }
+
+    /// The numbers of the files that could be read, and their length in bytes.
+    pub fn files(&self) -> &BTreeMap<u64, u64> {
+        &self.files
+    }
+
+    /// The first and the last file that the data of each slot needs. `None` if no file has valid data for it.
+    pub fn required_files(&self) -> impl Iterator<Item = (Slot, Option<(u64, u64)>)> {
+        self.slots.iter().map(|(slot, replayed)| (*slot, replayed.files))
+    }
+
+    /// Applies the next record.
+    pub fn add(&mut self, record: Record) {
+        self.stopped_cleanly = matches!(record, Record::CleanShutdown);
+        let previous_was_members = std::mem::replace(
+            &mut self.previous_was_members,
+            matches!(record, Record::Members { .. }),
+        );
+        let now = self.now();
+        let file = self.files.last_key_value().map_or(0, |(file, _)| *file);
+        match record {
+            Record::Header(head) => {
+                self.cluster_time_ms = self.cluster_time_ms.max(head.cluster_time_ms);
+                if head.run != self.first_file_of_run {
+                    self.first_file_of_run = head.run;
+                    self.mark_all_incomplete();
+                }
+            }
+            Record::ClusterTime { ms } => self.cluster_time_ms = self.cluster_time_ms.max(ms),
+            Record::Members { names } => {
+                let before = std::mem::replace(&mut self.members.recent, names);
+                self.members.stable = if previous_was_members { before } else { Vec::new() };
+            }
+            Record::Slot { promised, part, parts, snapshot } => {
+                let slot = self.slot(snapshot.slot);
+                slot.promised = slot.promised.max(promised);
+                slot.add_part((part, parts), snapshot, (file, now));
+            }
+            Record::Changes { slot, epoch, after, changes, committed } => {
+                let slot = self.slot(slot);
+                slot.promised = slot.promised.max(epoch);
+                if !slot.extend_to_file(file) {
+                    return;
+                }
+                if slot.follower.0 != epoch {
+                    slot.follower = (epoch, FollowerState::new(after));
+                }
+                slot.follower.1.replay(&mut slot.data, (after, &changes), committed, now);
+            }
+            Record::Merged { snapshot, from_owner } => {
+                let slot = self.slot(snapshot.slot);
+                if slot.extend_to_file(file) {
+                    // If this leaves a gap, the node had the same gap in memory.
+                    let _is_complete = slot.data.merge_from(snapshot, from_owner, now);
+                }
+            }
+            Record::Committed { slot } => {
+                let slot = self.slot(slot);
+                if slot.extend_to_file(file) {
+                    slot.data.commit_all();
+                }
+            }
+            Record::CleanShutdown => {}
+        }
+    }
+
+    /// Records that the rest of a file can't be read.
+    pub fn mark_corrupt(&mut self, file: u64) {
+        self.last_corrupt_file = file;
+        self.mark_all_incomplete();
+    }
+
+    fn mark_all_incomplete(&mut self) {
+        self.slots.values_mut().for_each(|slot| slot.is_intact = false);
+    }
+
+    fn slot(&mut self, slot: Slot) -> &mut ReplayedSlot {
+        let is_intact = self.last_corrupt_file < self.first_file_of_run;
+        self.slots.entry(slot).or_insert_with(|| ReplayedSlot::new(is_intact))
+    }
+
+    fn now(&self) -> Millis {
+        TIME_ORIGIN + self.cluster_time_ms
+    }
+
+    /// Ages the data by the time that the cluster ran without this node. With a replication factor above 1, this node
+    /// also drops the parts of user records that other nodes may have deleted in the meantime.
+    pub fn add_downtime(&mut self, ms: u64, replication_factor: usize) {
+        if without(Rule::DiskDataAges) {
+            return;
+        }
+        self.cluster_time_ms += ms;
+        if replication_factor > 1 {
+            self.slots.values_mut().for_each(|slot| slot.data.discard_after_absence(ms));
+        }
+    }
+
+    /// Whether there is no data.
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// The data of each slot.
+    pub fn slot_data(&self) -> impl Iterator<Item = (Slot, &SlotData)> {
+        self.slots.iter().map(|(slot, replayed)| (*slot, &replayed.data))
+    }
+
+    /// Drops the expired data.
+    pub fn expire(&mut self) {
+        let now = self.now();
+        for slot in self.slots.values_mut() {
+            slot.data.expire(now, false);
+        }
+    }
+
+    /// The slots, without their expired data.
+    pub fn into_slots(mut self) -> impl Iterator<Item = (Slot, StoredSlot)> {
+        self.expire();
+        let now = self.now();
+        self.slots.into_iter().map(move |(slot, replayed)| {
+            let ReplayedSlot { promised, data, .. } = replayed;
+            (slot, StoredSlot { promised, parts: data.snapshot_parts(slot, &[], now) })
+        })
+    }
+}
+
+#[cfg(test)]
+mod format_tests;

@@ -1,0 +1,71 @@
+//! Reports how well the slots are replicated, for the status and for the checkers of simulations. It changes nothing.
+use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
+use crate::slot::state::SlotState;
+use orbweb_protocol::ids::Slot;
+
+/// Whether the slots that a node owns have enough replicas, and whether other nodes may need its data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicationReport {
+    /// How many nodes must currently store a change before it is acknowledged; 0 = nothing is acknowledged.
+    pub required: u32,
+    /// The replication factor in effect: the smallest `copies` setting of any live node.
+    pub replication_factor: u32,
+    /// This node's `copies` setting.
+    pub configured: u32,
+    /// Owned slots with fewer replicas than the replication factor.
+    pub under_replicated: u32,
+    /// Under-replicated slots that could have more replicas, because the view has more nodes.
+    pub repairable: u32,
+    /// Changes that aren't committed.
+    pub uncommitted: u64,
+    /// Slots that need a handoff from this node: see `procedures/orphans.rs`.
+    pub pending_handoff: u32,
+}
+
+impl ReplicationReport {
+    /// Whether the owned slots have all their replicas, and no slot needs a handoff.
+    pub fn is_fully_replicated(&self) -> bool {
+        self.under_replicated == 0 && self.pending_handoff == 0
+    }
+}
+
+impl Ownership {
+    /// Counts the replicas of this node's slots, and the slots that need a handoff.
+    pub fn replication_report(&self) -> ReplicationReport {
+        let NodeState { cluster, slots_with_data, .. } = &self.node;
+        let replication_factor = cluster.replication_factor();
+        let slots_with_data = slots_with_data.iter().filter_map(|slot| self.slots.get(*slot));
+        let mut report = ReplicationReport {
+            required: cluster.required_replicas() as u32,
+            replication_factor: replication_factor as u32,
+            configured: self.configured_replication_factor.into(),
+            ..ReplicationReport::default()
+        };
+        let reachable = cluster.view.len().min(replication_factor);
+        for slot in slots_with_data {
+            report.pending_handoff += u32::from(slot.needs_handoff(&self.node) && slot.has_data());
+            let Some(log) = slot.log() else { continue };
+            let replicas = log.committed_replicas();
+            let awaits_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(&self.node));
+            report.under_replicated += u32::from(replicas < replication_factor || awaits_replicas);
+            report.repairable += u32::from(replicas < reachable);
+            report.uncommitted += log.uncommitted_len() as u64;
+        }
+        report
+    }
+
+    /// Describes the replicas of an owned slot, for debugging.
+    pub fn describe_replicas(&self, slot: Slot) -> String {
+        let Some(log) = self.slots.get(slot).and_then(SlotState::log) else {
+            return "no log".to_owned();
+        };
+        let (last, committed) = (log.last(), log.committed());
+        format!("changes {committed}/{last}, followers {:?}", log.followers)
+    }
+
+    /// The largest number of uncommitted changes in any one slot.
+    pub fn max_uncommitted(&self) -> usize {
+        self.slots.logs(&self.node).map(|(_, log)| log.uncommitted_len()).max().unwrap_or(0)
+    }
+}

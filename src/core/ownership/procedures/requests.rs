@@ -1,0 +1,117 @@
+//! Routes requests from gateways. The owner of a slot serves them. Other nodes redirect them to the owner, or park them
+//! while they claim the slot.
+use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
+use crate::slot::output::Output;
+use crate::slot::parked::OwnerRequest;
+use crate::slot::state::Role;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{ValueKey, ValueState};
+
+/// Where a request can be served.
+enum Route {
+    /// On this node, at once.
+    Serve,
+    /// Probably on this node, but not yet.
+    Park,
+    /// On this other node, if one is known.
+    Redirect(Option<Incarnation>),
+}
+
+impl Ownership {
+    /// Handles a request that has just arrived. If its sender has promised a higher epoch than any that this node
+    /// knows, this node's ownership ends.
+    pub(crate) fn handle_request(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let Some((slot, epoch)) = slot_and_epoch(&frame) else { return };
+        if epoch > self.slots.promised(slot) {
+            self.promise_to(slot, epoch, now);
+        }
+        let request = self.node.parked.receive(from, frame, now);
+        self.dispatch_request(slot, request, now, out);
+    }
+
+    /// Reads a key for a request of this node, if this node can serve it at once.
+    pub fn try_read_value(&self, slot: Slot, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        let NodeState { me, cluster, parked, .. } = &self.node;
+        let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
+        let must_wait = parked.has_requests(slot) || self.leases.has_stalled(now);
+        let serves =
+            is_preferred_owner && !must_wait && matches!(self.route(slot, now), Route::Serve);
+        self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)
+    }
+
+    /// Serves or redirects the parked requests of a slot, in order.
+    pub(crate) fn serve_parked(&mut self, slot: Slot, now: Millis, out: &mut Output) {
+        for request in self.node.unpark(slot) {
+            self.dispatch_request(slot, request, now, out);
+        }
+    }
+
+    fn dispatch_request(
+        &mut self,
+        slot: Slot,
+        request: OwnerRequest,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        match self.route(slot, now) {
+            Route::Serve => {
+                if let Some(mut owned) = self.slots.owned(slot) {
+                    owned.handle_request(request, &mut self.node.context(now, out));
+                }
+            }
+            Route::Park => self.node.parked.park(slot, request, out),
+            Route::Redirect(owner) => match request.frame {
+                PeerFrame::Fanout { slot, channel, message, forwarded: false } => {
+                    if let Some(owner) = owner {
+                        let frame = PeerFrame::Fanout { slot, channel, message, forwarded: true };
+                        out.send(owner, Lane::Data, frame);
+                    }
+                }
+                _ => request.redirect(owner, out),
+            },
+        }
+    }
+
+    /// Decides where a request for a slot can be served. That depends on who owns the slot, never on the request.
+    fn route(&self, slot: Slot, now: Millis) -> Route {
+        let (me, cluster) = (self.node.me, &self.node.cluster);
+        let preferred_owner = cluster.placement.preferred_owner(slot);
+        let Some(state) = self.slots.get(slot) else { return Route::Redirect(preferred_owner) };
+        match state.role() {
+            Role::Owner(_) if cluster.required_replicas() > 0 => Route::Serve,
+            Role::Owner(_) | Role::Claimant(_) => Route::Park,
+            Role::Idle | Role::Follower(_) if preferred_owner == Some(me) => {
+                // The live node from which this node doesn't reclaim the slot yet.
+                let claimant = Some(state.promised().owner).filter(|claimant| {
+                    let must_wait = self.claims.is_backing_off(slot, now)
+                        || self.claims.preemptors.defers_to(*claimant, now);
+                    must_wait && *claimant != me && cluster.is_live(*claimant)
+                });
+                claimant.map_or(Route::Park, |claimant| Route::Redirect(Some(claimant)))
+            }
+            Role::Idle | Role::Follower(_) => Route::Redirect(preferred_owner),
+        }
+    }
+}
+
+/// The slot of a request, and the highest epoch that its sender has promised for it.
+fn slot_and_epoch(request: &PeerFrame) -> Option<(Slot, Epoch)> {
+    match request {
+        PeerFrame::Operation(operation) => Some((operation.slot, operation.epoch)),
+        PeerFrame::Query { slot, epoch, .. } => Some((*slot, *epoch)),
+        PeerFrame::Fanout { slot, .. } | PeerFrame::Unsubscribe { slot, .. } => {
+            Some((*slot, Epoch::NONE))
+        }
+        PeerFrame::Interest { interest, .. } => Some((interest.slot, Epoch::NONE)),
+        _ => None,
+    }
+}

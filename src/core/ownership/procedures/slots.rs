@@ -1,0 +1,320 @@
+//! All slots of a node, and the work that is due for many of them at once.
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use crate::cluster::departures::MissingDataWindow;
+use crate::cluster::ranges::{ranges, ranges_by_term};
+use crate::data::slot_data::SlotData;
+use crate::slot::headroom::MemoryBreakdown;
+use crate::slot::log::Log;
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::output::Output;
+use crate::slot::owned::OwnedSlot;
+use crate::slot::state::{GatewayInterest, PromiseResult, Role, SlotState};
+use crate::slot::subscribers::Subscribers;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
+use orbweb_protocol::time::Millis;
+
+/// How often the memory usage is measured. Changes of data in between are accounted for at once.
+const MEASURE_INTERVAL_MS: u64 = 500;
+/// While half of the memory is free, one measurement of the data is skipped per this many slots with data.
+const SLOTS_PER_SKIP: usize = 2_048;
+/// The maximum number of slots that one tick scans for expired data.
+const EXPIRY_SLOTS_PER_TICK: usize = 160;
+/// A scan of all slots takes this many ticks, unless there are too many slots.
+const EXPIRY_TICKS: usize = 20;
+
+/// The slots that a node owns, and how many it is claiming.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Roles {
+    /// The number of slots that it owns.
+    pub owned: u32,
+    /// The number of slots that it is claiming, or has yet to claim.
+    pub claiming: u32,
+    /// The slots that it owns, in order.
+    pub ranges: Arc<[SlotRange]>,
+}
+
+/// The states of all slots of a node.
+#[derive(Debug)]
+pub(crate) struct Slots {
+    states: Vec<SlotState>,
+    /// The last count of the roles, if no role has changed since.
+    cached_roles: RefCell<Option<Roles>>,
+    /// The slot at which the next expiry scan starts.
+    expire_from: Slot,
+    /// How many consecutive measurements of the data were skipped.
+    skipped_measurements: usize,
+    /// When the connections that couldn't be recorded were last rechecked.
+    pub(super) connections_rechecked_at: Millis,
+}
+
+impl Slots {
+    /// Creates `slots` empty slots without promises.
+    pub(crate) fn new(slots: u16) -> Self {
+        let states = (0..slots).map(|slot| SlotState::new(Slot(slot))).collect();
+        let (expire_from, connections_rechecked_at) = (Slot(0), Millis(0));
+        Self {
+            states,
+            cached_roles: RefCell::default(),
+            expire_from,
+            skipped_measurements: 0,
+            connections_rechecked_at,
+        }
+    }
+
+    /// A slot, if this cluster has it.
+    pub(crate) fn get(&self, slot: Slot) -> Option<&SlotState> {
+        self.states.get(slot.index())
+    }
+
+    pub(crate) fn get_mut(&mut self, slot: Slot) -> Option<&mut SlotState> {
+        self.states.get_mut(slot.index())
+    }
+
+    /// All slots, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &SlotState> {
+        self.states.iter()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut SlotState> {
+        self.states.iter_mut()
+    }
+
+    /// The owner's handle to a slot, if this node owns it.
+    pub(crate) fn owned(&mut self, slot: Slot) -> Option<OwnedSlot<'_>> {
+        self.get_mut(slot)?.owned()
+    }
+
+    /// The owner's handle to a slot, if this node owns it in this term.
+    pub(crate) fn owned_in(&mut self, slot: Slot, term: u64) -> Option<OwnedSlot<'_>> {
+        self.owned(slot).filter(|owned| owned.epoch.term == term)
+    }
+
+    /// All slots that this node owns, in order.
+    pub(crate) fn all_owned(&mut self) -> impl Iterator<Item = OwnedSlot<'_>> {
+        self.states.iter_mut().filter_map(SlotState::owned)
+    }
+
+    /// The logs of all slots, in order.
+    pub(crate) fn logs(&self, node: &NodeState) -> impl Iterator<Item = (Slot, &Log)> {
+        node.slots_with_data.iter().filter_map(|slot| Some((*slot, self.get(*slot)?.log()?)))
+    }
+
+    /// The highest epoch that was promised for a slot.
+    pub(crate) fn promised(&self, slot: Slot) -> Epoch {
+        self.get(slot).map_or(Epoch::NONE, SlotState::promised)
+    }
+
+    /// Whether this node owns a slot.
+    pub(crate) fn owns(&self, slot: Slot) -> bool {
+        self.get(slot).is_some_and(|slot| slot.owner().is_some())
+    }
+
+    /// This node's data for a slot.
+    pub(crate) fn data(&self, slot: Slot) -> Option<&SlotData> {
+        self.get(slot)?.data()
+    }
+}
+
+// Each role change goes through these methods, because they invalidate the cached roles.
+impl Slots {
+    /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
+    pub(crate) fn promise(&mut self, slot: Slot, epoch: Epoch, me: Incarnation) -> PromiseResult {
+        let Some(state) = self.states.get_mut(slot.index()) else {
+            return PromiseResult::Refused(Epoch::NONE);
+        };
+        let promised = state.promise(epoch, me);
+        if matches!(promised, PromiseResult::Granted { .. }) {
+            self.invalidate_roles();
+        }
+        promised
+    }
+
+    /// Picks the next epoch for a claim and promises it to this node, `me`. Returns the previous promise and the new
+    /// one.
+    pub(crate) fn start_claim(&mut self, slot: Slot, claim: u64, me: Incarnation) -> [Epoch; 2] {
+        self.invalidate_roles();
+        let Some(state) = self.get_mut(slot) else { return [Epoch::NONE; 2] };
+        [state.promised(), state.start_claim(claim, me)]
+    }
+
+    /// Makes this node the owner of a slot that it has claimed. Returns the interest that gateways have reported.
+    pub(crate) fn win(
+        &mut self,
+        slot: Slot,
+        now: Millis,
+        missing: MissingDataWindow,
+    ) -> Vec<GatewayInterest> {
+        self.invalidate_roles();
+        self.get_mut(slot).map(|state| state.win(now, missing)).unwrap_or_default()
+    }
+
+    /// Ends this node's claim of a slot, without a promise to another node.
+    pub(crate) fn abandon_claim(&mut self, slot: Slot) {
+        self.invalidate_roles();
+        self.get_mut(slot).into_iter().for_each(SlotState::abandon_claim);
+    }
+
+    /// Counts this node's roles. `is_preferred_owner` returns whether this node is the preferred owner of a slot.
+    pub(crate) fn roles(&self, is_preferred_owner: impl Fn(Slot) -> bool) -> Roles {
+        let mut cached_roles = self.cached_roles.borrow_mut();
+        cached_roles.get_or_insert_with(|| self.count_roles(is_preferred_owner)).clone()
+    }
+
+    /// Invalidates the cached roles, because a role or the placement may have changed.
+    pub(crate) fn invalidate_roles(&mut self) {
+        *self.cached_roles.get_mut() = None;
+    }
+
+    fn count_roles(&self, is_preferred_owner: impl Fn(Slot) -> bool) -> Roles {
+        let (mut owned, mut claiming) = (Vec::new(), 0);
+        for state in &self.states {
+            match state.role() {
+                Role::Owner(_) => owned.push(state.id),
+                Role::Claimant(_) => claiming += 1,
+                // The preferred owner claims a slot when its backoff ends, or when it may serve.
+                Role::Idle | Role::Follower(_) => {
+                    claiming += u32::from(is_preferred_owner(state.id))
+                }
+            }
+        }
+        Roles { owned: owned.len() as u32, claiming, ranges: ranges(owned).into() }
+    }
+}
+
+// Work on many slots.
+impl Slots {
+    /// Announces to nodes that this node owns slots. `is_preferred_owner`: the receivers are their preferred owners.
+    pub(crate) fn announce(
+        &self,
+        lane: Lane,
+        to: &[Incarnation],
+        (slots, is_preferred_owner): (impl Iterator<Item = Slot>, bool),
+        out: &mut Output,
+    ) {
+        if to.is_empty() {
+            return;
+        }
+        let slots = ranges_by_term(slots.map(|slot| (slot, self.promised(slot).term)));
+        if !slots.is_empty() {
+            out.send_all(to, lane, PeerFrame::Owned { slots, is_preferred_owner });
+        }
+    }
+
+    /// Compares the fingerprints of a gateway's interest with this node's records for the slots that it owns.
+    pub(crate) fn compare_interest(
+        &mut self,
+        gateway: Incarnation,
+        slots: &[SlotDigest],
+        cx: &mut SlotContext<'_>,
+    ) {
+        let compared = slots.iter().filter_map(|remote| {
+            Some(self.owned(remote.slot)?.compare_interest(gateway, remote.digest, cx.now))
+        });
+        let slots: Vec<_> = compared.collect();
+        if !slots.is_empty() {
+            cx.out.send(gateway, Lane::Data, PeerFrame::DigestResponse { slots });
+        }
+    }
+
+    /// Drops the expired data of the next few slots.
+    pub(crate) fn expire_some(&mut self, cx: &mut SlotContext<'_>) {
+        let limit = cx.node.slots_with_data.len().div_ceil(EXPIRY_TICKS).min(EXPIRY_SLOTS_PER_TICK);
+        // The scan wraps around after the last slot.
+        let mut rest = cx.node.slots_with_data.range(self.expire_from..).copied();
+        let slots: Vec<Slot> = rest.by_ref().take(limit).collect();
+        self.expire_from = rest.next().unwrap_or(Slot(0));
+        for slot in slots {
+            self.get_mut(slot).into_iter().for_each(|slot| slot.expire(cx));
+        }
+    }
+
+    /// Removes a dead gateway from all owned slots.
+    pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
+        self.all_owned().for_each(|mut slot| slot.remove_gateway(gateway, cx));
+    }
+
+    /// Removes dead gateways that are still subscribed. A late frame can add a dead gateway to the subscribers again.
+    pub(crate) fn sweep_subscribers(&mut self, cx: &mut SlotContext<'_>) {
+        let NodeState { me, departures, cluster, pending, .. } = cx.node;
+        let subscribers =
+            pending.with_subscribers.iter().filter_map(|slot| self.get(*slot)?.subscribers());
+        let gateways = subscribers.flat_map(Subscribers::all_gateways).filter(|it| it != me);
+        for gateway in departures.sweep(gateways, cluster, cx.now) {
+            self.remove_gateway(gateway, cx);
+        }
+    }
+
+    /// Measures the memory usage periodically, and updates the headroom.
+    pub(crate) fn measure_memory(&mut self, now: Millis, node: &mut NodeState) {
+        let usage = &mut node.memory.usage;
+        if now.since(usage.measured_at) >= MEASURE_INTERVAL_MS {
+            usage.measured_at = now;
+            let mut presence = 0;
+            node.pending.with_subscribers.retain(|slot| {
+                let subscribers = self.get(*slot).and_then(SlotState::subscribers);
+                presence += subscribers.map_or(0, Subscribers::bytes) as u64;
+                subscribers.is_some()
+            });
+            usage.stored_bytes =
+                usage.stored_bytes.saturating_sub(usage.breakdown.presence) + presence;
+            usage.breakdown.presence = presence;
+            let logs = node.pending.unacked.iter().filter_map(|slot| self.get(*slot)?.log());
+            usage.queued_bytes = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
+            let is_half_free = usage.stored_bytes + usage.queued_bytes < usage.max_bytes / 2;
+            if is_half_free
+                && self.skipped_measurements < node.slots_with_data.len() / SLOTS_PER_SKIP
+            {
+                self.skipped_measurements += 1;
+            } else {
+                self.skipped_measurements = 0;
+                self.measure_data(node);
+            }
+        }
+        node.memory.usage.update_headroom(&node.cluster);
+    }
+
+    fn measure_data(&self, node: &mut NodeState) {
+        let usage = &mut node.memory.usage;
+        let mut breakdown =
+            MemoryBreakdown { presence: usage.breakdown.presence, ..MemoryBreakdown::default() };
+        usage.streams = 0;
+        let data_bytes =
+            node.slots_with_data.iter().filter_map(|slot| self.data(*slot)).map(|data| {
+                usage.streams += data.stream_count() as u64;
+                let [streams, users] = data.stream_and_user_bytes();
+                breakdown.streams += streams as u64;
+                breakdown.users += users as u64;
+                breakdown.values += data.values.bytes() as u64;
+                data.bytes() as u64
+            });
+        let data_bytes: u64 = data_bytes.sum();
+        usage.stored_bytes = data_bytes + breakdown.presence;
+        usage.breakdown = breakdown;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slot::presence::SessionTimeouts;
+
+    #[test]
+    fn the_expiry_scan_wraps_around() {
+        let (mut slots, mut out) = (Slots::new(8), Output::default());
+        let mut node = NodeState::new(Incarnation(1), SessionTimeouts::default());
+        let with_data = [1, 3, 6].map(Slot);
+        let mut visited = Vec::new();
+        for _ in 0..4 {
+            for slot in with_data {
+                slots.states[slot.index()].data_or_insert(&mut node.slots_with_data);
+            }
+            slots.expire_some(&mut node.context(Millis(1), &mut out));
+            visited
+                .extend(with_data.into_iter().filter(|slot| !node.slots_with_data.contains(slot)));
+        }
+        assert_eq!(visited, [1, 3, 6, 1].map(Slot), "the scan drops empty slot data");
+    }
+}

@@ -1,0 +1,35 @@
+//! Counters for a node's slots. Metrics and the checkers of simulations read them.
+use orbweb_protocol::histogram::DurationHistogram;
+
+/// Counters for a node's slots since it started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SlotCounters {
+    /// Claims started. Each covers many slots.
+    pub claims_started: u64,
+    /// How long claims took until they were won.
+    pub claim_durations: DurationHistogram,
+    /// Slots won.
+    pub slots_won: u64,
+    /// Slots that this node claimed and abandoned, because a response had a higher epoch.
+    pub slots_rejected: u64,
+    /// Slots won while a live node was unresponsive.
+    pub slots_won_incomplete: u64,
+    /// Changes that weren't committed when their slot was lost.
+    pub changes_fenced: u64,
+    /// Changes committed.
+    pub changes_committed: u64,
+    /// Snapshots that this node has pulled.
+    pub snapshots_pulled: u64,
+    /// Substitutes that were added for an unresponsive follower.
+    pub substitutes_added: u64,
+    /// Requests that were parked and then handled by this node.
+    pub requests_unparked: u64,
+    /// Operations that were detected as duplicates.
+    pub duplicate_operations: u64,
+    /// Queries that waited for a commit.
+    pub queries_deferred: u64,
+    /// Detached publications that were appended again.
+    pub publications_reappended: u64,
+    /// Requests refused because this node, or a node that would have stored a replica, was out of memory.
+    pub refused_for_memory: u64,
+}

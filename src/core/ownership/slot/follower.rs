@@ -1,0 +1,292 @@
+//! The follower role: a node replicates a slot that another node owns. It applies the owner's changes as they arrive,
+//! and acknowledges them. The data from before these changes arrives as a snapshot (`procedures/snapshot_transfer.rs`). A promise to
+//! another node ends the role: the follower then accepts nothing more from the old owner.
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use crate::data::slot_data::{CommittedPublication, SlotData};
+use crate::slot::log::ChangeTarget;
+use crate::slot::node_state::SlotContext;
+use crate::slot::output::Output;
+use crate::slot::requests::delivery_frame;
+use crate::slot::state::SlotState;
+use crate::slot::values::UncommittedValues;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Position, Slot};
+use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
+/// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
+/// before it serves them.
+const PENDING_MAX: usize = 16_384;
+/// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
+pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
+
+/// A follower's progress in the owner's log.
+#[derive(Debug)]
+pub(crate) struct FollowerState {
+    from: u64,
+    index: u64,
+    committed: u64,
+    /// The publications after this index, up to `index`, were delivered to this node's clients before the owner got the
+    /// acknowledgement.
+    delivered_after: u64,
+    /// The changes that aren't known to be committed, by index.
+    pending: VecDeque<(u64, ChangeTarget)>,
+}
+
+impl FollowerState {
+    /// Starts with the changes after index `from`.
+    pub(crate) fn new(from: u64) -> Self {
+        let (committed, pending) = (0, VecDeque::new());
+        Self { from, index: from, committed, delivered_after: from, pending }
+    }
+
+    /// This node has the changes after the first index, up to and including the second.
+    pub(crate) fn range(&self) -> (u64, u64) {
+        (self.from, self.index)
+    }
+
+    /// Changes up to this index are committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Publications from the owner that may not be attached to this node's stream yet.
+    pub(crate) fn pending_publications(&self) -> HashSet<(&Channel, Position)> {
+        let targets = self.pending.iter().filter_map(|(_, target)| match target {
+            ChangeTarget::Stream(channel, position) => Some((channel, *position)),
+            ChangeTarget::User(..) | ChangeTarget::KeyOnly(..) | ChangeTarget::Values(_) => None,
+        });
+        targets.collect()
+    }
+
+    /// Releases unused capacity.
+    pub(crate) fn shrink(&mut self) {
+        if self.pending.is_empty() {
+            self.pending = VecDeque::new();
+        }
+    }
+
+    /// Records that the next change is stored.
+    fn append(&mut self, change: &Change) {
+        self.index += 1;
+        let target = match change {
+            Change::Publish { channel, entry, .. } => {
+                ChangeTarget::Stream(channel.clone(), entry.publication.position())
+            }
+            Change::User { user, stamped, .. } => ChangeTarget::User(user.clone(), stamped.clone()),
+            Change::Values { change, .. } => {
+                ChangeTarget::Values(UncommittedValues::new(change.clone(), self.index))
+            }
+            _ => return,
+        };
+        if self.pending.capacity() == 0 {
+            self.pending.reserve_exact(1);
+        }
+        self.pending.push_back((self.index, target));
+    }
+
+    /// Replays changes from the disk, starting after the index `after`.
+    pub(crate) fn replay(
+        &mut self,
+        data: &mut SlotData,
+        (after, changes): (u64, &[Arc<Change>]),
+        committed: u64,
+        now: Millis,
+    ) {
+        self.index = after;
+        for change in changes {
+            data.apply(change, now);
+            if let Change::User { user, stamped, .. } = &**change {
+                data.record_event(user, stamped, now);
+            }
+            self.append(change);
+        }
+        self.committed = self.committed.max(committed);
+        self.commit(data);
+    }
+
+    /// Marks the committed changes in the data. Publications that aren't attached to a branch yet stay pending.
+    fn commit(&mut self, data: &mut SlotData) {
+        let committed = self.committed;
+        self.pending.retain(|(index, target)| match target {
+            _ if *index > committed => true,
+            ChangeTarget::Stream(channel, position) => {
+                data.commit(channel, *position).is_none() && !data.has_removed(channel, *position)
+            }
+            ChangeTarget::User(user, stamped) => {
+                data.commit_user(user, stamped);
+                false
+            }
+            ChangeTarget::Values(waiting) => {
+                waiting.commit(data);
+                false
+            }
+            ChangeTarget::KeyOnly(..) => false,
+        });
+        let excess = self.pending.len().saturating_sub(PENDING_MAX);
+        self.pending.drain(..excess);
+    }
+
+    /// Records that a snapshot is complete. It includes all changes up to `snapshot_index`.
+    fn finish_snapshot(&mut self, data: Option<&mut SlotData>, snapshot_index: u64) {
+        data.into_iter().for_each(|data| self.commit(data));
+        self.pending.retain(|(index, _)| *index > snapshot_index);
+    }
+
+    /// Early delivery: delivers new publications to this node's clients without waiting for the owner, if they are
+    /// committed as soon as this node stores them (`commits_on_receipt`). It also responds to publishers among its
+    /// clients. The frames are those that the owner would send, and the owner then omits them. If this node can't
+    /// deliver all of the publications, it delivers none, and the owner delivers them.
+    fn deliver_early(
+        &mut self,
+        (slot, data): (Slot, &mut SlotData),
+        commits_on_receipt: bool,
+        awaits_position: &impl Fn(Slot, &Channel) -> bool,
+        (me, out): (Incarnation, &mut Output),
+    ) {
+        let (committed, index) = (self.committed, self.index);
+        let new = self.pending.iter().filter(|(index, _)| *index > committed);
+        let mut targets = new.map(|(_, target)| target);
+        // Only the owner knows what to send for changes of users and values.
+        let is_deliverable = |target: &ChangeTarget| match target {
+            ChangeTarget::Stream(channel, _) => !awaits_position(slot, channel),
+            ChangeTarget::User(..) | ChangeTarget::KeyOnly(..) | ChangeTarget::Values(_) => false,
+        };
+        let before = out.frames.len();
+        let mut deliver = |target: &ChangeTarget| {
+            let ChangeTarget::Stream(channel, position) = target else { return false };
+            let Some(committed) = data.commit(channel, *position) else { return false };
+            let CommittedPublication { previous: follows, publication, operation } = committed;
+            let position = Some(publication.position());
+            out.send(me, Lane::Data, delivery_frame(slot, channel, follows, publication));
+            if operation.gateway == me {
+                let outcome = Outcome::Published { position, replicas: EARLY_DELIVERY_REPLICAS };
+                let number = operation.number;
+                out.send(me, Lane::Data, PeerFrame::Result { slot, number, outcome });
+            }
+            true
+        };
+        let can_deliver = commits_on_receipt && index > committed;
+        if !(can_deliver && targets.clone().all(is_deliverable) && targets.all(&mut deliver)) {
+            out.frames.truncate(before);
+            self.delivered_after = index;
+            return;
+        }
+        self.delivered_after = self.delivered_after.min(committed);
+        self.committed = index;
+        self.pending.retain(|(index, _)| *index <= committed);
+    }
+}
+
+impl SlotState {
+    /// Applies changes from the owner to which the slot is promised. `awaits_position` returns whether this node waits
+    /// for the owner's response about a channel's position. If it does for a channel with a new publication, the owner
+    /// delivers all of the slot's new publications instead.
+    pub(crate) fn apply_tail(
+        &mut self,
+        tail: SlotTail,
+        awaits_position: &impl Fn(Slot, &Channel) -> bool,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let SlotTail {
+            slot,
+            term,
+            from,
+            after,
+            changes,
+            committed,
+            commit_on_receipt: commits_on_receipt,
+        } = tail;
+        let owner = self.promised().owner;
+        if !changes.is_empty() {
+            self.record_source(owner, self.has_data(), cx.now, cx.node);
+        }
+        let Some(follower) = self.follow(from) else { return };
+        if from < follower.from {
+            // This tail is from before the owner restarted replication to this node: `from` never decreases.
+            return;
+        }
+        if from > follower.from {
+            let pending = std::mem::take(&mut follower.pending);
+            *follower = FollowerState { pending, ..FollowerState::new(from) };
+        }
+        let behind = after > follower.index;
+        if !behind {
+            let duplicates = (follower.index - after) as usize;
+            self.apply_changes(changes.get(duplicates..).unwrap_or_default(), cx);
+        }
+        let waits_for_disk = cx.node.journal.unsynced.is_enabled();
+        let commits_on_receipt =
+            commits_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
+        let Some((follower, data)) = self.follower_mut() else { return };
+        follower.committed = follower.committed.max(committed);
+        if let Some(data) = data {
+            follower.commit(data);
+            follower.deliver_early(
+                (slot, data),
+                commits_on_receipt,
+                awaits_position,
+                (cx.node.me, cx.out),
+            );
+        }
+        let FollowerState { mut index, delivered_after, .. } = *follower;
+        if waits_for_disk && !changes.is_empty() {
+            cx.node.journal.unsynced.add(slot);
+        }
+        if waits_for_disk {
+            // The rest is acknowledged once it is on the disk.
+            index = from;
+        }
+        // A tail that only carries the commit index is acknowledged only if changes are missing.
+        if behind || !changes.is_empty() && !waits_for_disk {
+            let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
+            cx.node.replies.ack(owner, ack);
+        }
+    }
+
+    fn apply_changes(&mut self, new: &[Arc<Change>], cx: &mut SlotContext<'_>) {
+        let (slot, epoch) = (self.id, self.promised());
+        for change in new {
+            let data = self.data_or_insert(&mut cx.node.slots_with_data);
+            let before = data.bytes();
+            data.apply(change, cx.now);
+            if let Change::User { user, stamped, .. } = &**change
+                && cx.node.webhook_filter.includes_change(user, &stamped.change)
+            {
+                data.record_event(user, stamped, cx.now);
+            }
+            cx.node.memory.usage.record_resize(data, before);
+            if let Some((follower, _)) = self.follower_mut() {
+                follower.append(change);
+                let (index, committed) = (follower.index, follower.committed);
+                cx.node.journal.append_change(slot, (epoch, index), committed, change);
+            }
+        }
+    }
+
+    /// Records that a snapshot that the owner asked this node to pull is complete. It includes all changes up to
+    /// `snapshot_index`. `owner_has_data`: the owner had all of this node's data when it asked.
+    pub(crate) fn complete_snapshot(
+        &mut self,
+        snapshot_index: u64,
+        owner_has_data: bool,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let Some((follower, data)) = self.follower_mut() {
+            follower.finish_snapshot(data, snapshot_index);
+        }
+        if let Some(data) = self.data_mut() {
+            let before = data.detached_count();
+            data.drop_redundant_detached(cx.now);
+            if data.detached_count() != before {
+                cx.node.journal.mark_for_rewrite(self.id);
+            }
+        }
+        if owner_has_data && self.handoff().owner_has_data() {
+            self.drop_reappended(cx.node);
+        }
+    }
+}

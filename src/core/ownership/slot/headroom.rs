@@ -1,0 +1,165 @@
+//! Headroom: whether this node and the other replicas have memory for more data, and a working disk if the data must be
+//! durable. Without headroom, an owner refuses new data from clients. Replicated data is never refused, because it was
+//! acknowledged or will be.
+use std::collections::BTreeMap;
+
+use crate::cluster::state::ClusterState;
+use crate::data::slot_data::SlotData;
+use crate::slot::node_state::NodeState;
+use crate::slot::owned::{OwnedSlot, OwnerState};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::headroom::Headroom;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::time::Millis;
+
+/// The memory that a node uses for slots, and its limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryUsage {
+    /// Streams, values, user records with their metadata, and the clients in presence.
+    pub stored_bytes: u64,
+    /// The largest kinds of stored data, measured periodically.
+    pub breakdown: MemoryBreakdown,
+    /// The number of streams at the last measurement.
+    pub streams: u64,
+    /// The logs of this node's slots, including committed changes that followers still need, and the parked requests.
+    pub queued_bytes: u64,
+    /// The limit for stored and queued bytes together.
+    pub max_bytes: u64,
+    /// Whether there is capacity for more.
+    pub headroom: Headroom,
+    pub(crate) measured_at: Millis,
+}
+
+/// Memory usage by kind of data, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryBreakdown {
+    /// Publications in the history of channels.
+    pub streams: u64,
+    /// Attributes and subscriptions of users.
+    pub users: u64,
+    /// Values and jobs.
+    pub values: u64,
+    /// Clients in presence.
+    pub presence: u64,
+}
+
+impl Default for MemoryUsage {
+    fn default() -> Self {
+        let (stored_bytes, queued_bytes, headroom, measured_at) =
+            (0, 0, Headroom::Enough, Millis(0));
+        Self {
+            stored_bytes,
+            breakdown: MemoryBreakdown::default(),
+            streams: 0,
+            queued_bytes,
+            max_bytes: u64::MAX,
+            headroom,
+            measured_at,
+        }
+    }
+}
+
+impl MemoryUsage {
+    /// Whether the stored data uses at most half of the limit.
+    pub(crate) fn is_half_free(&self) -> bool {
+        self.stored_bytes <= self.max_bytes / 2
+    }
+
+    /// Accounts for slot data whose size has changed from `before` bytes.
+    pub(crate) fn record_resize(&mut self, data: &SlotData, before: usize) {
+        self.stored_bytes = (self.stored_bytes + data.bytes() as u64).saturating_sub(before as u64);
+        // The first value must be counted before the next measurement: from then on, nodes of older versions are
+        // refused.
+        if self.breakdown.values == 0 && !data.values.is_unallocated() {
+            self.breakdown.values = data.values.bytes() as u64;
+        }
+    }
+
+    /// Recomputes the headroom. If a member dies, the others take over its replicas, so memory is reserved for that.
+    pub(crate) fn update_headroom(&mut self, cluster: &ClusterState) {
+        let members = cluster.view.len() as u64;
+        let max = match members > u64::from(cluster.copies) {
+            true => self.max_bytes / members * (members - 1),
+            false => self.max_bytes,
+        };
+        self.headroom = self.headroom.updated(self.stored_bytes + self.queued_bytes, max);
+    }
+}
+
+/// The memory usage of this node, and the headroom of its peers.
+#[derive(Debug, Default)]
+pub(crate) struct SlotMemory {
+    pub(crate) usage: MemoryUsage,
+    /// Other nodes that have little or no headroom.
+    pub(crate) peers: BTreeMap<Incarnation, Headroom>,
+    /// How many requests were refused because this node, or a node that would have stored a replica, was out of memory.
+    refused: u64,
+}
+
+impl SlotMemory {
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused
+    }
+
+    /// Whether this node has no memory for one more client in presence.
+    pub(crate) fn refuses_presence(&mut self) -> bool {
+        let refused = self.usage.headroom == Headroom::Exhausted;
+        self.refused += u64::from(refused);
+        refused
+    }
+
+    /// Returns the error for new data if this node or one of the `replicas` has no headroom for it. Large data, such as
+    /// a publication, is refused before small data.
+    fn check_headroom(
+        &mut self,
+        replicas: impl FnOnce() -> Vec<Incarnation>,
+        is_large: bool,
+    ) -> Option<ErrorCode> {
+        let mut headroom = self.usage.headroom;
+        if !self.peers.is_empty() {
+            let others = replicas().into_iter().filter_map(|node| self.peers.get(&node).copied());
+            headroom = others.fold(headroom, Headroom::max);
+        }
+        if headroom == Headroom::DiskFailed {
+            return Some(ErrorCode::NoDisk);
+        }
+        let refused = headroom == Headroom::Exhausted || is_large && headroom == Headroom::Low;
+        self.refused += u64::from(refused);
+        refused.then_some(ErrorCode::NoMemory)
+    }
+}
+
+impl OwnerState {
+    /// Returns the error for new data that must be kept, or `None` if there is capacity. Large data, such as a
+    /// publication, is refused before small data.
+    pub(crate) fn check_capacity(
+        &self,
+        slot: Slot,
+        is_large: bool,
+        node: &mut NodeState,
+    ) -> Option<ErrorCode> {
+        if !self.accepts_changes() {
+            return Some(ErrorCode::TooManyRequests);
+        }
+        if node.journal.unsynced.is_disk_failing() {
+            return Some(ErrorCode::NoDisk);
+        }
+        let replicas = || node.cluster.replication_targets(node.me, slot);
+        node.memory.check_headroom(replicas, is_large)
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Modifies the data, and accounts for the change in its size.
+    pub(super) fn update_data<T>(
+        &mut self,
+        node: &mut NodeState,
+        update: impl FnOnce(&mut SlotData) -> T,
+    ) -> T {
+        let data = self.data_or_insert(&mut node.slots_with_data);
+        let before = data.bytes();
+        let result = update(data);
+        node.memory.usage.record_resize(data, before);
+        result
+    }
+}

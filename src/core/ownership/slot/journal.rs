@@ -1,0 +1,217 @@
+//! The journal: a buffer of what must be written to this node's disk, so that the disk matches the data in memory. The
+//! node takes batches from it periodically, and writes and syncs them outside the state machines. `slot/unsynced.rs`
+//! has the acknowledgements that wait for the sync, if any do.
+//!
+//! The disk is updated like a follower: with the owner's changes one by one, and with snapshots as they arrive. After
+//! any other change of the data, or if a slow disk lets the buffer overflow, the whole slot is rewritten.
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::data::slot_data::{SlotData, snapshot_bytes};
+use crate::slot::log::change_bytes;
+use crate::slot::state::SlotState;
+use crate::slot::unsynced::{AppliedRange, UnsyncedAcks};
+use orbweb_protocol::disk::Record;
+use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::peer::{Change, SlotSnapshot};
+use orbweb_protocol::time::Millis;
+
+/// The maximum bytes of changes that wait for the disk. Above it, they are dropped, and their slots are rewritten. Most
+/// of these bytes are shared with the slot data.
+pub const BUFFER_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of changes and snapshots that wait for the disk.
+pub const BUFFER_ENTRIES_MAX: usize = 1 << 17;
+/// The bytes of rewritten slots in one batch. The state machines are blocked while the batch is built.
+const REWRITE_BYTES_PER_BATCH: usize = 4 << 20;
+/// A larger snapshot isn't buffered. Its slot is rewritten instead, which happens in parts.
+const SNAPSHOT_BYTES_MAX: usize = 4 << 20;
+/// The bytes counted for each slot in addition to its data.
+const SLOT_OVERHEAD_BYTES: usize = 4 << 10;
+/// The maximum bytes of changes in one record, so that corruption loses little.
+const RECORD_BYTES: usize = 256 << 10;
+
+/// A change or a snapshot that isn't on the disk yet.
+#[derive(Clone, Debug)]
+enum Entry {
+    Change { epoch: Epoch, index: u64, committed: u64, change: Arc<Change> },
+    Record(Box<Record>),
+}
+
+/// The buffer of pending disk writes. Without a disk, it stays empty.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    pub(crate) enabled: bool,
+    entries: Vec<(Slot, Entry)>,
+    bytes: usize,
+    /// Slots that must be rewritten in full. Their changes aren't buffered until then.
+    to_rewrite: BTreeSet<Slot>,
+    /// Acknowledgements that wait for the disk.
+    pub(crate) unsynced: UnsyncedAcks,
+}
+
+impl Journal {
+    /// Appends an owner's change that this node has just applied. `committed`: changes up to this index are committed.
+    pub(crate) fn append_change(
+        &mut self,
+        slot: Slot,
+        (epoch, index): (Epoch, u64),
+        committed: u64,
+        change: &Arc<Change>,
+    ) {
+        if self.enabled {
+            let entry = Entry::Change { epoch, index, committed, change: change.clone() };
+            self.add(slot, entry, change_bytes(change));
+        }
+    }
+
+    /// Appends a snapshot that is being merged.
+    pub(crate) fn append_snapshot(&mut self, snapshot: &SlotSnapshot, from_owner: bool) {
+        if !self.enabled {
+            return;
+        }
+        let bytes = snapshot_bytes(snapshot);
+        if bytes > SNAPSHOT_BYTES_MAX {
+            self.to_rewrite.insert(snapshot.slot);
+        }
+        if self.to_rewrite.contains(&snapshot.slot) {
+            self.unsynced.add(snapshot.slot);
+        } else {
+            let record = Record::Merged { snapshot: snapshot.clone(), from_owner };
+            self.add(snapshot.slot, Entry::Record(Box::new(record)), bytes);
+        }
+    }
+
+    /// Records that all data of a slot is known to be committed.
+    pub(crate) fn commit_all(&mut self, slot: Slot) {
+        if self.enabled {
+            self.add(
+                slot,
+                Entry::Record(Box::new(Record::Committed { slot })),
+                SLOT_OVERHEAD_BYTES,
+            );
+        }
+    }
+
+    /// Marks a slot to be rewritten in full, after a change that no journal entry can express.
+    pub(crate) fn mark_for_rewrite(&mut self, slot: Slot) {
+        if self.enabled {
+            self.to_rewrite.insert(slot);
+        }
+    }
+
+    /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first. `slot_records`
+    /// returns the size of a slot's data, and the records for all of it. `applied_range` returns which changes of a
+    /// slot this node has.
+    pub(crate) fn take_batch(
+        &mut self,
+        priority: &[Slot],
+        slot_records: impl Fn(Slot) -> (usize, Vec<Record>),
+        applied_range: impl Fn(Slot) -> Option<AppliedRange>,
+    ) -> Batch {
+        let mut state = std::mem::take(&mut self.entries);
+        self.bytes = 0;
+        let (mut bytes, mut priority) = (0, priority.iter());
+        let mut next = || {
+            let next = priority.find(|slot| self.to_rewrite.remove(slot)).copied();
+            next.or_else(|| self.to_rewrite.pop_first())
+        };
+        while bytes < REWRITE_BYTES_PER_BATCH
+            && let Some(slot) = next()
+        {
+            let (slot_bytes, records) = slot_records(slot);
+            bytes += slot_bytes + SLOT_OVERHEAD_BYTES;
+            let records = records.into_iter();
+            state.extend(records.map(|record| (slot, Entry::Record(Box::new(record)))));
+        }
+        let (number, has_waiters) = self.unsynced.start_batch(&self.to_rewrite, applied_range);
+        Batch { entries: state, number, has_waiters, has_more: !self.to_rewrite.is_empty() }
+    }
+
+    fn add(&mut self, slot: Slot, entry: Entry, bytes: usize) {
+        self.unsynced.add(slot);
+        if !self.to_rewrite.is_empty() && self.to_rewrite.contains(&slot) {
+            return;
+        }
+        self.bytes += bytes;
+        self.entries.push((slot, entry));
+        if self.bytes > BUFFER_BYTES_MAX || self.entries.len() > BUFFER_ENTRIES_MAX {
+            self.bytes = 0;
+            self.to_rewrite.extend(self.entries.drain(..).map(|(slot, _)| slot));
+        }
+    }
+}
+
+/// The next writes for the disk.
+#[derive(Debug, Default)]
+pub struct Batch {
+    entries: Vec<(Slot, Entry)>,
+    /// Later batches have higher numbers.
+    pub number: u64,
+    /// Whether something waits until this batch is synced. If so, the state machines must be notified: see
+    /// [`Event::JournalSynced`](orbweb_delivery::event::Event::JournalSynced).
+    pub has_waiters: bool,
+    /// Whether more writes are already pending.
+    pub has_more: bool,
+}
+
+impl Batch {
+    /// Whether there is nothing to write.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The slots that the batch writes to.
+    pub fn slots(&self) -> BTreeSet<Slot> {
+        self.entries.iter().map(|(slot, _)| *slot).collect()
+    }
+
+    /// The records to write, in order for each slot.
+    pub fn into_records(mut self) -> Vec<Record> {
+        self.entries.sort_by_key(|(slot, _)| *slot);
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (entry_slot, entry) in self.entries {
+            let (entry_epoch, index, entry_committed, change) = match entry {
+                Entry::Record(record) => {
+                    records.push(*record);
+                    continue;
+                }
+                Entry::Change { epoch, index, committed, change } => {
+                    (epoch, index, committed, change)
+                }
+            };
+            if let Some(Record::Changes { slot, epoch, after, changes, committed }) =
+                records.last_mut()
+                && (*slot, *epoch, *after + changes.len() as u64 + 1)
+                    == (entry_slot, entry_epoch, index)
+                && bytes < RECORD_BYTES
+            {
+                bytes += change_bytes(&change);
+                changes.push(change);
+                *committed = entry_committed;
+            } else {
+                bytes = change_bytes(&change);
+                let (slot, epoch, after, changes) =
+                    (entry_slot, entry_epoch, index - 1, vec![change]);
+                records.push(Record::Changes {
+                    slot,
+                    epoch,
+                    after,
+                    changes,
+                    committed: entry_committed,
+                });
+            }
+        }
+        records
+    }
+}
+
+impl SlotState {
+    /// The size of the data in bytes, and the disk records for all of it.
+    pub(crate) fn to_records(&self, now: Millis) -> (usize, Vec<Record>) {
+        let empty = SlotData::default();
+        let snapshots = self.data().unwrap_or(&empty).snapshot_parts(self.id, &[], now);
+        let (promised, parts) = (self.promised(), snapshots.len() as u32);
+        let record = |(part, snapshot)| Record::Slot { promised, part, parts, snapshot };
+        (self.data().map_or(0, SlotData::bytes), (0..).zip(snapshots).map(record).collect())
+    }
+}

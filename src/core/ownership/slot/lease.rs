@@ -1,0 +1,109 @@
+//! Read leases. An owner serves reads only if enough other nodes have confirmed recently that they have promised the
+//! slot to no other node. So an owner that was stalled or partitioned asks first, and learns that it was replaced.
+//! Operations need no lease, because they are replicated before they are acknowledged. The exception is a stall: after
+//! it, the owner also needs a lease for operations, because the next owner may have applied them already.
+use super::log::Log;
+use super::node_state::{NodeState, SlotContext};
+use super::owned::OwnerState;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::time::Millis;
+
+/// How long a confirmation is valid, counted from the request.
+pub(crate) const LEASE_MS: u64 = 500;
+/// The delay before a lease request is retried.
+const RETRY_MS: u64 = 100;
+
+/// The read lease of an owned slot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lease {
+    /// When the last confirmed request was sent.
+    confirmed_at: Option<Millis>,
+    /// When the pending request was sent, if there is one.
+    requested_at: Option<Millis>,
+    /// When a stall of this process was detected, if no node has confirmed the ownership since. One confirmation is
+    /// enough, even if the process stalls again in the meantime.
+    suspect_since: Option<Millis>,
+}
+
+impl Lease {
+    /// Invalidates the lease, because another node may have taken over the slot.
+    pub(crate) fn invalidate(&mut self, now: Millis) {
+        *self = Self { suspect_since: self.suspect_since.or(Some(now)), ..Self::default() };
+    }
+
+    /// Records that enough nodes have confirmed the ownership, in response to a request sent at `at`.
+    pub(crate) fn confirm(&mut self, at: Millis, now: Millis) {
+        self.suspect_since = self.suspect_since.filter(|since| at < *since);
+        if now.since(at) < LEASE_MS {
+            self.confirmed_at = Some(at);
+        }
+    }
+
+    /// Whether a request was sent so recently that its response may still arrive.
+    pub(crate) fn is_request_pending(&self, now: Millis) -> bool {
+        self.requested_at.is_some_and(|at| now.since(at) < RETRY_MS)
+    }
+
+    /// Stops waiting for responses, so that the next request is sent at once. Returns whether a request was pending.
+    pub(crate) fn cancel_request(&mut self) -> bool {
+        self.requested_at.take().is_some()
+    }
+}
+
+impl OwnerState {
+    /// Whether operations may be applied. If not, requests a lease.
+    pub(super) fn accepts_operations(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
+        if self.lease.suspect_since.is_none() {
+            return true;
+        }
+        let has_lease = self.ensure_lease(slot, cx);
+        if has_lease {
+            self.lease.suspect_since = None;
+        }
+        has_lease
+    }
+
+    /// Whether reads may be served. If only a confirmation is missing, this node requests one, and the parked requests
+    /// wait for it.
+    pub(crate) fn ensure_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
+        let has_lease = self.has_lease(cx.node, cx.now);
+        if !has_lease {
+            self.request_lease(slot, cx);
+        }
+        has_lease
+    }
+
+    /// Requests a confirmation from other nodes, unless a request is pending.
+    pub(crate) fn request_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) {
+        if self.has_committed_inherited() && !self.lease.is_request_pending(cx.now) {
+            self.lease.requested_at = Some(cx.now);
+            cx.node.pending.lease_requested.insert(slot);
+            cx.node.pending.needs_lease.insert(slot);
+        }
+    }
+
+    /// Whether reads of values may be served. That needs a lease from a set of nodes of which the next owner must reach
+    /// at least one.
+    pub(super) fn has_lease_for_values(&self, node: &NodeState, now: Millis) -> bool {
+        let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
+        let confirmed = self.values.lease_confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
+        self.has_lease(node, now)
+            && (confirmed || !has_followers || without(Rule::LeaseFromReplicas))
+    }
+
+    /// Whether reads may be served, without requesting a lease. All inherited changes must be committed, and enough
+    /// nodes must have confirmed recently that this node still owns the slot.
+    pub(super) fn has_lease(&self, node: &NodeState, now: Millis) -> bool {
+        let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
+        let confirmed = self.lease.confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
+        self.has_committed_inherited() && (alone || confirmed || without(Rule::ReadLease))
+    }
+
+    /// An earlier owner may have acknowledged the inherited changes. They must be committed here before any data of the
+    /// slot is served.
+    pub(super) fn has_committed_inherited(&self) -> bool {
+        self.log.as_deref().is_none_or(Log::has_committed_inherited)
+            || without(Rule::CommitInheritedFirst)
+    }
+}

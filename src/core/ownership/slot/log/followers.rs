@@ -1,0 +1,234 @@
+//! The followers of an owned slot, and the replication progress of each.
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::Log;
+use crate::slot::replication::FOLLOWER_TIMEOUT_MS;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::Change;
+use orbweb_protocol::time::Millis;
+
+/// The maximum number of unacknowledged changes in flight to a follower.
+const WINDOW: u64 = 1_024;
+/// The window for retransmissions to an unresponsive follower. The link may have lost the changes. But if the follower
+/// is only slow, more traffic doesn't help it.
+const RETRY_WINDOW: u64 = 64;
+
+/// The owner's state for one follower.
+#[derive(Clone, Debug)]
+pub(crate) struct FollowerProgress {
+    /// The follower has the changes after this index, up to `acked`. A full replica also has everything before them.
+    pub(crate) from: u64,
+    pub(crate) acked: u64,
+    pub(crate) sent: u64,
+    /// The ID of the snapshot that the follower must have, and of the one that it has. A log never reuses an ID: a node
+    /// that was declared dead and has returned may still respond to an earlier request.
+    pub(crate) snapshot_id: u64,
+    pub(crate) acked_snapshot_id: u64,
+    /// When the follower was asked to pull the snapshot.
+    pub(crate) snapshot_requested_at: Option<Millis>,
+    /// The ID of the snapshot that blocks requests.
+    pub(crate) urgent_snapshot_id: u64,
+    /// Since when the owner has been waiting for an acknowledgement.
+    pub(crate) waiting_since: Millis,
+    /// When the unacknowledged changes were last retransmitted, and the backoff until the next time; 0 = the follower
+    /// is responsive.
+    pub(crate) retried_at: Millis,
+    pub(crate) retry_ms: u64,
+    /// Whether it substitutes for an unresponsive follower.
+    pub(crate) is_substitute: bool,
+    /// The follower has delivered the publications after this index, up to `acked`, to its clients.
+    pub(crate) delivered_after: u64,
+}
+
+impl FollowerProgress {
+    /// Whether the follower has a snapshot, not only the changes after `from`. It may still be missing the latest
+    /// changes.
+    pub(crate) fn is_full_replica(&self) -> bool {
+        !self.is_substitute && self.acked_snapshot_id == self.snapshot_id
+    }
+
+    /// How long the follower has not acknowledged what was sent; 0 if it has acknowledged everything.
+    pub(crate) fn unresponsive_ms(&self, now: Millis) -> u64 {
+        if self.acked < self.sent { now.since(self.waiting_since) } else { 0 }
+    }
+
+    fn has_change(&self, index: u64) -> bool {
+        self.acked >= index && (self.is_full_replica() || self.from < index)
+    }
+}
+
+impl Log {
+    /// Adds a follower. It gets the uncommitted changes at once. It must pull everything before them, unless it is a
+    /// substitute.
+    pub(crate) fn add_follower(&mut self, node: Incarnation, is_substitute: bool, now: Millis) {
+        let from = self.committed;
+        let snapshot_id = if self.started_empty && from == 0 { 0 } else { self.next_snapshot_id() };
+        let new = FollowerProgress {
+            from,
+            acked: from,
+            sent: from,
+            snapshot_id,
+            acked_snapshot_id: 0,
+            snapshot_requested_at: None,
+            urgent_snapshot_id: 0,
+            waiting_since: now,
+            retried_at: now,
+            retry_ms: 0,
+            is_substitute,
+            delivered_after: from,
+        };
+        self.followers.insert(node, new);
+    }
+
+    fn next_snapshot_id(&mut self) -> u64 {
+        self.last_snapshot_id += 1;
+        self.last_snapshot_id
+    }
+
+    /// Whether a node is a full replica of the slot. It may still be missing the latest changes.
+    pub(crate) fn is_full_replica(&self, node: Incarnation) -> bool {
+        self.followers.get(&node).is_some_and(FollowerProgress::is_full_replica)
+    }
+
+    /// Promotes a substitute to a regular follower, which must pull a snapshot.
+    pub(crate) fn promote(&mut self, node: Incarnation) {
+        let snapshot_id = self.next_snapshot_id();
+        if let Some(follower) = self.followers.get_mut(&node) {
+            (follower.is_substitute, follower.snapshot_id, follower.snapshot_requested_at) =
+                (false, snapshot_id, None);
+        }
+    }
+
+    /// Marks the snapshots that followers still need as urgent. If too few followers respond, promotes a substitute.
+    /// Returns whether a request must be sent to a follower.
+    pub(crate) fn prioritize_snapshots(&mut self, required: usize, now: Millis) -> bool {
+        let is_responsive = |it: &&FollowerProgress| {
+            !it.is_substitute && it.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
+        };
+        if self.followers.values().filter(is_responsive).count() + 1 < required {
+            let substitute =
+                self.followers.iter().find(|(_, it)| it.is_substitute).map(|(node, _)| *node);
+            substitute.into_iter().for_each(|substitute| self.promote(substitute));
+        }
+        let mut must_request = false;
+        for follower in
+            self.followers.values_mut().filter(|it| !it.is_substitute && !it.is_full_replica())
+        {
+            if std::mem::replace(&mut follower.urgent_snapshot_id, follower.snapshot_id)
+                != follower.snapshot_id
+            {
+                follower.snapshot_requested_at = None;
+            }
+            must_request |= follower.snapshot_requested_at.is_none();
+        }
+        must_request
+    }
+
+    /// Returns the index of the last change that was sent to a follower, and the changes to send next. An unresponsive
+    /// follower gets only a few.
+    pub(crate) fn next_changes(
+        &mut self,
+        node: Incarnation,
+        now: Millis,
+    ) -> (u64, Vec<Arc<Change>>) {
+        let (first, last) = (self.first, self.last());
+        let Some(follower) = self.followers.get_mut(&node) else { return (0, vec![]) };
+        let after = follower.sent;
+        let upto =
+            last.min(follower.acked + if follower.retry_ms > 0 { RETRY_WINDOW } else { WINDOW });
+        if upto <= after {
+            return (after, vec![]);
+        }
+        if follower.sent == follower.acked && follower.retry_ms == 0 {
+            follower.waiting_since = now;
+        }
+        follower.sent = upto;
+        let range = (after + 1 - first) as usize..(upto + 1 - first) as usize;
+        (after, self.changes.range(range).cloned().collect())
+    }
+
+    /// The index up to which `required` nodes have all changes, including this node.
+    pub(crate) fn committable(&self, required: usize) -> u64 {
+        let mut committed = self.committed;
+        loop {
+            let replicas =
+                self.followers.values().filter(|f| f.is_full_replica() || f.from <= committed);
+            let mut acked: SmallVec<[u64; 6]> = replicas.map(|f| f.acked).collect();
+            acked.push(self.durable());
+            acked.sort_unstable_by(|a, b| b.cmp(a));
+            match acked.get(required.saturating_sub(1)) {
+                Some(next) if *next > committed => committed = *next,
+                _ => return committed,
+            }
+        }
+    }
+
+    /// How many nodes store a change, including this one.
+    pub(crate) fn replica_count(&self, index: u64) -> u8 {
+        let replicas = self.followers.values().filter(|follower| follower.has_change(index));
+        u8::from(self.durable >= Some(index)) + replicas.count().min(254) as u8
+    }
+
+    /// Whether a follower has delivered the publication with this index to its clients.
+    pub(crate) fn is_delivered_by(&self, node: Incarnation, index: u64) -> bool {
+        self.followers.get(&node).is_some_and(|f| f.delivered_after < index && index <= f.acked)
+    }
+
+    /// Removes the substitutes, once all other followers have caught up.
+    pub(crate) fn remove_substitutes(&mut self) {
+        let last = self.last();
+        if self
+            .followers
+            .values()
+            .all(|f| f.is_substitute || f.is_full_replica() && f.acked == last)
+        {
+            self.followers.retain(|_, follower| !follower.is_substitute);
+        }
+    }
+
+    /// Whether all followers have acknowledged all changes.
+    pub(crate) fn is_fully_acked(&self) -> bool {
+        let last = self.last();
+        self.followers.values().all(|follower| follower.acked == last)
+    }
+
+    /// How many nodes store the committed changes, including this one. If the number differs between changes, this is
+    /// the minimum: a lagging follower has the first changes, and its substitute has the last.
+    pub(crate) fn committed_replicas(&self) -> usize {
+        let boundaries = self.followers.values().flat_map(|f| [f.from + 1, f.acked + 1]);
+        let counts = boundaries.chain([0, self.committed]).filter(|index| *index <= self.committed);
+        let counts =
+            counts.map(|index| self.followers.values().filter(|f| f.has_change(index)).count());
+        usize::from(self.durable >= Some(self.committed)) + counts.min().unwrap_or(0)
+    }
+
+    /// Whether [`Log::compact`] has dropped changes that a follower needed, since the last call.
+    pub(crate) fn take_lagging(&mut self) -> bool {
+        std::mem::take(&mut self.has_lagging_follower)
+    }
+
+    /// Records that data was added outside the log. All followers need a new snapshot, including those that are added
+    /// later.
+    pub(crate) fn invalidate_snapshots(&mut self) {
+        self.durable = self.durable.filter(|stored| *stored == u64::MAX);
+        self.renew_snapshot_ids();
+    }
+
+    /// Whether any follower has a snapshot, or was asked to pull one.
+    pub(crate) fn has_requested_snapshots(&self) -> bool {
+        self.followers.values().any(|it| {
+            it.is_full_replica() || it.snapshot_requested_at.is_some() || it.urgent_snapshot_id > 0
+        })
+    }
+
+    /// No follower counts as a full replica until it has compared its data with the owner's again.
+    pub(crate) fn renew_snapshot_ids(&mut self) {
+        self.started_empty = false;
+        for follower in self.followers.values_mut() {
+            self.last_snapshot_id += 1;
+            (follower.snapshot_id, follower.snapshot_requested_at) = (self.last_snapshot_id, None);
+        }
+    }
+}

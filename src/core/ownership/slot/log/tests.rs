@@ -1,0 +1,139 @@
+//! Tests of the owner's log: replica counts, compaction and limits.
+use super::uncommitted::WAITERS_MAX;
+use super::*;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
+use orbweb_protocol::message::{Message, Publication};
+use orbweb_protocol::peer::EntrySnapshot;
+use orbweb_protocol::time::Millis;
+
+const SLOW: Incarnation = Incarnation(2);
+const SUBSTITUTE: Incarnation = Incarnation(3);
+
+/// A log with `changes` committed changes. One full replica has acknowledged the first `acked`.
+fn log(changes: u64, acked: u64) -> Log {
+    let mut log = Log::new(true, false);
+    log.add_follower(SLOW, false, Millis(0));
+    for index in 1..=changes {
+        let channel = Channel::parse("news").expect("a name");
+        let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(1) }, index };
+        let position = Position { epoch, offset: 0 };
+        log.push(index, Change::DeleteStream { channel, position }, None);
+    }
+    log.commit(changes);
+    log.followers.get_mut(&SLOW).expect("a follower").acked = acked;
+    log
+}
+
+fn add_substitute(log: &mut Log, from: u64, acked: u64) {
+    log.add_follower(SUBSTITUTE, true, Millis(0));
+    let substitute = log.followers.get_mut(&SUBSTITUTE).expect("a follower");
+    (substitute.from, substitute.acked) = (from, acked);
+}
+
+#[test]
+fn a_lagging_follower_and_its_substitute_count_as_one_replica() {
+    let mut log = log(10, 4);
+    assert_eq!(log.committed_replicas(), 1);
+    add_substitute(&mut log, 4, 10);
+    assert_eq!(log.committed_replicas(), 2);
+    log.followers.remove(&SLOW);
+    assert_eq!(log.committed_replicas(), 1, "no other node has the first four");
+}
+
+#[test]
+fn a_follower_has_not_delivered_changes_that_compaction_skipped() {
+    let mut log = log(RETAINED_MAX as u64, 0);
+    let (last, change) = (log.last() + 1, log.changes[0].as_ref().clone());
+    log.push(last, change, None);
+    log.commit(last);
+    assert!(log.followers.values().all(|follower| follower.from == last));
+    assert!(!log.is_delivered_by(SLOW, last));
+}
+
+#[test]
+fn data_added_outside_the_log_requires_a_new_snapshot() {
+    let mut log = Log::new(true, false);
+    log.add_follower(SLOW, false, Millis(0));
+    assert!(
+        log.followers.get(&SLOW).is_some_and(FollowerProgress::is_full_replica),
+        "it has followed since the first change"
+    );
+    log.invalidate_snapshots();
+    log.add_follower(SUBSTITUTE, false, Millis(0));
+    assert!(log.followers.values().all(|follower| !follower.is_full_replica()));
+    assert_eq!(log.committable(2), 0);
+}
+
+fn publish(bytes: usize) -> Change {
+    let message = Message { data: vec![b' '; bytes].into(), ..Message::default() };
+    let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: 1 };
+    let publication = Publication { offset: 1, epoch, message: Arc::new(message) };
+    let operation = OperationId { gateway: SLOW, number: 1 };
+    let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
+    let (options, channel) = (ChannelOptions::default(), Channel::parse("news"));
+    let channel = channel.expect("a name");
+    Change::Publish { channel, options, follows: None, entry, key: None, event: None }
+}
+
+#[test]
+fn uncommitted_bytes_are_limited_and_commits_free_capacity() {
+    let mut log = Log::new(true, false);
+    let mut pushed = 0;
+    while log.has_capacity() {
+        pushed += 1;
+        log.push(pushed, publish(64 << 10), None);
+    }
+    assert!(pushed >= 500 && pushed < UNCOMMITTED_MAX as u64, "{pushed} of 64 KiB");
+    log.commit(pushed / 2);
+    assert!(log.has_capacity());
+    log.commit(pushed);
+    assert_eq!((log.uncommitted_len(), log.uncommitted_bytes), (0, 0));
+}
+
+#[test]
+fn the_number_of_uncommitted_changes_is_limited() {
+    let mut log = log(0, 0);
+    for index in 1..=UNCOMMITTED_MAX as u64 {
+        assert!(log.has_capacity());
+        log.push(index, publish(1), None);
+    }
+    assert!(!log.has_capacity());
+}
+
+#[test]
+fn waiters_are_deduplicated_and_limited() {
+    let mut log = log(0, 0);
+    log.push(1, publish(1), None);
+    let waiting = log.uncommitted.back_mut().expect("an uncommitted change");
+    for number in 0..WAITERS_MAX as u64 {
+        assert!(waiting.add_waiter(SLOW, number) && waiting.add_waiter(SLOW, number));
+    }
+    assert_eq!(waiting.waiters.len(), WAITERS_MAX);
+    assert!(!waiting.add_waiter(SUBSTITUTE, 1));
+    assert!(waiting.add_waiter(SLOW, 0), "it is already a waiter");
+}
+
+#[test]
+fn a_follower_and_its_substitute_do_not_count_if_both_miss_a_change() {
+    for (from, acked) in [(5, 10), (4, 9)] {
+        let mut log = log(10, 4);
+        add_substitute(&mut log, from, acked);
+        assert_eq!(log.committed_replicas(), 1, "{from}..={acked}");
+    }
+}
+
+#[test]
+fn a_returning_follower_gets_a_new_snapshot_id() {
+    let mut log = log(10, 10);
+    let mut ids = Vec::new();
+    let snapshot_id = |log: &Log| log.followers.get(&SLOW).map(|follower| follower.snapshot_id);
+    for _ in 0..3 {
+        log.followers.remove(&SLOW);
+        log.add_follower(SLOW, false, Millis(0));
+        ids.push(snapshot_id(&log));
+        log.invalidate_snapshots();
+        ids.push(snapshot_id(&log));
+    }
+    assert!(ids.is_sorted_by(|previous, next| previous < next), "{ids:?}");
+}

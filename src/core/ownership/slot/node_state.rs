@@ -1,0 +1,110 @@
+//! The state that all slots of a node share. A slot gets it while it handles an event, and may access nothing else
+//! besides its own state.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cluster::departures::Departures;
+use crate::cluster::state::ClusterState;
+use crate::slot::counters::SlotCounters;
+use crate::slot::headroom::SlotMemory;
+use crate::slot::journal::Journal;
+use crate::slot::output::Output;
+use crate::slot::parked::{OwnerRequest, Parked};
+use crate::slot::pending::PendingWork;
+use crate::slot::pending_replies::PendingReplies;
+use crate::slot::presence::SessionTimeouts;
+use crate::slot::refusals::Refusals;
+use crate::slot::registry::ReplicaSetRegistry;
+use orbweb_protocol::backend::EventFilter;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
+use orbweb_protocol::time::Millis;
+
+/// For this long after a stall, the process may still read frames that were sent to it during the stall.
+const STALL_RECOVERY_MS: u64 = 1_000;
+
+/// Everything that a slot may use while it handles an event.
+pub(crate) struct SlotContext<'a> {
+    /// The time of the event.
+    pub(crate) now: Millis,
+    pub(crate) node: &'a mut NodeState,
+    /// Collects the frames to send.
+    pub(crate) out: &'a mut Output,
+}
+
+/// The state that all slots of a node share.
+#[derive(Debug)]
+pub(crate) struct NodeState {
+    pub(crate) me: Incarnation,
+    pub(crate) cluster: Arc<ClusterState>,
+    pub(crate) departures: Departures,
+    pub(crate) sessions: SessionTimeouts,
+    /// The webhook events that the backend subscribes to.
+    pub(crate) webhook_filter: EventFilter,
+    pub(crate) memory: SlotMemory,
+    pub(crate) journal: Journal,
+    pub(crate) slots_with_data: BTreeSet<Slot>,
+    pub(crate) parked: Parked,
+    pub(crate) counters: SlotCounters,
+    pub(crate) replies: PendingReplies,
+    pub(crate) refusals: Refusals,
+    pub(crate) registry: ReplicaSetRegistry,
+    /// Slots that have continued without their latest values, with the replicas that are still missing.
+    pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
+    pub(crate) pending: PendingWork,
+    /// When a stall of this process was last detected.
+    pub(crate) stalled_at: Option<Millis>,
+}
+
+impl NodeState {
+    /// Creates the state of a node that has just started.
+    pub(crate) fn new(me: Incarnation, sessions: SessionTimeouts) -> Self {
+        Self {
+            me,
+            cluster: Arc::default(),
+            departures: Departures::default(),
+            sessions,
+            webhook_filter: EventFilter::default(),
+            memory: SlotMemory::default(),
+            journal: Journal::default(),
+            slots_with_data: BTreeSet::new(),
+            parked: Parked::default(),
+            counters: SlotCounters::default(),
+            replies: PendingReplies::new(me),
+            refusals: Refusals::default(),
+            registry: ReplicaSetRegistry::default(),
+            abandoned: BTreeMap::new(),
+            pending: PendingWork::default(),
+            stalled_at: None,
+        }
+    }
+
+    /// The context for the current event.
+    pub(crate) fn context<'a>(&'a mut self, now: Millis, out: &'a mut Output) -> SlotContext<'a> {
+        SlotContext { now, node: self, out }
+    }
+
+    /// Whether this process has stalled recently. The frames that it reads may then be stale, and their senders dead.
+    pub(crate) fn recently_stalled(&self, now: Millis) -> bool {
+        self.stalled_at.is_some_and(|at| now.since(at) < STALL_RECOVERY_MS)
+    }
+
+    /// Removes the parked requests of a slot and returns them in order, to be served.
+    pub(crate) fn unpark(&mut self, slot: Slot) -> Vec<OwnerRequest> {
+        let mut waiting: Vec<OwnerRequest> = self.parked.take(slot).into();
+        waiting
+            .retain(|request| !self.departures.departed_since(request.from, request.received_at));
+        self.counters.requests_unparked += waiting.len() as u64;
+        waiting
+    }
+
+    /// Whether the owner tracks presence: always for users, and for channels if the backend subscribes to their events.
+    pub(crate) fn tracks_presence(&self, subject: &Channel) -> bool {
+        subject.inbox_user().is_some() || self.webhook_filter.includes_subject(subject)
+    }
+
+    /// Whether the owner tracks the connections of the user with this inbox.
+    pub(crate) fn tracks_connections(&self, subject: &Channel) -> bool {
+        self.webhook_filter.connections && subject.inbox_user().is_some()
+    }
+}

@@ -1,0 +1,199 @@
+//! The owner's state for a slot. Everything except the data is part of the role, so it is dropped as soon as the slot
+//! is promised to another node.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::lease::Lease;
+use super::log::{Log, UncommittedChange};
+use super::node_state::NodeState;
+use super::presence::DisconnectedUser;
+use super::state::data_or_insert;
+use super::subscribers::{Gateways, Subscribers};
+use super::values::{IdleWorkers, OwnerValueState};
+use crate::cluster::departures::MissingDataWindow;
+use crate::data::slot_data::SlotData;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{ChangeRange, SlotTerm};
+use orbweb_protocol::time::Millis;
+
+/// How long an owner keeps the tombstones of records for absent replicas: one day. Otherwise nodes that never return
+/// would cost memory forever.
+const TOMBSTONE_RETENTION_MS: u64 = 24 * 3_600_000;
+
+/// An owner's state for a slot. Most slots of an idle node have neither a log nor subscribers.
+#[derive(Debug)]
+pub(crate) struct OwnerState {
+    /// The index of the slot's next change.
+    next_index: u64,
+    /// The index of the last change that has a range; 0 = none.
+    last_tracked: u64,
+    /// When this node won the slot.
+    pub(crate) won_at: Millis,
+    /// Until when missing nodes may have data that this owner doesn't have.
+    pub(crate) missing: MissingDataWindow,
+    /// Nodes that had not reported their interest when the slot was won, and still have not.
+    pub(crate) unreported_gateways: Vec<Incarnation>,
+    pub(crate) lease: Lease,
+    /// `None` while the slot is empty.
+    pub(crate) log: Option<Box<Log>>,
+    /// The gateways that subscribe to channels of the slot. `None` until the first one subscribes.
+    pub(crate) subscribers: Option<Box<Subscribers>>,
+    /// Users without a connection, by inbox.
+    pub(crate) disconnected_users: BTreeMap<Channel, DisconnectedUser>,
+    /// The workers that wait for jobs. `None` while there are none.
+    pub(crate) workers: Option<Box<IdleWorkers>>,
+    pub(crate) values: OwnerValueState,
+}
+
+impl OwnerState {
+    /// Creates the state of a slot that was just won.
+    pub(crate) fn new(won_at: Millis, missing: MissingDataWindow) -> Self {
+        Self {
+            next_index: 1,
+            last_tracked: 0,
+            won_at,
+            missing,
+            unreported_gateways: vec![],
+            lease: Lease::default(),
+            log: None,
+            subscribers: None,
+            disconnected_users: BTreeMap::new(),
+            workers: None,
+            values: OwnerValueState::default(),
+        }
+    }
+
+    /// The epoch and the index of the next change, if the slot is owned under `epoch`.
+    pub(crate) fn peek_index(&self, mut epoch: Epoch) -> (Epoch, u64) {
+        if without(Rule::IncarnationInEpoch) {
+            epoch.owner = Incarnation(0);
+        }
+        (epoch, self.next_index)
+    }
+
+    /// Whether the slot was won recently while a node was missing.
+    pub(crate) fn is_incomplete(&self, now: Millis) -> bool {
+        now < self.missing.incomplete_until
+    }
+
+    /// Whether the slot was won recently while so many nodes were missing that only they may have the last acknowledged
+    /// data. The local data is then not served as complete.
+    pub(crate) fn may_miss_data(&self, now: Millis) -> bool {
+        now < self.missing.committed_missing_until
+    }
+
+    /// Whether the slot was won without so many nodes that only they may have some records, and these nodes may still
+    /// return.
+    pub(crate) fn awaits_absent_replicas(&self, node: &NodeState, now: Millis) -> bool {
+        (self.missing.committed_missing_until > self.won_at || node.cluster.may_miss_all_replicas())
+            && now.since(self.won_at) < TOMBSTONE_RETENTION_MS
+    }
+
+    /// Whether a missing node may have data that this node doesn't have.
+    pub(crate) fn may_miss_replica(&self, now: Millis) -> bool {
+        !without(Rule::NoGapWhileIncomplete) && self.is_incomplete(now)
+    }
+
+    /// Whether the log has capacity for one more change.
+    pub(crate) fn accepts_changes(&self) -> bool {
+        self.log.as_deref().is_none_or(Log::has_capacity)
+    }
+
+    /// Whether any gateway subscribes to a channel.
+    pub(crate) fn has_subscribers(&self, channel: &Channel) -> bool {
+        self.subscribers.as_deref().is_some_and(|subscribers| subscribers.has_subscribers(channel))
+    }
+
+    /// The gateways that subscribe to a channel.
+    pub(crate) fn gateways(&self, channel: &Channel) -> Gateways {
+        let subscribers = self.subscribers.as_deref();
+        subscribers.map(|it| it.gateways(channel).iter().copied().collect()).unwrap_or_default()
+    }
+
+    /// Returns the subscribers, and creates them if there are none yet.
+    pub(crate) fn subscribers_mut(&mut self, slot: Slot, node: &mut NodeState) -> &mut Subscribers {
+        self.subscribers.get_or_insert_with(|| {
+            node.pending.with_subscribers.insert(slot);
+            Box::default()
+        })
+    }
+
+    /// Finds an uncommitted publication, with the operations and queries that wait for it.
+    pub(crate) fn find_uncommitted(
+        &mut self,
+        position: Position,
+    ) -> Option<&mut UncommittedChange> {
+        self.log.as_mut()?.find_uncommitted(position)
+    }
+
+    /// Whether the owner can append a change of its own.
+    pub(crate) fn can_append(&self, node: &NodeState) -> bool {
+        self.accepts_changes() && node.cluster.required_replicas() > 0
+    }
+
+    /// How many nodes store all committed changes, including this one.
+    pub(crate) fn committed_replicas(&self) -> u8 {
+        self.log.as_deref().map_or(1, Log::committed_replicas).min(255) as u8
+    }
+}
+
+/// The owner's handle to a slot: its owner state and its data.
+pub(crate) struct OwnedSlot<'a> {
+    pub(crate) id: Slot,
+    /// The epoch under which this node owns it.
+    pub(crate) epoch: Epoch,
+    pub(crate) state: &'a mut OwnerState,
+    pub(super) data: &'a mut Option<Box<SlotData>>,
+}
+
+impl OwnedSlot<'_> {
+    pub(crate) fn data(&self) -> Option<&SlotData> {
+        self.data.as_deref()
+    }
+
+    pub(crate) fn data_mut(&mut self) -> Option<&mut SlotData> {
+        self.data.as_deref_mut()
+    }
+
+    /// Returns the data. If there is none yet, creates it and adds the slot to `slots_with_data`.
+    pub(crate) fn data_or_insert(&mut self, slots_with_data: &mut BTreeSet<Slot>) -> &mut SlotData {
+        data_or_insert(self.id, self.data, slots_with_data)
+    }
+
+    pub(crate) fn log_mut(&mut self) -> Option<&mut Log> {
+        self.state.log.as_deref_mut()
+    }
+
+    /// The log, mutably, and the data.
+    pub(crate) fn log_and_data(&mut self) -> Option<(&mut Log, &SlotData)> {
+        self.state.log.as_deref_mut().zip(self.data.as_deref())
+    }
+
+    /// The slot and the term in which this node owns it.
+    pub(crate) fn term(&self) -> SlotTerm {
+        SlotTerm { slot: self.id, term: self.epoch.term }
+    }
+
+    /// The range of the next change, which must be a tracked one. Protocol version 4 has no ranges.
+    pub(crate) fn next_range(&mut self, node: &NodeState) -> Option<ChangeRange> {
+        let (epoch, last) = self.state.peek_index(self.epoch);
+        let supports_ranges = !node.cluster.has_older_nodes;
+        let after = match std::mem::replace(
+            &mut self.state.last_tracked,
+            if supports_ranges { last } else { 0 },
+        ) {
+            0 => last - 1,
+            tracked => tracked,
+        };
+        let (term, owner) = epoch.compact();
+        supports_ranges.then_some(ChangeRange { term, owner, after, last })
+    }
+
+    /// Allocates the index of the next change, and returns it with the epoch.
+    pub(crate) fn next_index(&mut self) -> (Epoch, u64) {
+        let next = self.state.peek_index(self.epoch);
+        self.state.next_index += 1;
+        next
+    }
+}

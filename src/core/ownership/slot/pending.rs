@@ -1,0 +1,75 @@
+//! Work that slots defer, so that it is done for all of them together: after the current event, or at a later tick.
+use std::collections::BTreeSet;
+
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::time::Millis;
+
+/// Orphaned replicas are reported this long after a change.
+const REPORT_DELAY_MS: u64 = 500;
+/// While a slot needs a handoff, the report is repeated with exponential backoff, up to this delay.
+const REPORT_BACKOFF_MS_MAX: u64 = 2_000;
+
+/// The slots with deferred work, by kind of work. This node may have lost some of these slots since.
+#[derive(Debug, Default)]
+pub(crate) struct PendingWork {
+    /// Slots with changes that have not been sent to the followers.
+    pub(crate) unsent: BTreeSet<Slot>,
+    /// Slots with changes that a follower hasn't acknowledged.
+    pub(crate) unacked: BTreeSet<Slot>,
+    /// Slots whose followers don't know the latest commit index.
+    pub(crate) unsent_commits: BTreeSet<Slot>,
+    /// Slots with followers that need a snapshot.
+    pub(crate) needs_snapshot: BTreeSet<Slot>,
+    /// Slots whose snapshots block requests, so that their followers are asked at once.
+    pub(crate) urgent_snapshots: BTreeSet<Slot>,
+    /// Slots whose replica sets must be reconciled after this event.
+    pub(crate) to_reconcile: BTreeSet<Slot>,
+    /// Slots whose values wait for replicas. They are reconciled when a follower responds, and periodically.
+    pub(crate) awaiting_replicas: BTreeSet<Slot>,
+    /// Slots whose missing replicas block requests. They are reconciled at each tick.
+    pub(crate) blocking_requests: BTreeSet<Slot>,
+    /// Slots for which a lease request must be sent.
+    pub(crate) needs_lease: BTreeSet<Slot>,
+    /// Slots with a lease request in flight, which may need a retry.
+    pub(crate) lease_requested: BTreeSet<Slot>,
+    /// Slots that got too few confirmations. If they have a replica set, the next lease request goes to all nodes.
+    pub(crate) lease_timed_out: BTreeSet<Slot>,
+    /// Slots with subscribers.
+    pub(crate) with_subscribers: BTreeSet<Slot>,
+    /// Slots that may have webhook events to dispatch.
+    pub(crate) with_events: BTreeSet<Slot>,
+    /// Users who have lost their last connection, ordered by the start of their offline timers. Each user appears once,
+    /// however often the user reconnects.
+    pub(crate) offline_timers: BTreeSet<(Millis, Slot, Channel)>,
+    /// Users whose connections must be checked again.
+    pub(crate) connection_rechecks: BTreeSet<(Slot, Channel)>,
+    pub(crate) orphan_report: OrphanReportTimer,
+}
+
+/// When to report orphaned replicas.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OrphanReportTimer {
+    pub(crate) due: Millis,
+    delay_ms: u64,
+}
+
+impl Default for OrphanReportTimer {
+    fn default() -> Self {
+        Self { due: Millis(0), delay_ms: REPORT_DELAY_MS }
+    }
+}
+
+impl OrphanReportTimer {
+    /// Schedules a report after a short delay, because slots may have new owners. The delay gives these nodes time to
+    /// claim them.
+    pub(crate) fn schedule_soon(&mut self, now: Millis) {
+        *self = Self { due: self.due.min(now + REPORT_DELAY_MS), delay_ms: REPORT_DELAY_MS };
+    }
+
+    /// Schedules the next report after `fixed_delay_ms`, or else with exponential backoff.
+    pub(crate) fn schedule_next(&mut self, now: Millis, fixed_delay_ms: Option<u64>) {
+        let due = now + fixed_delay_ms.unwrap_or(self.delay_ms);
+        *self = Self { due, delay_ms: (2 * self.delay_ms).min(REPORT_BACKOFF_MS_MAX) };
+    }
+}

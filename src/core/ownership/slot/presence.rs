@@ -1,0 +1,160 @@
+//! Tracks which users of an owned slot are online. Each connection of a user subscribes to the user's inbox, so the
+//! owner can tell from the subscribers whether there is one. It writes the status into the user's record. A new owner
+//! has the record, and the gateways report their interest again.
+use std::collections::btree_map::Entry;
+
+use super::node_state::SlotContext;
+use super::owned::{OwnedSlot, OwnerState};
+use super::pending::PendingWork;
+use super::subscribers::Subscribers;
+use crate::data::user::UserRecord;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::UserChange;
+
+/// When users count as offline, and when their data is deleted. This must be the same on all nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionTimeouts {
+    /// How long a user may be without a connection before the owner marks the user offline, in milliseconds.
+    pub offline_after_ms: u64,
+    /// How long subscriptions and attributes outlive the last connection, in milliseconds.
+    pub ttl_ms: u64,
+}
+
+impl Default for SessionTimeouts {
+    fn default() -> Self {
+        Self { offline_after_ms: 10_000, ttl_ms: 120_000 }
+    }
+}
+
+/// A user without a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DisconnectedUser {
+    since: Millis,
+    /// The user is marked offline `offline_after_ms` after this time. It starts as `since`, and is postponed if the
+    /// slot can't accept the change then.
+    timer_start: Millis,
+}
+
+impl OwnerState {
+    fn start_offline_timer(
+        &mut self,
+        slot: Slot,
+        user: &Channel,
+        now: Millis,
+        pending: &mut PendingWork,
+    ) {
+        if let Entry::Vacant(entry) = self.disconnected_users.entry(user.clone()) {
+            entry.insert(DisconnectedUser { since: now, timer_start: now });
+            pending.offline_timers.insert((now, slot, user.clone()));
+        }
+    }
+
+    fn cancel_offline_timer(&mut self, slot: Slot, user: &Channel, pending: &mut PendingWork) {
+        if let Some(DisconnectedUser { timer_start, .. }) = self.disconnected_users.remove(user) {
+            pending.offline_timers.remove(&(timer_start, slot, user.clone()));
+        }
+    }
+}
+
+/// The presence tracking of an owned slot.
+pub(crate) struct PresenceTracker<'a, 'owned> {
+    pub(super) slot: &'a mut OwnedSlot<'owned>,
+}
+
+impl<'owned> OwnedSlot<'owned> {
+    pub(crate) fn presence(&mut self) -> PresenceTracker<'_, 'owned> {
+        PresenceTracker { slot: self }
+    }
+}
+
+impl PresenceTracker<'_, '_> {
+    /// Syncs a user's record with the connections that the owner sees. A user who has connected is online at once. For
+    /// a user who has disconnected, the offline timer starts.
+    pub(super) fn sync_status(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
+        if !cx.node.tracks_presence(user) {
+            return;
+        }
+        match (self.slot.state.has_subscribers(user), self.is_online(user)) {
+            (false, true) => self.slot.state.start_offline_timer(
+                self.slot.id,
+                user,
+                cx.now,
+                &mut cx.node.pending,
+            ),
+            (true, false) => {
+                self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending);
+                self.slot.log_user_change(user, UserChange::Online, cx);
+            }
+            _ => self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending),
+        }
+        self.sync_connections(user, cx);
+    }
+
+    /// Calls [`Self::sync_status`] for each user whose record doesn't match the connections.
+    pub(super) fn sync_all(&mut self, cx: &mut SlotContext<'_>) {
+        let subscribed =
+            self.slot.state.subscribers.as_deref().into_iter().flat_map(Subscribers::channels);
+        let subscribed = subscribed.filter(|user| cx.node.tracks_presence(user));
+        let joined = subscribed.filter(|user| !self.is_online(user));
+        let records = self.slot.data().into_iter().flat_map(|data| data.users());
+        let records = records.filter(|(_, record)| record.is_online()).map(|(user, _)| user);
+        let left = records.filter(|user| !self.slot.state.has_subscribers(user));
+        for user in joined.chain(left).cloned().collect::<Vec<_>>() {
+            self.sync_status(&user, cx);
+        }
+        self.sync_members(cx);
+        self.sync_all_connections(cx);
+    }
+
+    /// Marks a user offline whose timer has fired. If that isn't possible yet, the timer restarts at `next_start`.
+    pub(crate) fn handle_offline_timer(
+        &mut self,
+        user: &Channel,
+        timer_start: Millis,
+        next_start: Millis,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let disconnected = self
+            .slot
+            .state
+            .disconnected_users
+            .get_mut(user)
+            .filter(|disconnected| disconnected.timer_start == timer_start);
+        let Some(disconnected) = disconnected else { return };
+        disconnected.timer_start = next_start;
+        let change = UserChange::Offline { ago_ms: cx.now.since(disconnected.since) };
+        cx.node.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
+        let is_gone = !self.slot.state.has_subscribers(user) && self.is_online(user);
+        if is_gone && self.slot.state.may_miss_replica(cx.now) {
+            // A gateway may not have reported yet that the user is connected.
+            return;
+        }
+        if !is_gone || self.slot.log_user_change(user, change, cx) {
+            self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending);
+        }
+    }
+
+    /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations.
+    pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
+        let ttl_ms = cx.node.sessions.ttl_ms;
+        let records = self.slot.data().into_iter().flat_map(|data| data.users());
+        let expired = records.flat_map(|(user, record)| {
+            let mut changes = record.expired_revocations(cx.now);
+            if !self.slot.state.has_subscribers(user) {
+                changes.extend(record.expiry_changes(ttl_ms, cx.now));
+            }
+            changes.into_iter().map(|change| (user.clone(), change))
+        });
+        for (user, change) in expired.collect::<Vec<_>>() {
+            if !self.slot.log_user_change(&user, change, cx) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn is_online(&self, user: &Channel) -> bool {
+        self.slot.data().and_then(|data| data.user(user)).is_some_and(UserRecord::is_online)
+    }
+}

@@ -1,0 +1,42 @@
+//! The last operation on values that this node has refused, for each slot and gateway. A gateway may send an operation
+//! more than once, and reports to its client after the first refusal that nothing was executed. So no later duplicate
+//! may be executed, even if this node has lost the slot and won it again.
+use std::collections::BTreeMap;
+
+use crate::data::values::REPLY_TTL_MS;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::time::Millis;
+
+type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
+
+/// The refusals of the current period and of the previous one. A period is as long as the TTL of a reply.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals {
+    recent: LastRefused,
+    previous: LastRefused,
+    period_start: Millis,
+}
+
+impl Refusals {
+    pub(crate) fn record(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
+        self.recent.insert((slot, id.gateway), (id.number, code));
+    }
+
+    /// The error for an operation that must not be executed. An operation before the last refused one may have been
+    /// executed on another node.
+    pub(crate) fn get(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
+        let key = (slot, id.gateway);
+        let (last, code) = *self.recent.get(&key).or_else(|| self.previous.get(&key))?;
+        let code = if id.number == last { code } else { ErrorCode::Internal };
+        (id.number <= last && !without(Rule::RefusedStaysRefused)).then_some(code)
+    }
+
+    pub(crate) fn expire(&mut self, now: Millis) {
+        if now.since(self.period_start) >= REPLY_TTL_MS {
+            (self.previous, self.period_start) = (std::mem::take(&mut self.recent), now);
+        }
+    }
+}

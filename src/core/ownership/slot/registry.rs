@@ -1,0 +1,131 @@
+//! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
+//! `procedures/registration.rs` exchanges them with other nodes. Until the first request for values, a cluster has no sets,
+//! or only empty ones with `partition = "majority"`.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::cluster::state::ClusterState;
+use orbweb_protocol::ids::{Epoch, NodeId, Slot};
+use orbweb_protocol::peer::ReplicaSet;
+
+/// A replica set as this node has learned it.
+#[derive(Clone, Debug)]
+pub(crate) struct LearnedSet {
+    pub(crate) set: Arc<ReplicaSet>,
+    /// Whether this set or an earlier one came directly from the owner that chose it.
+    pub(crate) is_from_owner: bool,
+}
+
+/// The replica sets that one node knows.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaSetRegistry {
+    /// Indexed by slot.
+    sets: Vec<Option<LearnedSet>>,
+    /// Whether this node chooses replicas for the slots that it owns.
+    is_active: bool,
+    /// For each owned slot, the number of the batch that carries its set to other nodes.
+    pub(crate) batches: BTreeMap<Slot, u64>,
+    /// The number of the last closed batch.
+    pub(crate) last_closed: u64,
+    /// A majority has registered all batches up to this one.
+    pub(crate) last_registered: u64,
+    /// Whether the next batch is non-empty.
+    has_changes: bool,
+    /// The sets that this node has chosen for the next batch. Slots with the same replicas share one.
+    chosen: Vec<Arc<ReplicaSet>>,
+}
+
+impl ReplicaSetRegistry {
+    pub(crate) fn get(&self, slot: Slot) -> Option<&LearnedSet> {
+        self.sets.get(slot.index())?.as_ref()
+    }
+
+    /// Whether a slot has continued without replicas that may return.
+    pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
+        self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sets.is_empty()
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Records that the cluster uses values.
+    pub(crate) fn activate(&mut self) {
+        self.is_active = true;
+    }
+
+    /// Stores a set, unless a later one is known.
+    pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_from_owner: bool) {
+        self.is_active |= !set.replicas.is_empty();
+        self.sets.resize(self.sets.len().max(slot.index() + 1), None);
+        match &mut self.sets[slot.index()] {
+            Some(known) if !set.supersedes(&known.set) => {
+                known.is_from_owner |= is_from_owner && known.set == *set;
+            }
+            known => {
+                let is_from_owner =
+                    is_from_owner || known.as_ref().is_some_and(|it| it.is_from_owner);
+                *known = Some(LearnedSet { set: set.clone(), is_from_owner });
+            }
+        }
+    }
+
+    /// Creates a new set for an owned slot. It is sent to other nodes with the next batch.
+    pub(crate) fn choose(
+        &mut self,
+        slot: Slot,
+        epoch: Epoch,
+        replicas: Vec<NodeId>,
+        missing: Vec<NodeId>,
+    ) -> Arc<ReplicaSet> {
+        let set = ReplicaSet { epoch, number: self.last_closed + 1, replicas, missing };
+        let shared = self.chosen.iter().find(|chosen| ***chosen == set).cloned();
+        let set = shared.unwrap_or_else(|| {
+            let set = Arc::new(set);
+            self.chosen.push(set.clone());
+            set
+        });
+        // It may replace a set of the same batch, which no other node has seen.
+        self.sets.get_mut(slot.index()).into_iter().for_each(|known| *known = None);
+        self.learn(slot, &set, true);
+        self.publish(slot);
+        set
+    }
+
+    /// Adds the set of an owned slot to the next batch.
+    pub(crate) fn publish(&mut self, slot: Slot) {
+        self.batches.insert(slot, self.last_closed + 1);
+        self.has_changes = true;
+    }
+
+    /// Closes the next batch, unless it is empty. Returns whether it did so.
+    pub(crate) fn close_batch(&mut self) -> bool {
+        let has_changes = std::mem::take(&mut self.has_changes);
+        if has_changes {
+            self.last_closed += 1;
+            self.chosen.clear();
+        }
+        has_changes
+    }
+
+    /// Drops all sets, because owners with protocol version 4 commit on any nodes.
+    pub(crate) fn clear(&mut self) {
+        *self = Self {
+            last_closed: self.last_closed,
+            last_registered: self.last_registered,
+            ..Self::default()
+        };
+    }
+}
+
+/// Removes the missing replicas that have restarted, and returns whether the values are still missing. A replica that
+/// returns without a restart has all of them.
+pub(crate) fn are_still_missing(replicas: &mut Vec<NodeId>, cluster: &ClusterState) -> bool {
+    let has_returned = replicas.iter().any(|it| cluster.is_live(it.incarnation));
+    replicas.retain(|it| !cluster.names.values().any(|name| *name == it.name));
+    !has_returned && !replicas.is_empty()
+}

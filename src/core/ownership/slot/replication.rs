@@ -1,0 +1,125 @@
+//! The owner's side of replication. The owner sends its changes to the followers. Once the required number of nodes
+//! store a change, it is committed: the owner responds to the operation, and delivers the publication.
+mod changes;
+mod followers;
+
+use super::log::{ChangeTarget, UncommittedChange};
+use super::node_state::SlotContext;
+use super::owned::OwnedSlot;
+use super::requests::delivery_frame;
+use crate::data::slot_data::CommittedPublication;
+pub use followers::FOLLOWER_TIMEOUT_MS;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Lane, Outcome, PeerFrame};
+
+impl OwnedSlot<'_> {
+    /// Commits the changes that enough nodes store, responds to their operations, and delivers them.
+    pub(crate) fn try_commit(&mut self, cx: &mut SlotContext<'_>) {
+        let required = cx.node.cluster.required_replicas();
+        let required = if without(Rule::AckAfterReplication) { required.min(1) } else { required };
+        let Some(log) = self.state.log.as_deref().filter(|_| required > 0) else { return };
+        let mut committable = log.committable(required);
+        if committable > log.committed()
+            && self.state.values.takeover_index > 0
+            && !without(Rule::OnlyReplicasCommit)
+        {
+            // Any nodes can commit other changes, but only the registered replicas can commit values.
+            let replicated = self.state.replicated_index(cx.node).unwrap_or(0);
+            if let Some(first) = log.first_value_change(replicated).filter(|it| *it <= committable)
+            {
+                committable = first - 1;
+                cx.node.pending.awaiting_replicas.insert(self.id);
+                cx.node.pending.blocking_requests.insert(self.id);
+            }
+        }
+        let Some(log) = self.state.log.as_deref_mut() else { return };
+        if committable > log.committed() {
+            cx.node.counters.changes_committed += committable - log.committed();
+            let replicas = log.replica_count(committable);
+            let had_uncommitted_inherited = !log.has_committed_inherited();
+            let ready = log.commit(committable);
+            let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
+            cx.node.pending.unsent_commits.insert(self.id);
+            for mut waiting in ready {
+                let mut queries = std::mem::take(&mut waiting.queries);
+                queries.retain(|query| {
+                    !cx.node.departures.departed_since(query.from, query.received_at)
+                });
+                self.complete_change(waiting, replicas, cx);
+                // Serve these queries before the next commit: a client that subscribes before a publication must get
+                // it.
+                queries.sort_unstable_by_key(|query| query.sequence);
+                for query in queries {
+                    // Only parked requests of the same sender can still precede it.
+                    match cx.node.parked.has_earlier_request(self.id, &query) {
+                        true => cx.node.parked.park(self.id, query, cx.out),
+                        false => self.serve(query, cx),
+                    }
+                }
+            }
+            if inherited_committed {
+                self.serve_parked(cx);
+            }
+        }
+        let Some(log) = self.state.log.as_deref_mut() else { return };
+        log.remove_substitutes();
+        if log.take_lagging() {
+            cx.node.pending.needs_snapshot.insert(self.id);
+        }
+        if log.uncommitted_len() == 0 && log.is_fully_acked() {
+            log.compact();
+            cx.node.pending.unacked.remove(&self.id);
+        }
+    }
+
+    fn complete_change(
+        &mut self,
+        waiting: UncommittedChange,
+        replicas: u8,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let UncommittedChange { index, target, mut waiters, .. } = waiting;
+        let outcome = match target {
+            Some(ChangeTarget::Stream(channel, position)) => {
+                // This can only shrink the data, so the memory accounting can wait.
+                let data = self.data_mut();
+                let committed = data.and_then(|data| data.commit(&channel, position));
+                if let Some(CommittedPublication { previous: follows, publication, operation }) =
+                    committed
+                {
+                    let mut gateways = self.state.gateways(&channel);
+                    if let Some(log) = self.log_mut() {
+                        let has_delivered = |node: Incarnation| log.is_delivered_by(node, index);
+                        gateways.retain(|gateway| !has_delivered(*gateway));
+                        let OperationId { gateway, number } = operation;
+                        waiters.retain(|waiter| {
+                            *waiter != (gateway, number) || !has_delivered(gateway)
+                        });
+                    }
+                    let frame = delivery_frame(self.id, &channel, follows, publication);
+                    cx.out.send_all(&gateways, Lane::Data, frame);
+                }
+                Outcome::Published { position: Some(position), replicas }
+            }
+            Some(ChangeTarget::User(user, stamped)) => {
+                self.commit_user_change(user, &stamped, cx.out);
+                Outcome::Changed { replicas }
+            }
+            Some(ChangeTarget::KeyOnly(channel, message)) => {
+                self.state.fan_out(self.id, channel, message, cx.out);
+                Outcome::Published { position: None, replicas }
+            }
+            Some(ChangeTarget::Values(waiting)) => {
+                self.data_mut().into_iter().for_each(|data| waiting.commit(data));
+                waiting.release(cx.out)
+            }
+            None => Outcome::Changed { replicas },
+        };
+        for (gateway, number) in waiters {
+            let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
+            cx.out.send(gateway, Lane::Data, frame);
+        }
+    }
+}

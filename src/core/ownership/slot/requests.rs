@@ -1,0 +1,129 @@
+//! Requests from gateways to a slot's owner: operations, queries and interest. This file decides whether a request is
+//! served at once or waits.
+mod interest;
+mod operations;
+mod queries;
+mod removal;
+mod transient;
+
+use std::sync::Arc;
+
+use super::node_state::SlotContext;
+use super::output::Output;
+use super::owned::{OwnedSlot, OwnerState};
+use super::parked::OwnerRequest;
+use super::values::OwnedValues;
+pub(super) use operations::PublicationOrigin;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Incarnation, Position, Slot};
+use orbweb_protocol::message::{Message, Publication};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
+use orbweb_protocol::value::ValueQuery;
+
+impl OwnerState {
+    /// Sends an ephemeral publication to the gateways that have subscribers.
+    pub(super) fn fan_out(
+        &self,
+        slot: Slot,
+        channel: Channel,
+        message: Arc<Message>,
+        out: &mut Output,
+    ) {
+        let gateways = self.gateways(&channel);
+        let frame = PeerFrame::Ephemeral { slot, channel, message };
+        out.send_all(&gateways, Lane::Data, frame);
+    }
+
+    /// Whether another node may know a position that this node doesn't: a node that was missing when the slot was won,
+    /// or one that has returned since and may have continued on its own.
+    pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
+        let has_returned = cx.node.departures.has_recent_rejoin(cx.now);
+        has_returned && !without(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
+    }
+
+    /// Whether another node may know a position that a gateway sent and that this owner doesn't know. That is also
+    /// possible if the gateway had disappeared and sends frames again, but isn't in the cluster state yet: it may come
+    /// from a side of a partition that continued on its own.
+    pub(crate) fn peers_or_sender_may_be_ahead(
+        &self,
+        gateway: Incarnation,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        let sender_may_be_ahead = cx.node.departures.may_have_diverged(gateway, cx.now);
+        sender_may_be_ahead && !without(Rule::NoGapWhileIncomplete) || self.peers_may_be_ahead(cx)
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Serves a request, or makes it wait: behind earlier requests of its sender, or until another node has confirmed
+    /// that this node still owns the slot.
+    pub(crate) fn handle_request(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
+        // The lease is checked here, when the request arrives. It isn't checked again after the request has waited for
+        // a commit, because the response must be sent before anything that is committed later.
+        let must_wait = cx.node.parked.has_earlier_request(self.id, &request)
+            || match &request.frame {
+                // This only fans out a message, and reads nothing.
+                PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
+                // This reads nothing either: the worker takes its job with an operation.
+                PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
+                PeerFrame::Query { query: Query::Values(_), .. } => {
+                    !OwnedValues(self).accepts_reads(cx)
+                }
+                PeerFrame::Operation(Operation { body: OperationBody::Values(_), .. }) => {
+                    !self.state.accepts_operations(self.id, cx)
+                        || !OwnedValues(self).accepts_writes(cx)
+                }
+                PeerFrame::Query { .. } => !self.state.ensure_lease(self.id, cx),
+                PeerFrame::Operation(_) => !self.state.accepts_operations(self.id, cx),
+                _ => false,
+            };
+        if must_wait {
+            return cx.node.parked.park(self.id, request, cx.out);
+        }
+        let request = match self.log_mut() {
+            Some(log) => log.defer_until_committed(request, cx.out),
+            None => Some(request),
+        };
+        request.into_iter().for_each(|request| self.serve(request, cx));
+    }
+
+    /// Serves the parked requests, in order.
+    pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
+        cx.node.unpark(self.id).into_iter().for_each(|request| self.handle_request(request, cx));
+    }
+
+    pub(super) fn serve(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
+        let from = request.from;
+        match request.frame {
+            PeerFrame::Operation(operation) => self.handle_operation(from, operation, cx),
+            PeerFrame::Fanout { channel, message, .. } => {
+                self.state.fan_out(self.id, channel, message, cx.out)
+            }
+            PeerFrame::Query { .. } => self.handle_query(request, cx),
+            PeerFrame::Unsubscribe { channel, client, detach, .. } => {
+                let subscribers = self.state.subscribers.as_mut();
+                let left = subscribers.map(|it| it.unsubscribe(from, &channel, client, detach));
+                self.presence().broadcast(left.into_iter().flatten(), false, cx);
+                self.presence().sync_status(&channel, cx);
+            }
+            PeerFrame::Interest { interest, span } => {
+                self.replace_interest(from, interest.channels, &span, cx);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The frame that delivers a publication to gateways.
+pub(super) fn delivery_frame(
+    slot: Slot,
+    channel: &Channel,
+    follows: Position,
+    publication: Publication,
+) -> PeerFrame {
+    let is_consecutive =
+        follows.epoch == publication.epoch && follows.offset + 1 == publication.offset;
+    let follows = (!is_consecutive).then_some(follows);
+    PeerFrame::Deliver { slot, channel: channel.clone(), follows, publication }
+}

@@ -1,0 +1,141 @@
+//! The owner's record of each gateway's interest. A gateway compares its interest with the owner's by fingerprint, and
+//! replaces it span by span if they differ. The owner sends a gateway the publications that it has missed in the
+//! streams that it subscribes to.
+use super::delivery_frame;
+use crate::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
+use crate::data::user::{combine_user_digests, user_digest};
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::owned::OwnedSlot;
+use crate::slot::subscribers::{Subscribers, positions_digest};
+use crate::slot::users::known_user_state;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::message::Publication;
+use orbweb_protocol::peer::{
+    ChannelInterest, InterestSpan, Lane, PeerFrame, SlotComparison, UNSOLICITED,
+};
+use orbweb_protocol::time::Millis;
+
+impl OwnedSlot<'_> {
+    /// Compares the fingerprint of a gateway's interest with the owner's record of it.
+    pub(crate) fn compare_interest(
+        &self,
+        gateway: Incarnation,
+        digest: u64,
+        now: Millis,
+    ) -> SlotComparison {
+        let subscribers = self.state.subscribers.as_deref();
+        let local = subscribers.map_or_else(
+            || Subscribers::default().digest(gateway),
+            |subscribers| subscribers.digest(gateway),
+        );
+        let data = self.data();
+        let subscribed = || subscribers.into_iter().flat_map(|a| a.channels_of(gateway));
+        let positions = subscribed().filter_map(|channel| {
+            // Gateways have no positions in streams that only store idempotency keys.
+            let stream = data?.stream(channel).filter(|it| it.options().is_stream())?;
+            Some((channel, stream.committed()))
+        });
+        let users = subscribed().filter_map(|channel| {
+            let state = known_user_state(data?, channel, now)?;
+            Some((channel, user_digest(&state)))
+        });
+        let positions = combine_user_digests(positions_digest(positions), users);
+        SlotComparison { slot: self.id, equal: local == digest, tops: positions }
+    }
+
+    pub(super) fn replace_interest(
+        &mut self,
+        gateway: Incarnation,
+        channels: Vec<ChannelInterest>,
+        span: &InterestSpan,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let positions: Vec<ChannelInterest> =
+            channels.iter().map(|c| ChannelInterest { present: vec![], ..c.clone() }).collect();
+        let subscribers = self.state.subscribers_mut(self.id, cx.node);
+        let mut tracked = tracked_channels(subscribers, gateway, cx.node);
+        let (joined, left) = subscribers.replace(gateway, channels, span);
+        tracked.extend(tracked_channels(subscribers, gateway, cx.node));
+        for user in tracked {
+            self.presence().sync_status(&user, cx);
+        }
+        self.presence().broadcast(left, false, cx);
+        self.presence().broadcast(joined, true, cx);
+        self.catch_up(gateway, &positions, cx);
+    }
+
+    /// Removes a dead gateway, and broadcasts the leaves of its clients.
+    pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
+        let Some(subscribers) = self.state.subscribers.as_deref_mut() else { return };
+        let tracked = tracked_channels(subscribers, gateway, cx.node);
+        let left = subscribers.remove_gateway(gateway);
+        self.presence().broadcast(left, false, cx);
+        for user in tracked {
+            self.presence().sync_status(&user, cx);
+        }
+    }
+
+    /// Sends a gateway the publications that it has missed in the streams that it subscribes to.
+    pub(crate) fn catch_up(
+        &mut self,
+        gateway: Incarnation,
+        channels: &[ChannelInterest],
+        cx: &mut SlotContext<'_>,
+    ) {
+        let (slot, mut must_query) = (self.id, false);
+        for ChannelInterest { channel, position, .. } in channels {
+            let Some(position) = *position else { continue };
+            let stream = self.data().and_then(|data| data.stream(channel));
+            let is_behind = stream
+                .is_none_or(|stream| stream.lags_behind(position) || !stream.knows_epoch(position));
+            let resume = stream.map(|stream| stream.resume(position, CATCH_UP_LEN_MAX));
+            let last_committed = stream.map_or(position, Stream::committed);
+            if is_behind && self.state.peers_or_sender_may_be_ahead(gateway, cx) {
+                // Another node may have the publications that this gateway has seen.
+                continue;
+            }
+            match resume.unwrap_or(Resume::UnknownEpoch) {
+                // The gateway has already seen the rest, under other positions. Only a response can carry its new
+                // position, so it must send a query.
+                Resume::Recovered(publications)
+                    if publications.last().map_or(position, Publication::position)
+                        != last_committed =>
+                {
+                    must_query = true;
+                }
+                Resume::Recovered(publications) => {
+                    let mut follows = position;
+                    for publication in publications {
+                        let next = publication.position();
+                        let frame = delivery_frame(slot, channel, follows, publication);
+                        cx.out.send(gateway, Lane::Data, frame);
+                        follows = next;
+                    }
+                }
+                Resume::AwaitingCommit(_) => must_query = true,
+                // The gateway has seen everything that is committed. If its position is an alias, it must query the
+                // current one.
+                Resume::Ahead(seen) => must_query |= seen != position,
+                Resume::Unrecoverable | Resume::UnknownEpoch => {
+                    let channel = channel.clone();
+                    cx.out.send(gateway, Lane::Data, PeerFrame::StreamLost { slot, channel });
+                }
+            }
+        }
+        if must_query {
+            let slots = vec![SlotComparison { slot, equal: true, tops: UNSOLICITED }];
+            cx.out.send(gateway, Lane::Data, PeerFrame::DigestResponse { slots });
+        }
+    }
+}
+
+/// The channels of a gateway for which the owner tracks presence.
+fn tracked_channels(
+    subscribers: &Subscribers,
+    gateway: Incarnation,
+    node: &NodeState,
+) -> Vec<Channel> {
+    let channels = subscribers.channels_of(gateway).filter(|channel| node.tracks_presence(channel));
+    channels.cloned().collect()
+}

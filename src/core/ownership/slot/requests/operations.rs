@@ -1,0 +1,322 @@
+//! The owner applies each operation once, in the order of its gateway's sequence numbers. It logs the operation, and
+//! responds when it is committed. A duplicate gets its result from the stored data.
+use std::sync::Arc;
+
+use crate::data::stream::Stream;
+use crate::slot::log::ChangeTarget;
+use crate::slot::node_state::SlotContext;
+use crate::slot::owned::OwnedSlot;
+use crate::slot::values::{OwnedValues, SequencedOperation};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{Incarnation, Position};
+use orbweb_protocol::message::{Message, OperationId};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{
+    Change, EntrySnapshot, Lane, Operation, OperationBody, Outcome, PeerFrame,
+};
+use orbweb_protocol::user::Stamp;
+
+/// The result of checking whether an operation is a duplicate.
+pub(super) enum DedupResult {
+    /// The operation has this outcome.
+    Done(Outcome),
+    /// The sender gets the result once the original is committed.
+    Pending,
+    /// The operation was not applied before, and must be applied.
+    New,
+}
+
+impl DedupResult {
+    /// The outcome, if it is already known.
+    pub(super) fn outcome(self) -> Option<Outcome> {
+        match self {
+            Self::Done(outcome) => Some(outcome),
+            Self::Pending | Self::New => None,
+        }
+    }
+
+    /// Converts the outcome of a change into that of a publication without a position.
+    pub(super) fn into_published(self) -> Self {
+        match self {
+            Self::Done(Outcome::Changed { replicas }) => {
+                Self::Done(Outcome::Published { position: None, replicas })
+            }
+            other => other,
+        }
+    }
+}
+
+/// Where an appended publication comes from.
+pub(crate) struct PublicationOrigin {
+    /// The operation that published it.
+    pub(crate) operation: OperationId,
+    /// Its idempotency key.
+    pub(crate) key: Option<Arc<str>>,
+    /// Whether it was never in a stream before. Only then does it create a webhook event.
+    pub(crate) is_new: bool,
+}
+
+impl OwnedSlot<'_> {
+    pub(super) fn handle_operation(
+        &mut self,
+        gateway: Incarnation,
+        operation: Operation,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let number = operation.number;
+        if let Some(outcome) = self.apply_in_order(gateway, operation, cx) {
+            let frame = PeerFrame::Result { slot: self.id, number, outcome };
+            cx.out.send(gateway, Lane::Data, frame);
+        }
+    }
+
+    /// Applies an operation if it is the next in sequence. `None`: the sender gets the result once the change is
+    /// committed.
+    fn apply_in_order(
+        &mut self,
+        gateway: Incarnation,
+        operation: Operation,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
+        let id = OperationId { gateway, number };
+        let applied = self.data_or_insert(&mut cx.node.slots_with_data).applied().last(gateway);
+        let decided = self.log_mut().map_or(0, |log| log.last_decided(gateway));
+        let expected = lowest.max(applied.max(decided) + 1);
+        if number > expected {
+            return Some(Outcome::Expected(expected));
+        }
+        if let Some(code) = self.log_mut().and_then(|log| log.refusal(id, lowest)) {
+            return Some(Outcome::Failed(code));
+        }
+        let (is_retry, ttl_ms) = (number < expected, options.history_ttl_ms);
+        let outcome = match body {
+            OperationBody::Publish { message, key } => {
+                return self.publish((id, is_retry), (channel, options), key, message, cx);
+            }
+            OperationBody::User(change)
+                if is_retry
+                    && self
+                        .data()
+                        .and_then(|it| it.user(&channel))
+                        .is_some_and(|it| it.may_have_overwritten(&change)) =>
+            {
+                return Some(Outcome::Failed(ErrorCode::Internal));
+            }
+            OperationBody::User(change) => {
+                self.change_user((id, is_retry), (channel, ttl_ms), change, cx)
+            }
+            OperationBody::Values(operation) => {
+                let (mut values, decided) =
+                    (OwnedValues(self), SequencedOperation { id, lowest, is_retry });
+                if values.is_in_doubt(decided) {
+                    return Some(Outcome::Failed(ErrorCode::Internal));
+                }
+                values.apply(decided, &operation.request, cx)
+            }
+            OperationBody::RemoveHistory => {
+                self.remove_history((id, is_retry), (channel, ttl_ms), cx)
+            }
+            OperationBody::PublishTransient { message, key } => {
+                let data = self.data_or_insert(&mut cx.node.slots_with_data);
+                let is_duplicate = data.operation_of_key(&channel, &key, cx.now).is_some();
+                let outcome = self.publish_transient((id, is_retry), (channel, key), message, cx);
+                let is_decided = match outcome {
+                    Some(Outcome::Failed(_)) => true,
+                    Some(Outcome::NotOwner(None)) => is_duplicate,
+                    _ => false,
+                };
+                self.record_outcome(id, outcome.as_ref(), cx);
+                if is_decided {
+                    // As with a stored publication, the operations after it needn't be resent.
+                    self.log_mut().into_iter().for_each(|log| log.mark_decided(id));
+                }
+                return outcome;
+            }
+        };
+        self.record_outcome(id, outcome.as_ref(), cx);
+        outcome
+    }
+
+    /// Publishes to a channel that stores publications, or at least their idempotency keys. `is_retry`: this operation
+    /// or a later one of its gateway was already decided.
+    fn publish(
+        &mut self,
+        (id, is_retry): (OperationId, bool),
+        (channel, options): (Channel, ChannelOptions),
+        key: Option<Arc<str>>,
+        message: Arc<Message>,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        let data = self.data_or_insert(&mut cx.node.slots_with_data);
+        let first_with_key =
+            key.as_ref().and_then(|key| data.operation_of_key(&channel, key, cx.now));
+        // A known key also proves that the operation was applied, not refused.
+        let is_applied = first_with_key.is_some()
+            || data.applied().contains(id)
+            || self.log_mut().is_some_and(|log| log.is_decided(id));
+        // Check the idempotency key first: such a duplicate has its own sequence number, which no log contains.
+        for first in first_with_key.into_iter().chain(is_retry.then_some(id)) {
+            let duplicate = self.deduplicate(&channel, first, id, cx);
+            cx.node.counters.duplicate_operations +=
+                u64::from(!matches!(duplicate, DedupResult::New));
+            let is_decided = match &duplicate {
+                // An earlier owner may have refused it, and applied later ones.
+                DedupResult::Done(Outcome::Published { position: None, .. }) if !is_applied => {
+                    return Some(Outcome::Failed(ErrorCode::Internal));
+                }
+                DedupResult::Done(Outcome::Published { .. }) | DedupResult::Pending => true,
+                // The key identifies its retry. Until then, it needn't block the operations after it.
+                DedupResult::Done(Outcome::NotOwner(None)) => first_with_key.is_some(),
+                DedupResult::Done(_) | DedupResult::New => false,
+            };
+            if let (true, Some(log)) = (is_decided, self.log_mut()) {
+                log.mark_decided(id);
+            }
+            if !matches!(duplicate, DedupResult::New) {
+                return duplicate.outcome();
+            }
+        }
+        let refusal = match key.is_some() && first_with_key.is_none() {
+            true => self.check_key_capacity(cx.node),
+            false => self.state.check_capacity(self.id, true, cx.node),
+        };
+        if let Some(code) = refusal {
+            if let Some(log) = self.log_or_open(cx) {
+                log.mark_decided(id);
+                log.refuse(id, code);
+            }
+            return Some(Outcome::Failed(code));
+        }
+        if is_retry {
+            // Later operations of the gateway were applied before this one: it was refused, and its gateway was
+            // declared dead before it got the refusal.
+            let stream = self.data_or_insert(&mut cx.node.slots_with_data).stream_mut(&channel);
+            stream.into_iter().for_each(|mut stream| stream.preserve_sender_order(id));
+        }
+        let origin = PublicationOrigin { operation: id, key, is_new: true };
+        let position = self.append(&channel, options, origin, message, cx);
+        if let Some(log) = self.log_mut() {
+            log.mark_decided(id);
+            // This can't fail, because a new change has no other waiters.
+            log.find_uncommitted(position).map(|waiting| waiting.add_waiter(id.gateway, id.number));
+        }
+        None
+    }
+
+    /// Records the outcome of an operation that appends nothing to a stream.
+    fn record_outcome(
+        &mut self,
+        id: OperationId,
+        outcome: Option<&Outcome>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        match outcome {
+            // The gateway's next operation isn't applied until the gateway knows of the refusal. Otherwise another
+            // owner would assume that the refused one was applied.
+            Some(Outcome::Failed(code)) => {
+                self.log_or_open(cx).into_iter().for_each(|log| log.refuse(id, *code));
+            }
+            None
+            | Some(Outcome::Changed { .. } | Outcome::Published { .. } | Outcome::Values(_)) => {
+                self.log_or_open(cx).into_iter().for_each(|log| log.mark_decided(id));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns the outcome of `first`, as far as it is known here, for its duplicate `retry`. Success is reported only
+    /// while enough nodes store the publication.
+    pub(super) fn deduplicate(
+        &mut self,
+        channel: &Channel,
+        first: OperationId,
+        retry: OperationId,
+        cx: &mut SlotContext<'_>,
+    ) -> DedupResult {
+        if self.data().is_some_and(|data| data.idempotency_keys().is_key_only(channel, first)) {
+            return self.state.previous_outcome((first, true), retry, cx.node).into_published();
+        }
+        let replicas = self.state.committed_replicas();
+        let has_enough_replicas = usize::from(replicas) >= cx.node.cluster.required_replicas();
+        let stream = self.data().and_then(|data| data.stream(channel));
+        let position = stream.and_then(|stream| stream.find(first));
+        let committed = stream.map_or(0, |stream| stream.committed().offset);
+        let has_evicted = stream.is_some_and(Stream::has_dropped);
+        // A pulled snapshot may have marked it as committed before this node's log does. The number of replicas is then
+        // unknown.
+        let is_uncommitted =
+            position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
+        match position {
+            _ if without(Rule::DedupAfterReplication) => {
+                DedupResult::Done(Outcome::Published { position, replicas })
+            }
+            Some(position)
+                if position.offset <= committed && has_enough_replicas && !is_uncommitted =>
+            {
+                DedupResult::Done(Outcome::Published { position: Some(position), replicas })
+            }
+            Some(_) if !self.state.accepts_changes() && !is_uncommitted => {
+                DedupResult::Done(Outcome::Failed(ErrorCode::Internal))
+            }
+            Some(position) => {
+                // It is uncommitted, or has lost replicas since. It is logged again if there is capacity, and
+                // acknowledged once enough nodes store it.
+                self.relog_publication(channel, position, cx);
+                let waiting = self.state.find_uncommitted(position);
+                match waiting.is_some_and(|it| it.add_waiter(retry.gateway, retry.number)) {
+                    true => DedupResult::Pending,
+                    false => DedupResult::Done(Outcome::NotOwner(None)),
+                }
+            }
+            // A position is reported only while enough nodes know it. The sender retries soon.
+            None if has_evicted && !has_enough_replicas => {
+                DedupResult::Done(Outcome::NotOwner(None))
+            }
+            // It was committed, and the stream has evicted it since.
+            None if has_evicted => {
+                let position = self.data().and_then(|data| data.position_of(channel, first));
+                DedupResult::Done(Outcome::Published { position, replicas })
+            }
+            None => DedupResult::New,
+        }
+    }
+
+    /// Appends a publication to a stream. It is delivered when it is committed.
+    pub(crate) fn append(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        PublicationOrigin { operation, key, is_new }: PublicationOrigin,
+        message: Arc<Message>,
+        cx: &mut SlotContext<'_>,
+    ) -> Position {
+        let (epoch, index) = self.next_index();
+        let (at, idempotency_key, now) = ((epoch, index), key.clone(), cx.now);
+        let creates_event = is_new && cx.node.webhook_filter.includes_publications(channel);
+        let event = creates_event.then_some(Stamp { epoch, index });
+        let (follows, publication) = self.update_data(cx.node, |data| {
+            let appended =
+                data.append(channel, options, at, operation, message, idempotency_key, now);
+            if let Some(stamp) = event {
+                data.record_publication_event(channel, stamp, &appended.1, now);
+            }
+            appended
+        });
+        if event.is_some() {
+            self.schedule_events(cx.node);
+        }
+        let position = publication.position();
+        let is_consecutive =
+            follows.epoch == position.epoch && follows.offset + 1 == position.offset;
+        let follows = (!is_consecutive).then_some(follows);
+        let entry = EntrySnapshot { publication, operation, ttl_ms: options.history_ttl_ms };
+        let channel = channel.clone();
+        let target = Some(ChangeTarget::Stream(channel.clone(), position));
+        let event = event.map(Box::new);
+        let change = Change::Publish { channel, options, follows, entry, key, event };
+        self.log_change(index, change, target, cx);
+        position
+    }
+}

@@ -1,0 +1,267 @@
+//! Serves queries from gateways: subscriptions, reads and presence. Only committed data is visible. A query for
+//! uncommitted data waits for the commit.
+use crate::cluster::state::ClusterState;
+use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
+use crate::slot::log::ChangeTarget;
+use crate::slot::node_state::SlotContext;
+use crate::slot::owned::{OwnedSlot, OwnerState};
+use crate::slot::parked::OwnerRequest;
+use crate::slot::subscribers::PresenceStats;
+use crate::slot::values::OwnedValues;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
+use orbweb_protocol::message::{HistoryQuery, Recover};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, Subscribed};
+
+/// Larger responses to reads use the bulk lane, so that they don't block deliveries.
+const BULK_THRESHOLD_BYTES: usize = 64 << 10;
+
+/// A response, or the position that must be committed before there is one.
+enum QueryResult {
+    Ready(Response),
+    AfterCommit(Position),
+}
+
+impl From<ErrorCode> for QueryResult {
+    fn from(code: ErrorCode) -> Self {
+        Self::Ready(Response::Failed(code))
+    }
+}
+
+impl OwnerState {
+    /// The gateways that have subscribers of a channel, and those that may have some: live nodes that have not reported
+    /// their interest to this new owner yet.
+    pub(crate) fn possible_gateways(
+        &self,
+        channel: &Channel,
+        cluster: &ClusterState,
+    ) -> Vec<Incarnation> {
+        let mut gateways = self.gateways(channel).into_vec();
+        let unreported = self.unreported_gateways.iter().copied();
+        gateways.extend(unreported.filter(|node| cluster.is_live(*node)));
+        gateways.sort_unstable();
+        gateways.dedup();
+        gateways
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Responds to a query, or defers it until its data is committed.
+    pub(super) fn handle_query(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
+        let from = request.from;
+        let PeerFrame::Query { number, channel, options, query, .. } = &request.frame else {
+            return;
+        };
+        let (number, options) = (*number, *options);
+        let mut client_info = None;
+        let response = match query {
+            Query::Subscribe { info: Some(_), .. } if cx.node.memory.refuses_presence() => {
+                ErrorCode::NoMemory.into()
+            }
+            Query::Subscribe { info, recover } => {
+                client_info = info.clone();
+                self.subscribe(from, channel, options, (*recover, READ_LEN_MAX), cx)
+            }
+            Query::Resume(position) => {
+                let recover = (Recover::From(*position), CATCH_UP_LEN_MAX);
+                self.subscribe(from, channel, options, recover, cx)
+            }
+            Query::History(history) => self.history(channel, options, *history, cx),
+            Query::Presence => {
+                let subscribers = self.state.subscribers.as_deref();
+                let present = subscribers.into_iter().flat_map(|a| a.present(channel));
+                QueryResult::Ready(Response::Presence(present.cloned().collect()))
+            }
+            Query::PresenceStats => {
+                let subscribers = self.state.subscribers.as_deref();
+                let stats = subscribers.map(|subscribers| subscribers.presence_stats(channel));
+                let PresenceStats { clients, users } = stats.unwrap_or_default();
+                QueryResult::Ready(Response::PresenceStats { clients, users })
+            }
+            Query::Fanout(message) => {
+                self.state.fan_out(self.id, channel.clone(), message.clone(), cx.out);
+                QueryResult::Ready(Response::Accepted)
+            }
+            Query::Values(query) => return OwnedValues(self).handle_query(from, number, query, cx),
+            Query::Gateways => QueryResult::Ready(Response::Gateways(
+                self.state.possible_gateways(channel, &cx.node.cluster),
+            )),
+            Query::User => match self.user_state(channel, cx.now) {
+                Ok(user) => QueryResult::Ready(Response::User(user)),
+                Err(code) => code.into(),
+            },
+            Query::Attributes(_) if self.state.may_miss_data(cx.now) => ErrorCode::Internal.into(),
+            Query::Attributes(key) => {
+                match self.data().and_then(|data| data.user(channel)) {
+                    // Another node may have a record that isn't known here.
+                    None if self.state.may_miss_replica(cx.now) => ErrorCode::Internal.into(),
+                    record => {
+                        let attributes = record.map(|record| record.attributes(key.as_deref()));
+                        QueryResult::Ready(Response::Attributes(attributes.unwrap_or_default()))
+                    }
+                }
+            }
+        };
+        let response = match response {
+            QueryResult::Ready(response) => response,
+            QueryResult::AfterCommit(position) => match self.state.find_uncommitted(position) {
+                Some(waiting) if waiting.accepts_queries() => {
+                    cx.node.counters.queries_deferred += 1;
+                    return waiting.queries.push(request);
+                }
+                _ => Response::Failed(ErrorCode::Internal),
+            },
+        };
+        // The response goes first, so that the client sees its own join.
+        let subscribed = matches!(response, Response::Subscribed(_));
+        cx.out.send(from, lane_of(&response), PeerFrame::Response { number, response });
+        if subscribed {
+            let subscribers = self.state.subscribers_mut(self.id, cx.node);
+            let joined = subscribers.subscribe(from, channel, options.join_leave, client_info);
+            self.presence().broadcast(joined, true, cx);
+            self.presence().sync_status(channel, cx);
+        }
+    }
+
+    fn stream(&self, channel: &Channel) -> Option<&Stream> {
+        self.data()?.stream(channel)
+    }
+
+    fn subscribe(
+        &mut self,
+        gateway: Incarnation,
+        channel: &Channel,
+        options: ChannelOptions,
+        (recover, limit): (Recover, usize),
+        cx: &mut SlotContext<'_>,
+    ) -> QueryResult {
+        let user = match self.user_state(channel, cx.now) {
+            // A subscription to an inbox succeeds anyway: its gateway requests the user's state later.
+            Err(code) if channel.inbox_user().is_none() => return code.into(),
+            user => user.unwrap_or_default(),
+        };
+        if !options.is_stream() || channel.status_user().is_some() {
+            let (position, recovered, publications) = (None, false, vec![]);
+            let subscribed = Subscribed { position, recovered, publications, user };
+            return QueryResult::Ready(Response::Subscribed(subscribed));
+        }
+        let existing = self.stream(channel);
+        let recover = match (recover, existing) {
+            (Recover::Offset(offset), Some(stream)) if offset <= stream.position().offset => {
+                Recover::From(Position { offset, ..stream.position() })
+            }
+            (recover, _) => recover,
+        };
+        let resume = match recover {
+            Recover::From(position) => existing
+                .filter(|stream| !stream.is_missing(position) || without(Rule::ReportLoss))
+                .map_or(Resume::UnknownEpoch, |stream| stream.resume(position, limit)),
+            // An offset without an epoch gets here only if there is no stream, or if the stream was recreated since.
+            Recover::Offset(0) => Resume::Recovered(vec![]),
+            Recover::Offset(_) => Resume::UnknownEpoch,
+            Recover::No | Recover::Unknown => Resume::Unrecoverable,
+        };
+        let is_behind = |position| existing.is_some_and(|stream| stream.lags_behind(position));
+        let unknown = match recover {
+            Recover::From(position) => resume == Resume::UnknownEpoch || is_behind(position),
+            Recover::Offset(_) => true,
+            Recover::No | Recover::Unknown => false,
+        };
+        if unknown && self.state.peers_or_sender_may_be_ahead(gateway, cx) {
+            return ErrorCode::Internal.into();
+        }
+        let (recovered, publications) = match (resume, recover) {
+            (Resume::Ahead(position) | Resume::AwaitingCommit(position), _) => {
+                return QueryResult::AfterCommit(position);
+            }
+            (Resume::Recovered(publications), _) => (true, publications),
+            _ => (false, vec![]),
+        };
+        self.respond_with_position(channel, options, cx, |position| {
+            let position = Some(position);
+            Response::Subscribed(Subscribed { position, recovered, publications, user })
+        })
+    }
+
+    fn history(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        history: HistoryQuery,
+        cx: &mut SlotContext<'_>,
+    ) -> QueryResult {
+        if !options.is_stream() {
+            return ErrorCode::NotAvailable.into();
+        }
+        let peers_may_be_ahead = self.state.peers_may_be_ahead(cx);
+        let existing = self.stream(channel);
+        let forward_since = history.since.filter(|_| !history.reverse);
+        let is_behind =
+            existing.zip(forward_since).is_some_and(|(stream, since)| stream.lags_behind(since));
+        let publications = match existing {
+            _ if self.state.may_miss_data(cx.now) || is_behind && peers_may_be_ahead => {
+                return ErrorCode::Internal.into();
+            }
+            Some(stream) if stream.can_read_from(history.since) => stream.read(history),
+            None if history.since.is_none() => vec![],
+            _ if peers_may_be_ahead => return ErrorCode::Internal.into(),
+            _ => return ErrorCode::UnrecoverablePosition.into(),
+        };
+        self.respond_with_position(channel, options, cx, |position| Response::History {
+            publications,
+            position,
+        })
+    }
+
+    /// Responds with a stream's last committed position. Creates the stream if there is none. The response waits until
+    /// the creation is committed.
+    fn respond_with_position(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        cx: &mut SlotContext<'_>,
+        respond: impl FnOnce(Position) -> Response,
+    ) -> QueryResult {
+        let Some(position) = self.stream(channel).map(Stream::committed) else {
+            if let Some(code) = self.state.check_capacity(self.id, false, cx.node) {
+                return code.into();
+            }
+            let (epoch, index) = self.next_index();
+            let epoch = StreamEpoch { epoch, index };
+            let channel = channel.clone();
+            self.data_or_insert(&mut cx.node.slots_with_data)
+                .create_stream(&channel, options, epoch, cx.now);
+            let start = Position { epoch, offset: 0 };
+            let change = Change::CreateStream { channel: channel.clone(), options, epoch };
+            self.log_change(index, change, Some(ChangeTarget::Stream(channel, start)), cx);
+            return QueryResult::AfterCommit(start);
+        };
+        match self.uncommitted_creation(position) {
+            Some(start) => QueryResult::AfterCommit(start),
+            None => QueryResult::Ready(respond(position)),
+        }
+    }
+
+    /// The position of the change that created a stream, if it is uncommitted: a `CreateStream`, or the first publication.
+    /// `committed`: the stream's last committed position.
+    fn uncommitted_creation(&mut self, committed: Position) -> Option<Position> {
+        if committed.offset > 0 {
+            return None;
+        }
+        // A stream epoch contains the index of the change that started it.
+        let candidates = [committed, Position { offset: 1, ..committed }];
+        candidates.into_iter().find(|start| {
+            let waiting = self.state.find_uncommitted(*start);
+            waiting.is_some_and(|it| start.offset == 0 || it.index == start.epoch.index)
+        })
+    }
+}
+
+/// The lane for a response. Deliveries must arrive after the response to a subscription, so that one stays in their
+/// lane.
+fn lane_of(response: &Response) -> Lane {
+    let is_read = matches!(response, Response::History { .. } | Response::Presence(_));
+    if is_read && response.size_bytes() > BULK_THRESHOLD_BYTES { Lane::Bulk } else { Lane::Data }
+}

@@ -1,0 +1,41 @@
+//! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
+use crate::slot::node_state::SlotContext;
+use crate::slot::owned::OwnedSlot;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::peer::{Change, Outcome};
+
+impl OwnedSlot<'_> {
+    /// Removes the publications that are currently in a channel's history. `is_retry`: the removal was already done, so
+    /// only respond. `ttl_ms` is the history's TTL. `None`: the sender gets the result once the change is committed.
+    pub(super) fn remove_history(
+        &mut self,
+        (id, is_retry): (OperationId, bool),
+        (channel, ttl_ms): (Channel, u64),
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        if is_retry {
+            cx.node.counters.duplicate_operations += 1;
+            // This is also correct after a change of owner: a snapshot carries an operation's number after all of its
+            // effects.
+            let is_applied =
+                self.data_or_insert(&mut cx.node.slots_with_data).applied().contains(id);
+            return self.state.previous_outcome((id, is_applied), id, cx.node).outcome();
+        }
+        // The publications to remove may exist only on missing nodes, and no live node knows their positions.
+        if self.state.may_miss_data(cx.now) {
+            return Some(Outcome::Failed(ErrorCode::Internal));
+        }
+        if !self.state.accepts_changes() {
+            return Some(Outcome::Failed(ErrorCode::TooManyRequests));
+        }
+        let (_, index) = self.next_index();
+        let removal = self.data_or_insert(&mut cx.node.slots_with_data).removable(&channel, ttl_ms);
+        self.update_data(cx.node, |data| data.remove(&channel, &removal, id, cx.now));
+        let change = Change::Remove { channel, removal, operation: id };
+        self.log_change(index, change, None, cx);
+        self.add_waiter_to_last(id);
+        None
+    }
+}

@@ -1,0 +1,89 @@
+//! Transient publications: those with an idempotency key that skip their channel's history. The owner logs only the
+//! key, and delivers the publication when the key is committed: once, and after all earlier publications. If the slot
+//! moves before that, the old owner delivers it at once. After a network partition, the new owner may not know the key,
+//! and the publication is then delivered twice. If the owner dies at that moment, subscribers may miss it, like any
+//! ephemeral publication.
+use std::sync::Arc;
+
+use super::operations::DedupResult;
+use crate::slot::log::ChangeTarget;
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::owned::{OwnedSlot, OwnerState};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::{Message, OperationId};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Change, Outcome};
+
+impl OwnerState {
+    /// Returns the outcome of `first`, which has no position in a stream, for its duplicate `retry`. `is_applied`:
+    /// `first` is known to be applied. Otherwise an earlier owner may have refused it, so the outcome is an error.
+    pub(super) fn previous_outcome(
+        &mut self,
+        (first, is_applied): (OperationId, bool),
+        retry: OperationId,
+        node: &NodeState,
+    ) -> DedupResult {
+        let waiting = self.log.as_deref_mut().and_then(|log| log.find_by_waiter(first));
+        if let Some(waiting) = waiting {
+            return match waiting.add_waiter(retry.gateway, retry.number) {
+                true => DedupResult::Pending,
+                false => DedupResult::Done(Outcome::NotOwner(None)),
+            };
+        }
+        if !is_applied {
+            return DedupResult::Done(Outcome::Failed(ErrorCode::Internal));
+        }
+        let replicas = self.committed_replicas();
+        // If it has lost replicas since, the sender retries until there are new ones.
+        DedupResult::Done(match usize::from(replicas) >= node.cluster.required_replicas() {
+            true => Outcome::Changed { replicas },
+            false => Outcome::NotOwner(None),
+        })
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its gateway
+    /// was already decided. `None`: the sender gets the result once the key is committed.
+    pub(super) fn publish_transient(
+        &mut self,
+        (id, is_retry): (OperationId, bool),
+        (channel, key): (Channel, Arc<str>),
+        message: Arc<Message>,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        let data = self.data_or_insert(&mut cx.node.slots_with_data);
+        let duplicate = match data.operation_of_key(&channel, &key, cx.now) {
+            Some(first) => self.deduplicate(&channel, first, id, cx),
+            None if is_retry => {
+                let is_applied = data.applied().contains(id);
+                self.state.previous_outcome((id, is_applied), id, cx.node).into_published()
+            }
+            None => DedupResult::New,
+        };
+        if !matches!(duplicate, DedupResult::New) {
+            cx.node.counters.duplicate_operations += 1;
+            return duplicate.outcome();
+        }
+        if let Some(code) = self.check_key_capacity(cx.node) {
+            return Some(Outcome::Failed(code));
+        }
+        let range = self.next_range(cx.node).filter(|_| !without(Rule::KeysAreCompared));
+        let change = Change::IdempotencyKey { channel: channel.clone(), key, operation: id, range };
+        let index = self.apply_change(change, Some(ChangeTarget::KeyOnly(channel, message)), cx);
+        self.add_waiter_to_last(id);
+        if let Some(log) = self.log_mut() {
+            log.owner_delivers_upto = index;
+        }
+        None
+    }
+
+    /// Returns the error for a publication with a new idempotency key, or `None` if there is capacity.
+    pub(super) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
+        let full =
+            !self.data_or_insert(&mut node.slots_with_data).idempotency_keys().has_capacity();
+        let full = full.then_some(ErrorCode::TooManyRequests);
+        full.or_else(|| self.state.check_capacity(self.id, true, node))
+    }
+}

@@ -1,0 +1,353 @@
+//! The state of one slot: the highest promise, this node's role, the data, and its handoff state. Promises are made
+//! only here, and never decrease. When a role ends, all of its state is dropped.
+use std::collections::{BTreeSet, HashSet};
+
+use super::follower::FollowerState;
+use super::handoff::{HandoffState, ReportedReplica};
+use super::log::Log;
+use super::node_state::NodeState;
+use super::owned::{OwnedSlot, OwnerState};
+use super::subscribers::Subscribers;
+use crate::cluster::departures::MissingDataWindow;
+use crate::data::slot_data::SlotData;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::ChannelInterest;
+use orbweb_protocol::time::Millis;
+
+/// This node's role in a slot, with the state that it needs only in that role.
+#[derive(Debug, Default)]
+pub(crate) enum Role {
+    /// No role. The node may still keep a replica for other nodes.
+    #[default]
+    Idle,
+    /// The node replicates the changes of the owner to which it has promised the slot.
+    Follower(Box<FollowerState>),
+    /// The node is claiming the slot.
+    Claimant(Box<ClaimantState>),
+    /// The node owns the slot, under the epoch that it promised to itself.
+    Owner(Box<OwnerState>),
+}
+
+/// A claimant's state for a slot.
+#[derive(Debug)]
+pub(crate) struct ClaimantState {
+    /// The claim's number.
+    pub(crate) claim: u64,
+    /// The interest that gateways have reported in their responses so far.
+    pub(crate) interest: Vec<GatewayInterest>,
+}
+
+/// A gateway, and the channels of a slot that it subscribes to.
+pub(crate) type GatewayInterest = (Incarnation, Vec<ChannelInterest>);
+
+/// The result of a request for a promise.
+#[derive(Debug)]
+pub(crate) enum PromiseResult {
+    /// The slot was promised to another node, which has ended this node's role.
+    Granted {
+        /// The epoch that was promised before.
+        previous_epoch: Epoch,
+        /// This node's previous role.
+        previous_role: Role,
+    },
+    /// The epoch was already promised, or this node promises it to itself. The role doesn't change.
+    RoleUnchanged,
+    /// The request was refused, because this higher epoch was promised.
+    Refused(Epoch),
+}
+
+/// Everything that a node stores and knows about one slot.
+#[derive(Debug)]
+pub(crate) struct SlotState {
+    pub(crate) id: Slot,
+    promised: Epoch,
+    role: Role,
+    /// The data isn't part of the role because it outlives each role: the next owner may be missing some of it.
+    data: Option<Box<SlotData>>,
+    handoff: Option<Box<HandoffState>>,
+}
+
+// The promise and the role transitions.
+impl SlotState {
+    /// Creates an empty slot without a promise.
+    pub(crate) fn new(id: Slot) -> Self {
+        Self { id, promised: Epoch::NONE, role: Role::Idle, data: None, handoff: None }
+    }
+
+    /// The highest epoch that was promised.
+    pub(crate) fn promised(&self) -> Epoch {
+        self.promised
+    }
+
+    pub(crate) fn role(&self) -> &Role {
+        &self.role
+    }
+
+    /// Sets the promise, and returns the previous one. This node's data has not been reported to the new owner yet.
+    fn set_promised(&mut self, epoch: Epoch) -> Epoch {
+        let before = std::mem::replace(&mut self.promised, epoch);
+        if let Some(handoff) = self.handoff.as_mut().filter(|_| epoch != before) {
+            handoff.reported = None;
+        }
+        before
+    }
+
+    /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
+    pub(crate) fn promise(&mut self, epoch: Epoch, me: Incarnation) -> PromiseResult {
+        if epoch < self.promised && !without(Rule::Fence) {
+            return PromiseResult::Refused(self.promised);
+        }
+        let before = self.set_promised(epoch);
+        if epoch.owner == me || epoch == before {
+            return PromiseResult::RoleUnchanged;
+        }
+        PromiseResult::Granted {
+            previous_epoch: before,
+            previous_role: std::mem::take(&mut self.role),
+        }
+    }
+
+    /// Restores the promise of an earlier incarnation. No role ends, because there is none yet.
+    pub(crate) fn restore(&mut self, promised: Epoch) {
+        self.set_promised(promised.max(self.promised));
+    }
+
+    /// Picks the next epoch for a claim and promises it to this node, `me`.
+    pub(crate) fn start_claim(&mut self, claim: u64, me: Incarnation) -> Epoch {
+        let epoch = Epoch { term: self.promised.term + 1, owner: me };
+        self.set_promised(epoch);
+        self.role = Role::Claimant(Box::new(ClaimantState { claim, interest: vec![] }));
+        epoch
+    }
+
+    /// Makes this node the owner of the slot that it has claimed. Returns the interest that gateways have reported.
+    pub(crate) fn win(&mut self, now: Millis, missing: MissingDataWindow) -> Vec<GatewayInterest> {
+        let owner = Role::Owner(Box::new(OwnerState::new(now, missing)));
+        match std::mem::replace(&mut self.role, owner) {
+            Role::Claimant(claimant) => claimant.interest,
+            _ => vec![],
+        }
+    }
+
+    /// Ends this node's claim without a promise to another node.
+    pub(crate) fn abandon_claim(&mut self) {
+        self.role = Role::Idle;
+    }
+
+    /// The claimant state, if the slot is part of the claim with this number.
+    pub(crate) fn claimant_mut(&mut self, claim: u64) -> Option<&mut ClaimantState> {
+        match &mut self.role {
+            Role::Claimant(claimant) if claimant.claim == claim => Some(claimant),
+            _ => None,
+        }
+    }
+}
+
+// Access to the owner state and the follower state.
+impl SlotState {
+    /// The owner's handle to the slot. `None` if this node doesn't own it.
+    pub(crate) fn owned(&mut self) -> Option<OwnedSlot<'_>> {
+        let Self { id, promised, role: Role::Owner(state), data, .. } = self else {
+            return None;
+        };
+        Some(OwnedSlot { id: *id, epoch: *promised, state, data })
+    }
+
+    pub(crate) fn owner(&self) -> Option<&OwnerState> {
+        match &self.role {
+            Role::Owner(owned) => Some(owned),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn owner_mut(&mut self) -> Option<&mut OwnerState> {
+        match &mut self.role {
+            Role::Owner(owned) => Some(owned),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn log(&self) -> Option<&Log> {
+        self.owner()?.log.as_deref()
+    }
+
+    pub(crate) fn subscribers(&self) -> Option<&Subscribers> {
+        self.owner()?.subscribers.as_deref()
+    }
+
+    /// The log's term, and the index of its last change.
+    pub(crate) fn log_position(&self) -> (u64, u64) {
+        (self.promised.term, self.log().map_or(0, Log::last))
+    }
+
+    /// Makes an idle node a follower of the promised owner, starting after index `from`. Returns the follower state.
+    pub(crate) fn follow(&mut self, from: u64) -> Option<&mut FollowerState> {
+        if matches!(self.role, Role::Idle) {
+            self.role = Role::Follower(Box::new(FollowerState::new(from)));
+        }
+        self.follower_mut().map(|(follower, _)| follower)
+    }
+
+    pub(crate) fn follower(&self) -> Option<&FollowerState> {
+        match &self.role {
+            Role::Follower(follower) => Some(follower),
+            _ => None,
+        }
+    }
+
+    /// The follower state, and the data.
+    pub(crate) fn follower_mut(&mut self) -> Option<(&mut FollowerState, Option<&mut SlotData>)> {
+        match &mut self.role {
+            Role::Follower(follower) => Some((follower, self.data.as_deref_mut())),
+            _ => None,
+        }
+    }
+}
+
+// The data and its handoff state.
+impl SlotState {
+    pub(crate) fn data(&self) -> Option<&SlotData> {
+        self.data.as_deref()
+    }
+
+    pub(crate) fn data_mut(&mut self) -> Option<&mut SlotData> {
+        self.data.as_deref_mut()
+    }
+
+    /// Returns the data. If there is none yet, creates it and adds the slot to `slots_with_data`.
+    pub(crate) fn data_or_insert(&mut self, slots_with_data: &mut BTreeSet<Slot>) -> &mut SlotData {
+        data_or_insert(self.id, &mut self.data, slots_with_data)
+    }
+
+    /// Drops the data, if there is any, and removes the slot from the set of slots with data.
+    pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
+        if node.slots_with_data.remove(&self.id) {
+            node.journal.mark_for_rewrite(self.id);
+            self.data = None;
+            self.handoff.iter_mut().for_each(|handoff| handoff.reported = None);
+        }
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        self.data().is_some_and(|data| !data.is_empty())
+    }
+
+    /// The fingerprint of the data.
+    pub(crate) fn digest(&self) -> Option<u64> {
+        self.data().map(SlotData::digest)
+    }
+
+    pub(crate) fn handoff(&self) -> HandoffState {
+        self.handoff.as_deref().copied().unwrap_or_default()
+    }
+
+    pub(crate) fn handoff_mut(&mut self) -> &mut HandoffState {
+        self.handoff.get_or_insert_default()
+    }
+
+    /// Forgets which data is known to be replicated, because the owner may have changed.
+    pub(crate) fn reset_replicated_digest(&mut self) {
+        self.handoff.iter_mut().for_each(|handoff| handoff.replicated_digest = None);
+    }
+
+    /// Records that data has arrived from a node. `had_data`: the slot had data before.
+    pub(crate) fn record_source(
+        &mut self,
+        from: Incarnation,
+        had_data: bool,
+        now: Millis,
+        node: &mut NodeState,
+    ) {
+        let from_owner = self.promised.owner == from;
+        let handoff = self.handoff_mut();
+        if !from_owner {
+            handoff.reported = None;
+            node.pending.orphan_report.schedule_soon(now);
+        } else if !had_data {
+            handoff.reported = Some(ReportedReplica { digest: 0, owner_has_data: true });
+        }
+    }
+
+    /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
+    /// was here, and this node has all of the owner's data. The owner has then appended those publications again, and
+    /// may have evicted them since. Detached publications from the owner's log are kept, because they count as stored.
+    pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
+        let Self { promised, role, data, .. } = self;
+        let Some(data) = data.as_mut().filter(|data| data.detached_count() > 0) else { return };
+        let log_position = match role {
+            Role::Follower(follower) => follower.pending_publications(),
+            _ => HashSet::new(),
+        };
+        let before = data.detached_count();
+        data.drop_detached(|channel, name| {
+            name.epoch.epoch < *promised && !log_position.contains(&(channel, name))
+        });
+        if data.detached_count() != before {
+            node.journal.mark_for_rewrite(self.id);
+        }
+    }
+}
+
+/// Returns the data of a slot. If there is none yet, creates it and adds the slot to `slots_with_data`.
+pub(super) fn data_or_insert<'a>(
+    slot: Slot,
+    data: &'a mut Option<Box<SlotData>>,
+    slots_with_data: &mut BTreeSet<Slot>,
+) -> &'a mut SlotData {
+    data.get_or_insert_with(|| {
+        slots_with_data.insert(slot);
+        Box::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: Incarnation = Incarnation(1);
+    const OTHER: Incarnation = Incarnation(2);
+
+    fn epoch(term: u64, owner: Incarnation) -> Epoch {
+        Epoch { term, owner }
+    }
+
+    #[test]
+    fn a_promise_never_decreases() {
+        let mut slot = SlotState::new(Slot(1));
+        let high = epoch(3, OTHER);
+        assert!(matches!(
+            slot.promise(high, ME),
+            PromiseResult::Granted { previous_role: Role::Idle, .. }
+        ));
+        let refused = slot.promise(epoch(3, ME), ME);
+        assert!(matches!(refused, PromiseResult::Refused(higher) if higher == high));
+        assert_eq!(slot.promised(), high);
+        assert_eq!(slot.start_claim(7, ME), epoch(4, ME));
+    }
+
+    #[test]
+    fn a_promise_to_another_node_ends_ownership() {
+        let mut slot = SlotState::new(Slot(0));
+        slot.start_claim(1, ME);
+        slot.win(Millis(1), MissingDataWindow::default());
+        let mut next = || slot.owned().map(|mut owned| owned.next_index().1);
+        assert_eq!([next(), next()], [Some(1), Some(2)]);
+        slot.promise(epoch(2, OTHER), ME);
+        assert!(slot.owned().is_none());
+    }
+
+    #[test]
+    fn the_state_of_a_role_is_dropped_with_the_role() {
+        let mut slot = SlotState::new(Slot(2));
+        slot.promise(epoch(1, OTHER), ME);
+        assert!(slot.follow(5).is_some());
+        let mut report = |digest| slot.handoff_mut().report(digest);
+        assert_eq!([report(7), report(8)], [7, 7]);
+        assert!(matches!(slot.promise(epoch(1, OTHER), ME), PromiseResult::RoleUnchanged));
+        assert!(slot.follower().is_some(), "the owner is the same");
+        assert!(matches!(slot.promise(epoch(2, OTHER), ME), PromiseResult::Granted { .. }));
+        assert!(slot.follower().is_none());
+        assert_eq!(slot.handoff_mut().report(8), 8, "the next owner gets the current fingerprint");
+    }
+}

@@ -1,0 +1,45 @@
+//! Cleanup after an owner has lost a slot. Gateways that wait for its changes are redirected to the new owner.
+use super::log::{ChangeTarget, UncommittedChange};
+use super::node_state::NodeState;
+use super::owned::OwnerState;
+use super::values::DeferredResponse;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{Outcome, PeerFrame};
+
+impl OwnerState {
+    /// Redirects the gateways that wait for changes of the lost slot to its new `owner`. If the log has only a
+    /// publication's idempotency key, the publication is delivered right away: the new owner may know the key, and
+    /// assume that it was delivered.
+    pub(crate) fn redirect_waiters(self, slot: Slot, owner: Incarnation, node: &mut NodeState) {
+        let Self { log: Some(log), subscribers, .. } = self else { return };
+        node.counters.changes_fenced += log.uncommitted_len() as u64;
+        for UncommittedChange { target, waiters, queries, .. } in log.uncommitted {
+            match target {
+                Some(ChangeTarget::KeyOnly(channel, message)) => {
+                    for gateway in subscribers.iter().flat_map(|it| it.gateways(&channel)) {
+                        let (channel, message) = (channel.clone(), message.clone());
+                        let frame = PeerFrame::Ephemeral { slot, channel, message };
+                        node.replies.redirect(*gateway, frame);
+                    }
+                }
+                Some(ChangeTarget::Values(waiting)) => {
+                    for DeferredResponse { to, number, .. } in waiting.responses {
+                        node.replies
+                            .redirect(to, PeerFrame::NotOwner { number, owner: Some(owner) });
+                    }
+                }
+                Some(ChangeTarget::Stream(..) | ChangeTarget::User(..)) | None => {}
+            }
+            for (gateway, number) in waiters {
+                let outcome = Outcome::NotOwner(Some(owner));
+                node.replies.redirect(gateway, PeerFrame::Result { slot, number, outcome });
+            }
+            for query in queries {
+                if let PeerFrame::Query { number, .. } = query.frame {
+                    node.replies
+                        .redirect(query.from, PeerFrame::NotOwner { number, owner: Some(owner) });
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The subscribers of one slot: which gateways subscribe to which channels, and which clients are present in them. Only
+//! the owner keeps this. Gateways report their interest to the owner, and again to each new owner.
+mod channel;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::data::slot_data::hash_position;
+use crate::slot::output::Output;
+pub use channel::{ChannelSubscribers, PresenceStats};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
+use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::peer::{
+    ChannelInterest, FRAME_BYTES_MAX, InterestBound, InterestSpan, Lane, PeerFrame,
+};
+use orbweb_protocol::small_map::SmallMap;
+
+/// The maximum number of clients in the presence of a channel. Further clients are subscribed, but not listed.
+pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
+/// The maximum size of a channel's presence in bytes, because the response to a presence query is one frame.
+pub const PRESENCE_BYTES_MAX: usize = 20 << 20;
+const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "it must fit in a frame");
+/// The approximate size in bytes of one part of a gateway's interest. Parts are small to limit head-of-line blocking.
+pub(crate) const PART_BYTES: usize = 256 * 1024;
+
+/// The bytes counted for each channel in a part, in addition to its name and its clients.
+const CHANNEL_OVERHEAD_BYTES: usize = 128;
+
+/// A list of gateways.
+pub type Gateways = SmallVec<[Incarnation; 4]>;
+
+/// A client that has joined or left a channel, and the gateways to notify.
+#[derive(Clone, PartialEq, Debug)]
+pub struct PresenceChange {
+    /// The channel.
+    pub channel: Channel,
+    /// The gateways to notify.
+    pub gateways: Gateways,
+    /// The client.
+    pub info: ClientInfo,
+}
+
+/// Notifies gateways that clients have `joined`, or have left.
+pub(crate) fn broadcast_presence(
+    slot: Slot,
+    changes: impl IntoIterator<Item = PresenceChange>,
+    joined: bool,
+    out: &mut Output,
+) {
+    for PresenceChange { channel, gateways, info } in changes {
+        out.send_all(&gateways, Lane::Data, PeerFrame::Presence { slot, channel, info, joined });
+    }
+}
+
+/// The subscribers of all channels of one slot.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Subscribers {
+    channels: SmallMap<Channel, Box<ChannelSubscribers>>,
+    /// The size in bytes of the clients in all channels.
+    bytes: usize,
+}
+
+impl Subscribers {
+    /// The approximate memory usage of the clients in all channels, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The gateways that subscribe to a channel.
+    pub fn gateways(&self, channel: &Channel) -> &[Incarnation] {
+        self.channels.get(channel).map_or(&[], |subscribers| &subscribers.gateways)
+    }
+
+    /// Whether any gateway subscribes to a channel. For a presence entry: whether its user is in the channel.
+    pub fn has_subscribers(&self, channel: &Channel) -> bool {
+        match channel.as_presence_entry() {
+            Some((user, channel)) => {
+                self.channels.get(&channel).is_some_and(|it| it.has_user(user))
+            }
+            None => !self.gateways(channel).is_empty(),
+        }
+    }
+
+    /// The presence entries of a channel's users.
+    pub(crate) fn presence_entries(&self, channel: &Channel) -> impl Iterator<Item = Channel> {
+        let users =
+            self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.users());
+        users.filter_map(|user| channel.presence_entry(user))
+    }
+
+    /// Whether a gateway subscribes to a channel and, if a client is given, has reported it as present.
+    pub(crate) fn contains(
+        &self,
+        gateway: Incarnation,
+        channel: &Channel,
+        client: Option<ClientId>,
+    ) -> bool {
+        self.channels.get(channel).is_some_and(|subscribers| {
+            subscribers.gateways.contains(&gateway)
+                && client.is_none_or(|client| subscribers.has_client(client, gateway))
+        })
+    }
+
+    /// Adds a gateway to a channel, and a client to its presence. Returns the join to broadcast, if the client is new
+    /// and the channel has join and leave events.
+    pub fn subscribe(
+        &mut self,
+        gateway: Incarnation,
+        channel: &Channel,
+        join_leave: bool,
+        info: Option<ClientInfo>,
+    ) -> Option<PresenceChange> {
+        let subscribers = self.channels.get_or_default(channel.clone());
+        subscribers.join_leave = join_leave;
+        if let Err(at) = subscribers.gateways.binary_search(&gateway) {
+            subscribers.gateways.insert(at, gateway);
+        }
+        let info = info?;
+        let before = subscribers.bytes();
+        let was_present = subscribers.remove(info.client).is_some();
+        let announced = (join_leave && !was_present).then(|| info.clone());
+        let is_listed = subscribers.add(gateway, info);
+        self.bytes = self.bytes + subscribers.bytes() - before;
+        announced.filter(|_| is_listed).map(|info| subscribers.presence_change(channel, info))
+    }
+
+    /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with all its
+    /// clients. Returns the leaves to broadcast.
+    pub fn unsubscribe(
+        &mut self,
+        gateway: Incarnation,
+        channel: &Channel,
+        client: ClientId,
+        detach: bool,
+    ) -> Vec<PresenceChange> {
+        let Some(subscribers) = self.channels.get_mut(channel) else { return vec![] };
+        let left: Vec<ClientId> = match detach {
+            true => {
+                subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway)).collect()
+            }
+            false => {
+                Some(client).filter(|c| subscribers.has_client(*c, gateway)).into_iter().collect()
+            }
+        };
+        if detach {
+            subscribers.gateways.retain(|g| *g != gateway);
+        }
+        let before = subscribers.bytes();
+        let left: Vec<ClientInfo> =
+            left.into_iter().filter_map(|c| subscribers.remove(c)).collect();
+        self.bytes -= before - subscribers.bytes();
+        let announced = left.into_iter().filter(|_| subscribers.join_leave);
+        let changes = announced.map(|info| subscribers.presence_change(channel, info)).collect();
+        if subscribers.gateways.is_empty() {
+            self.channels.remove(channel);
+        }
+        changes
+    }
+
+    /// Replaces a gateway's interest within one span of the slot. Returns the joins and the leaves to broadcast.
+    pub fn replace(
+        &mut self,
+        gateway: Incarnation,
+        interest: Vec<ChannelInterest>,
+        span: &InterestSpan,
+    ) -> (Vec<PresenceChange>, Vec<PresenceChange>) {
+        let mut joined = Vec::new();
+        let kept: BTreeMap<Channel, BTreeSet<ClientId>> = interest
+            .iter()
+            .map(|c| (c.channel.clone(), c.present.iter().map(|info| info.client).collect()))
+            .collect();
+        let left = self.retain(gateway, |channel, client| {
+            if !span.contains(channel, client) {
+                return Some(true);
+            }
+            kept.get(channel).map(|clients| client.is_none_or(|c| clients.contains(&c)))
+        });
+        for ChannelInterest { channel, options, present, .. } in interest {
+            joined.extend(self.subscribe(gateway, &channel, options.join_leave, None));
+            for info in present {
+                joined.extend(self.subscribe(gateway, &channel, options.join_leave, Some(info)));
+            }
+        }
+        (joined, left)
+    }
+
+    /// Removes a gateway with all its clients. Returns the leaves to broadcast.
+    pub fn remove_gateway(&mut self, gateway: Incarnation) -> Vec<PresenceChange> {
+        self.retain(gateway, |_, _| None)
+    }
+
+    /// Removes a part of a gateway's interest. `keep` returns `None` if the gateway has unsubscribed from the channel,
+    /// and otherwise whether to keep the client.
+    fn retain(
+        &mut self,
+        gateway: Incarnation,
+        keep: impl Fn(&Channel, Option<ClientId>) -> Option<bool>,
+    ) -> Vec<PresenceChange> {
+        let mut left = Vec::new();
+        let bytes = &mut self.bytes;
+        self.channels.retain(|channel, subscribers| {
+            let before = subscribers.bytes();
+            if keep(channel, None).is_none() {
+                subscribers.gateways.retain(|g| *g != gateway);
+            }
+            let clients = subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway));
+            let removed = clients.filter(|client| !keep(channel, Some(*client)).unwrap_or(false));
+            for client in removed.collect::<Vec<_>>() {
+                if let Some(info) = subscribers.remove(client)
+                    && subscribers.join_leave
+                {
+                    left.push(subscribers.presence_change(channel, info));
+                }
+            }
+            *bytes -= before - subscribers.bytes();
+            !subscribers.gateways.is_empty()
+        });
+        left
+    }
+
+    /// The clients that a channel's presence lists.
+    pub fn present(&self, channel: &Channel) -> impl Iterator<Item = &ClientInfo> {
+        self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.present())
+    }
+
+    /// How many clients and users are in a channel.
+    pub fn presence_stats(&self, channel: &Channel) -> PresenceStats {
+        self.channels
+            .get(channel)
+            .map(|subscribers| subscribers.presence_stats())
+            .unwrap_or_default()
+    }
+
+    /// The fingerprint of a gateway's interest, as the owner knows it. If the gateway's own ([`interest_digest`])
+    /// differs, the gateway resends everything. It also differs once presence has capacity for unlisted clients.
+    pub fn digest(&self, gateway: Incarnation) -> u64 {
+        let channels = self.channels.iter().filter(|(_, a)| a.gateways.contains(&gateway));
+        interest_digest(channels.map(|(channel, subscribers)| {
+            let unlisted =
+                subscribers.unlisted_of(gateway).filter(|_| subscribers.is_nearly_full());
+            let mut clients: Vec<_> = subscribers.listed_of(gateway).chain(unlisted).collect();
+            clients.sort_unstable();
+            (channel, clients)
+        }))
+    }
+
+    /// The gateways that subscribe to any channel, possibly with duplicates.
+    pub fn all_gateways(&self) -> impl Iterator<Item = Incarnation> {
+        self.channels.values().flat_map(|subscribers| subscribers.gateways.iter().copied())
+    }
+
+    /// The channels that any gateway subscribes to.
+    pub fn channels(&self) -> impl Iterator<Item = &Channel> {
+        self.channels.keys()
+    }
+
+    /// The channels that a gateway subscribes to.
+    pub fn channels_of(&self, gateway: Incarnation) -> impl Iterator<Item = &Channel> {
+        let subscribed = self.channels.iter().filter(move |(_, a)| a.gateways.contains(&gateway));
+        subscribed.map(|(channel, _)| channel)
+    }
+}
+
+/// Splits a gateway's interest in a slot into parts of about `PART_BYTES`, in order. Each part comes with the span that
+/// it replaces.
+pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInterest>, InterestSpan)> {
+    let mut parts = Vec::new();
+    let mut part: Vec<ChannelInterest> = Vec::new();
+    let mut bytes = 0;
+    let mut after = None;
+    for ChannelInterest { channel, options, position, present } in interest {
+        let empty_interest = |position| {
+            let (channel, present) = (channel.clone(), vec![]);
+            ChannelInterest { channel, options, position, present }
+        };
+        let mut reserve =
+            |part: &mut Vec<ChannelInterest>, bytes: &mut usize, added_bytes: usize| {
+                if *bytes > 0 && *bytes + added_bytes > PART_BYTES {
+                    let up_to = part.last().map(end_mark);
+                    let span =
+                        InterestSpan { after: std::mem::replace(&mut after, up_to.clone()), up_to };
+                    parts.push((std::mem::take(part), span));
+                    *bytes = 0;
+                }
+                *bytes += added_bytes;
+            };
+        reserve(&mut part, &mut bytes, channel.as_str().len() + CHANNEL_OVERHEAD_BYTES);
+        part.push(empty_interest(position));
+        for info in present {
+            reserve(&mut part, &mut bytes, info.size_bytes());
+            if part.is_empty() {
+                // An earlier part already carries the channel's position.
+                part.push(empty_interest(None));
+            }
+            part.last_mut().into_iter().for_each(|channel| channel.present.push(info.clone()));
+        }
+    }
+    parts.push((part, InterestSpan { after, up_to: None }));
+    parts
+}
+
+/// The approximate size of interest in a frame, in bytes.
+pub(crate) fn interest_bytes(interest: &[ChannelInterest]) -> usize {
+    let channels = interest.iter().map(|it| {
+        let present = it.present.iter().map(ClientInfo::size_bytes);
+        it.channel.as_str().len() + CHANNEL_OVERHEAD_BYTES + present.sum::<usize>()
+    });
+    channels.sum()
+}
+
+/// The end of a part, given its last channel.
+fn end_mark(last: &ChannelInterest) -> InterestBound {
+    let client = last.present.last().map(|info| info.client);
+    InterestBound { channel: last.channel.clone(), client }
+}
+
+/// The fingerprint of channels and of the clients present in them. Both must be sorted.
+pub fn interest_digest<'a>(channels: impl Iterator<Item = (&'a Channel, Vec<ClientId>)>) -> u64 {
+    let mut hash = Xxh3::new();
+    for (channel, present) in channels {
+        hash.update(channel.as_str().as_bytes());
+        hash.update(&[0]);
+        for client in present {
+            hash.update(&client.0.to_le_bytes());
+        }
+    }
+    hash.digest()
+}
+
+/// The fingerprint of the last positions of streams. The channels must be sorted.
+pub fn positions_digest<'a>(positions: impl Iterator<Item = (&'a Channel, Position)>) -> u64 {
+    let mut hash = Xxh3::new();
+    for (channel, position) in positions {
+        hash.update(channel.as_str().as_bytes());
+        hash_position(&mut hash, position);
+    }
+    hash.digest()
+}
+
+#[cfg(test)]
+mod tests;

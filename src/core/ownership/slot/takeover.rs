@@ -1,0 +1,84 @@
+//! Initializes a slot that was just won. The owner starts with this node's data and with the interest that gateways
+//! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
+use super::log::Log;
+use super::node_state::SlotContext;
+use super::owned::OwnedSlot;
+use super::requests::PublicationOrigin;
+use super::state::GatewayInterest;
+use super::subscribers::Subscribers;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::ChannelInterest;
+
+impl OwnedSlot<'_> {
+    /// Starts to own the slot. `interest`: what the gateways have reported.
+    pub(crate) fn start_ownership(
+        &mut self,
+        interest: Vec<GatewayInterest>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let Some(data) = self.data_mut() {
+            interest.iter().for_each(|(_, channels)| data.commit_delivered(channels));
+        }
+        if self.data().is_some_and(|data| !data.is_empty()) {
+            self.open_log(false, cx.now, cx.node);
+            self.relog_uncommitted(cx);
+            self.reappend_detached(cx);
+            self.log_mut().into_iter().for_each(Log::mark_inherited);
+            self.schedule_events(cx.node);
+        }
+        let mut subscribers = Subscribers::default();
+        for (gateway, channels) in interest {
+            self.catch_up(gateway, &channels, cx);
+            if !without(Rule::InterestInClaims) {
+                channels.into_iter().for_each(|it| add_interest(&mut subscribers, gateway, it));
+            }
+        }
+        if subscribers != Subscribers::default() {
+            *self.state.subscribers_mut(self.id, cx.node) = subscribers;
+        }
+        self.presence().sync_all(cx);
+    }
+
+    /// Adds the interest of a gateway that responds after the slot was won.
+    pub(crate) fn add_late_interest(
+        &mut self,
+        gateway: Incarnation,
+        channels: Vec<ChannelInterest>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        self.data_mut().into_iter().for_each(|data| data.commit_delivered(&channels));
+        self.catch_up(gateway, &channels, cx);
+        let subscribers = self.state.subscribers_mut(self.id, cx.node);
+        channels.into_iter().for_each(|it| add_interest(subscribers, gateway, it));
+        self.presence().sync_all(cx);
+    }
+
+    /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
+    pub(super) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
+        let data = self.data_mut().filter(|data| data.detached_count() > 0);
+        let Some(detached) = data.map(|data| data.take_detached(cx.now)) else { return };
+        cx.node.journal.mark_for_rewrite(self.id);
+        for (channel, options, entry) in detached {
+            if entry.expires_at > cx.now {
+                cx.node.counters.publications_reappended += 1;
+                let message = entry.publication.message;
+                let key = self
+                    .data()
+                    .and_then(|data| data.idempotency_keys().find(entry.operation).cloned());
+                let origin = PublicationOrigin { operation: entry.operation, key, is_new: false };
+                self.append(&channel, options, origin, message, cx);
+            }
+        }
+    }
+}
+
+/// Adds the interest from a gateway's response to a claim. No joins are broadcast, because these clients were already
+/// present.
+fn add_interest(subscribers: &mut Subscribers, gateway: Incarnation, interest: ChannelInterest) {
+    let ChannelInterest { channel, options, present, .. } = interest;
+    subscribers.subscribe(gateway, &channel, options.join_leave, None);
+    for info in present {
+        subscribers.subscribe(gateway, &channel, options.join_leave, Some(info));
+    }
+}

@@ -1,0 +1,198 @@
+//! Acknowledgements that wait for this node's disk, with `data_sync = "0s"`. Until a change is on the disk, the node
+//! doesn't count as a replica of it: as a follower it doesn't acknowledge the change, and as the owner it doesn't count
+//! itself. Other nodes needn't know this, so the setting may differ between nodes.
+//!
+//! The journal is written in batches. When a batch is taken, this module records its last change for each slot. When
+//! the batch is synced, the node acknowledges the changes up to there to their owners.
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::slot::node_state::SlotContext;
+use crate::slot::output::Output;
+use crate::slot::state::SlotState;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
+
+/// The changes of a slot that this node had applied when a batch was taken.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppliedRange {
+    pub(crate) slot: Slot,
+    epoch: Epoch,
+    /// `from` and `index` of a [`TailAck`].
+    from: u64,
+    index: u64,
+}
+
+/// A batch of the journal that isn't known to be synced.
+#[derive(Debug)]
+pub(crate) struct InFlightBatch {
+    number: u64,
+    pub(crate) ranges: Vec<AppliedRange>,
+    /// Snapshots to acknowledge, with their owners.
+    pub(crate) snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
+}
+
+/// The acknowledgements that wait for a sync, and the state of the disk writes.
+#[derive(Debug, Default)]
+pub(crate) struct UnsyncedAcks {
+    enabled: bool,
+    /// Slots with something to acknowledge once it is on the disk.
+    slots: BTreeSet<Slot>,
+    /// Snapshots to acknowledge, with their owners.
+    snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
+    in_flight: VecDeque<InFlightBatch>,
+    /// Whether a write was requested since the last batch was taken.
+    flush_requested: bool,
+    /// The number of the last batch that was taken.
+    last_taken: u64,
+    /// The number of the last batch that was synced.
+    last_synced: u64,
+    /// The number of the last batch that couldn't be written.
+    last_failed: u64,
+    /// Whether a write has stalled.
+    is_stalled: bool,
+}
+
+impl UnsyncedAcks {
+    /// Whether acknowledgements wait for the disk.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// Records that a slot may have data that isn't on the disk.
+    pub(crate) fn add(&mut self, slot: Slot) {
+        if self.enabled {
+            self.slots.insert(slot);
+        }
+    }
+
+    /// Records that an owned slot got data that isn't in its log. The batches in flight may not include this data. So
+    /// when they are synced, this node doesn't yet count as a replica of the slot.
+    pub(crate) fn invalidate_in_flight(&mut self, slot: Slot) {
+        self.in_flight
+            .iter_mut()
+            .for_each(|batch| batch.ranges.retain(|applied| applied.slot != slot));
+        self.add(slot);
+    }
+
+    /// Whether this snapshot will be acknowledged once it is on the disk.
+    pub(crate) fn has_snapshot(&self, snapshot: FollowAck) -> bool {
+        let written = self.in_flight.iter().map(|batch| &batch.snapshots);
+        let mut all = written.chain([&self.snapshots]);
+        all.any(|snapshots| {
+            snapshots.get(&snapshot.slot).is_some_and(|(_, other)| *other == snapshot)
+        })
+    }
+
+    /// Whether the disk can't be written, so that nothing new can be acknowledged.
+    pub(crate) fn is_disk_failing(&self) -> bool {
+        self.is_stalled || self.last_failed > self.last_synced
+    }
+
+    /// Records what the batch that is being taken covers: all slots except those in `to_rewrite`. `applied` returns
+    /// which changes of a slot this node has. Returns the batch's number, and whether anything waits for it.
+    pub(crate) fn start_batch(
+        &mut self,
+        to_rewrite: &BTreeSet<Slot>,
+        applied: impl Fn(Slot) -> Option<AppliedRange>,
+    ) -> (u64, bool) {
+        (self.last_taken, self.flush_requested) = (self.last_taken + 1, false);
+        let number = self.last_taken;
+        let slots: Vec<Slot> =
+            self.slots.extract_if(.., |slot| !to_rewrite.contains(slot)).collect();
+        let snapshots =
+            self.snapshots.extract_if(.., |slot, _| !to_rewrite.contains(slot)).collect();
+        let has_waiters = !slots.is_empty() || self.is_disk_failing();
+        if has_waiters {
+            let applied = slots.into_iter().filter_map(applied).collect();
+            self.in_flight.push_back(InFlightBatch { number, ranges: applied, snapshots });
+        }
+        (number, has_waiters)
+    }
+
+    /// Makes this node count as a replica only for what is on its disk.
+    pub(crate) fn enable(&mut self) {
+        self.enabled = !without(Rule::PersistFirst);
+    }
+
+    /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
+    #[inline]
+    pub(crate) fn needs_disk_write(&mut self) -> bool {
+        !self.slots.is_empty() && !std::mem::replace(&mut self.flush_requested, true)
+    }
+
+    /// Acknowledges snapshots to their owner: at once, or when they are on the disk.
+    pub(crate) fn ack_snapshots(
+        &mut self,
+        owner: Incarnation,
+        slots: Vec<FollowAck>,
+        out: &mut Output,
+    ) {
+        if self.enabled {
+            self.slots.extend(slots.iter().map(|snapshot| snapshot.slot));
+            self.snapshots
+                .extend(slots.into_iter().map(|snapshot| (snapshot.slot, (owner, snapshot))));
+        } else if !slots.is_empty() {
+            out.send(owner, Lane::Control, PeerFrame::Followed { slots });
+        }
+    }
+
+    /// Records that the batch with this number and all earlier ones are synced. Returns these batches.
+    pub(crate) fn record_synced(&mut self, number: u64) -> Vec<InFlightBatch> {
+        (self.last_synced, self.is_stalled) = (self.last_synced.max(number), false);
+        let synced = self.in_flight.iter().take_while(|batch| batch.number <= number).count();
+        self.in_flight.drain(..synced).collect()
+    }
+
+    /// Records that a disk write takes too long. It may still succeed.
+    pub(crate) fn record_stall(&mut self) {
+        self.is_stalled = self.enabled;
+    }
+
+    /// Records that a batch couldn't be written.
+    pub(crate) fn record_write_failure(&mut self, number: u64) {
+        if !self.enabled {
+            return;
+        }
+        (self.last_failed, self.is_stalled) = (number, false);
+        if let Some(InFlightBatch { ranges: applied, snapshots, .. }) =
+            self.in_flight.pop_back_if(|batch| batch.number == number)
+        {
+            self.slots.extend(
+                applied.iter().map(|applied| applied.slot).chain(snapshots.keys().copied()),
+            );
+            for (slot, snapshot) in snapshots {
+                self.snapshots.entry(slot).or_insert(snapshot);
+            }
+        }
+    }
+}
+
+impl SlotState {
+    /// Which changes of the slot's owner this node has applied.
+    pub(crate) fn applied_range(&self) -> Option<AppliedRange> {
+        let (from, index) = match self.follower() {
+            Some(follower) => follower.range(),
+            None => (0, self.log()?.last()),
+        };
+        Some(AppliedRange { slot: self.id, epoch: self.promised(), from, index })
+    }
+
+    /// Records that the changes that this node had applied when a batch was taken are on its disk.
+    pub(crate) fn record_synced(&mut self, applied: AppliedRange, cx: &mut SlotContext<'_>) {
+        let AppliedRange { slot, epoch, from, index } = applied;
+        if self.promised() != epoch {
+            return;
+        }
+        if self.follower().is_some() {
+            let (term, behind, delivered_after) = (epoch.term, false, index);
+            let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
+            cx.node.replies.ack(epoch.owner, ack);
+        } else if let Some(mut owned) = self.owned() {
+            if let Some(log) = owned.log_mut() {
+                log.record_durable(index);
+            }
+            owned.try_commit(cx);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
+use super::log::ChangeTarget;
+use super::node_state::SlotContext;
+use super::output::Output;
+use super::owned::OwnedSlot;
+use crate::data::slot_data::SlotData;
+use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::{Stamp, StampedChange, Status, UserChange, UserState};
+
+impl OwnedSlot<'_> {
+    /// Applies an operation to a record, once. `is_retry`: it was applied before. `ttl_ms` is the history TTL of the
+    /// user's inbox. `None`: the sender gets the result once the change is committed.
+    pub(super) fn change_user(
+        &mut self,
+        (id, is_retry): (OperationId, bool),
+        (user, ttl_ms): (Channel, u64),
+        change: UserChange,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        if is_retry {
+            return self.previous_user_outcome(id, &user, &change, cx);
+        }
+        let record = self.data().and_then(|data| data.user(&user));
+        let refusal = record.and_then(|record| record.check_limits(&change));
+        // A deletion that replaces a value adds nothing.
+        let deletes = change.is_tombstone()
+            && record.is_some_and(|record| record.last(&change.field()).is_some());
+        let refusal = refusal.or_else(|| match deletes {
+            true => (!self.state.accepts_changes()).then_some(ErrorCode::TooManyRequests),
+            false => self.state.check_capacity(self.id, false, cx.node),
+        });
+        if let Some(code) = refusal {
+            return Some(Outcome::Failed(code));
+        }
+        self.apply_user_change(Some(id), (user, ttl_ms), change, cx);
+        self.add_waiter_to_last(id);
+        None
+    }
+
+    /// Changes a record on the owner's own initiative, without an operation. Returns false if that isn't possible yet.
+    pub(super) fn log_user_change(
+        &mut self,
+        user: &Channel,
+        change: UserChange,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        let can_append = self.state.can_append(cx.node);
+        if can_append {
+            self.apply_user_change(None, (user.clone(), 0), change, cx);
+        }
+        can_append
+    }
+
+    /// Applies and logs a change with a new stamp.
+    fn apply_user_change(
+        &mut self,
+        operation: Option<OperationId>,
+        (user, ttl_ms): (Channel, u64),
+        change: UserChange,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let range = if change.is_tracked() { self.next_range(cx.node) } else { None };
+        let (epoch, index) = self.next_index();
+        let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
+        let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
+        let (new, now) = (stamped.clone(), cx.now);
+        let creates_event = cx.node.webhook_filter.includes_change(&user, &new.change);
+        self.update_data(cx.node, |data| {
+            if creates_event {
+                data.record_event(&user, &new, now);
+            }
+            data.record_range(range, now);
+            data.update_user(&user, ttl_ms, operation, new, now);
+        });
+        if creates_event {
+            self.schedule_events(cx.node);
+        }
+        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
+        let change = Change::User { user, ttl_ms, operation, stamped, range };
+        self.log_change(index, change, target, cx);
+    }
+
+    /// The outcome of an operation that was applied before. A record stores no operations, so the outcome follows from
+    /// the changed field. A node that knows the operation's number also has its effect, because snapshots carry records
+    /// first. So the field is as the operation left it, or a later change has replaced it permanently. Once enough
+    /// nodes store the field's current state, the operation is committed. If the field's last change is uncommitted, it
+    /// is in the log. This is also true after a change of owner, because the new owner logs again everything that it
+    /// doesn't know to be committed.
+    fn previous_user_outcome(
+        &mut self,
+        id: OperationId,
+        user: &Channel,
+        change: &UserChange,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        cx.node.counters.duplicate_operations += 1;
+        let field = change.field();
+        if let Some(waiting) =
+            self.log_mut().and_then(|log| log.find_uncommitted_field(user, &field))
+        {
+            let is_waiting = waiting.add_waiter(id.gateway, id.number);
+            return (!is_waiting).then_some(Outcome::NotOwner(None));
+        }
+        let replicas = self.state.committed_replicas();
+        if usize::from(replicas) >= cx.node.cluster.required_replicas() {
+            return Some(Outcome::Changed { replicas });
+        }
+        // The change has lost replicas since, so it is logged again.
+        let record = self.data().and_then(|data| data.user(user));
+        let last = record.and_then(|record| record.last(&field)).cloned();
+        if last.is_some_and(|stamped| self.relog_user_change(user, stamped, cx)) {
+            self.add_waiter_to_last(id);
+            return None;
+        }
+        Some(Outcome::NotOwner(None))
+    }
+
+    /// Logs a change again under its existing stamp. Returns false if it is already in the log and uncommitted.
+    pub(super) fn relog_user_change(
+        &mut self,
+        user: &Channel,
+        stamped: StampedChange,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        if self.log_mut().is_some_and(|log| log.is_uncommitted(user, &stamped)) {
+            return false;
+        }
+        let record = self.data().and_then(|data| data.user(user));
+        let ttl_ms = record.map_or(RECORD_TTL_MIN_MS, UserRecord::ttl_ms);
+        let (_, index) = self.next_index();
+        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
+        let (user, operation) = (user.clone(), None);
+        let change = Change::User { user, ttl_ms, operation, stamped, range: None };
+        self.log_change(index, change, target, cx);
+        true
+    }
+
+    /// Marks a change as committed, and notifies the gateways that subscribe to the user, so that they query the new
+    /// state.
+    pub(super) fn commit_user_change(
+        &mut self,
+        user: Channel,
+        stamped: &StampedChange,
+        out: &mut Output,
+    ) {
+        let channel = match self.data_mut().map(|it| it.commit_user(&user, stamped)) {
+            None | Some(UserNotification::None) => return,
+            Some(UserNotification::Connections) => user,
+            // Only the backend is notified of whether a channel has subscribers.
+            Some(UserNotification::Status) if user.inbox_user().is_none() => return,
+            Some(UserNotification::Status) => user.to_status_channel(),
+        };
+        let gateways = self.state.gateways(&channel);
+        out.send_all(&gateways, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
+    }
+
+    /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
+    /// doesn't have.
+    pub(super) fn user_state(
+        &self,
+        channel: &Channel,
+        now: Millis,
+    ) -> Result<UserState, ErrorCode> {
+        match self.data().and_then(|data| known_user_state(data, channel, now)) {
+            Some(state) => Ok(state),
+            None if channel.user().is_some() && self.state.may_miss_replica(now) => {
+                Err(ErrorCode::Internal)
+            }
+            None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
+            None if channel.inbox_user().is_some() => Ok(UserState::Subscriptions(Vec::new())),
+            None => Ok(UserState::None),
+        }
+    }
+}
+
+/// The user state that subscribers of the user's channel get, if there is a record.
+pub(super) fn known_user_state(
+    data: &SlotData,
+    channel: &Channel,
+    now: Millis,
+) -> Option<UserState> {
+    if channel.status_user().is_some() {
+        let record = data.user(&channel.to_inbox())?;
+        return Some(UserState::Status(record.status(now)));
+    }
+    data.user(channel).filter(|_| channel.inbox_user().is_some()).map(UserRecord::state)
+}

@@ -1,0 +1,185 @@
+//! The owner's operations on values. It executes each request once, logs the result together with the reply, and
+//! responds when that is committed. A request that changes nothing is logged, too: its reply may depend on uncommitted
+//! changes.
+mod execution;
+mod inheritance;
+mod reads;
+mod replicas;
+mod workers;
+
+use std::sync::Arc;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::log::ChangeTarget;
+use super::node_state::{NodeState, SlotContext};
+use super::owned::OwnedSlot;
+use crate::data::lazy_box::HasEmpty;
+use crate::data::values::{REPLY_TTL_MS, ValueTable};
+use execution::Execution;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{
+    Change, Outcome, PurgedKey, ReplySnapshot, ValueSnapshot, ValuesSnapshot,
+};
+use orbweb_protocol::user::Stamp;
+use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueRequest};
+pub(crate) use reads::{DeferredResponse, UncommittedValues};
+pub(crate) use replicas::{OwnerValueState, ValueSource};
+pub(crate) use workers::IdleWorkers;
+
+/// The maximum number of tombstones that one change purges.
+const TOMBSTONES_PER_CHANGE: usize = 256;
+
+/// An operation whose sequence number the owner has checked.
+#[derive(Clone, Copy)]
+pub(super) struct SequencedOperation {
+    pub(super) id: OperationId,
+    /// Its gateway waits for no operation below this number.
+    pub(super) lowest: u64,
+    /// Whether this operation or a later one of its gateway was already decided.
+    pub(super) is_retry: bool,
+}
+
+/// The owner's handle to the values of a slot.
+pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
+
+impl OwnedValues<'_, '_> {
+    fn table(&self) -> &ValueTable {
+        self.0.data().map_or(ValueTable::EMPTY, |data| &data.values)
+    }
+
+    /// Whether a request can be served at once. If not, it waits until the slot has its registered replicas.
+    fn accepts_requests(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let accepts = self.0.state.may_miss_values(cx.now) || self.0.state.has_replicas(cx.node);
+        if !accepts && !cx.node.cluster.has_older_nodes {
+            cx.node.registry.activate();
+            cx.node.pending.to_reconcile.insert(self.0.id);
+        }
+        accepts
+    }
+
+    /// Whether an operation can be served at once. A slot's first operation starts the history of its values.
+    pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        if !self.0.state.may_miss_values(cx.now) && !cx.node.cluster.has_older_nodes {
+            self.take_over(cx);
+        }
+        self.accepts_requests(cx)
+    }
+
+    /// The error for a request while missing nodes may have later values.
+    fn missing_replica_error(node: &NodeState) -> ErrorCode {
+        if node.cluster.has_older_nodes { ErrorCode::Internal } else { ErrorCode::NoReplica }
+    }
+
+    /// Whether an operation may have been executed, and it is unknown whether it took effect.
+    pub(super) fn is_in_doubt(
+        &self,
+        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+    ) -> bool {
+        let replies = self.table().replies();
+        (is_retry || replies.contains(id))
+            && replies.get(id).is_none()
+            && !without(Rule::RetryGetsFirstReply)
+    }
+
+    /// Executes a request, unless it was executed before. `None`: the sender gets the result once the change is
+    /// committed.
+    pub(super) fn apply(
+        &mut self,
+        SequencedOperation { id, lowest, .. }: SequencedOperation,
+        request: &ValueRequest,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        let original_reply =
+            self.table().replies().get(id).filter(|_| !without(Rule::RetryGetsFirstReply)).cloned();
+        if let Some(original_reply) = original_reply {
+            if self.0.state.may_miss_values(cx.now) {
+                return Some(Outcome::Failed(ErrorCode::Internal));
+            }
+            cx.node.counters.duplicate_operations += 1;
+            let is_uncommitted =
+                self.0.log_mut().is_some_and(|log| log.find_by_waiter(id).is_some());
+            return (!is_uncommitted).then_some(Outcome::Values(original_reply));
+        }
+        let code = match cx.node.refusals.get(self.0.id, id) {
+            Some(code) => code,
+            None => {
+                let code = self.execute(id, lowest, request, cx).err()?;
+                cx.node.refusals.record(self.0.id, id, code);
+                code
+            }
+        };
+        Some(Outcome::Failed(code))
+    }
+
+    /// Executes a new request and logs its result, or refuses it.
+    fn execute(
+        &mut self,
+        id: OperationId,
+        lowest: u64,
+        request: &ValueRequest,
+        cx: &mut SlotContext<'_>,
+    ) -> Result<(), ErrorCode> {
+        self.check_request(request, cx).map_or(Ok(()), Err)?;
+        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
+        let is_partial = cx.node.registry.has_missing_replicas(self.0.id);
+        let mut execution =
+            Execution::new(self.table(), is_partial, Stamp { epoch, index }, cx.now);
+        let reply = execution.execute(request);
+        let values = execution.into_written();
+        let written: usize = values.iter().map(ValueSnapshot::size_bytes).sum();
+        if written.max(reply.size_bytes()) > TRANSACTION_BYTES_MAX {
+            return Err(ErrorCode::LimitExceeded);
+        }
+        let ready_queues: SmallVec<[_; 1]> =
+            values.iter().filter_map(workers::ready_queue).collect();
+        let replies =
+            smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
+        self.log(ValuesSnapshot { epoch, values, replies }, lowest, cx);
+        self.0.add_waiter_to_last(id);
+        ready_queues.iter().for_each(|queue| self.wake_worker(queue, cx));
+        Ok(())
+    }
+
+    /// Returns the error for a new request that must be refused.
+    fn check_request(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
+        let state = &self.0.state;
+        if state.may_miss_values(cx.now) {
+            Some(Self::missing_replica_error(cx.node))
+        } else if request.may_grow() {
+            state.check_capacity(self.0.id, true, cx.node)
+        } else {
+            (!state.accepts_changes()).then_some(ErrorCode::TooManyRequests)
+        }
+    }
+
+    pub(super) fn log(&mut self, change: ValuesSnapshot, lowest: u64, cx: &mut SlotContext<'_>) {
+        let (change, (_, index)) = (Arc::new(change), self.0.state.peek_index(self.0.epoch));
+        let link = self.table().next_link(index).filter(|_| !cx.node.cluster.has_older_nodes);
+        let target = ChangeTarget::Values(UncommittedValues::new(change.clone(), index));
+        self.0.apply_change(
+            Change::Values { change, lowest_pending: lowest, link },
+            Some(target),
+            cx,
+        );
+    }
+
+    /// Logs the values that this owner has inherited from earlier owners. Followers with protocol version 4 need this.
+    pub(super) fn log_inherited(&mut self, cx: &mut SlotContext<'_>) {
+        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        let trusts_replies = !self.0.state.may_miss_data(cx.now);
+        let changes = inheritance::inherited_changes(self.table(), epoch, trusts_replies, cx.now);
+        changes.into_iter().for_each(|change| self.log(change, 0, cx));
+    }
+
+    /// Purges tombstones, also on the followers.
+    pub(super) fn purge_tombstones(&mut self, idle: &[PurgedKey], cx: &mut SlotContext<'_>) {
+        for keys in idle.chunks(TOMBSTONES_PER_CHANGE) {
+            if self.0.state.can_append(cx.node) {
+                self.0.apply_change(Change::PurgeValueTombstones { keys: keys.to_vec() }, None, cx);
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
+//! the owner defers the response until the commit. So a key that changes constantly can still be read.
+use std::sync::Arc;
+
+use super::OwnedValues;
+use super::execution::Execution;
+use crate::data::lazy_box::HasEmpty as _;
+use crate::data::slot_data::SlotData;
+use crate::data::values::ValueTable;
+use crate::slot::log::{ChangeTarget, DEFERRED_MAX};
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::output::Output;
+use crate::slot::state::SlotState;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Response, ValuesSnapshot};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+use orbweb_protocol::value::{ValueKey, ValueQuery, ValueResponse, ValueState};
+
+/// A response for a gateway.
+#[derive(Clone, Debug)]
+pub(crate) struct DeferredResponse {
+    pub(crate) to: Incarnation,
+    /// The gateway's number for its query.
+    pub(crate) number: u64,
+    pub(super) response: Response,
+}
+
+impl DeferredResponse {
+    pub(super) fn send(self, out: &mut Output) {
+        let Self { to, number, response } = self;
+        out.send(to, Lane::Data, PeerFrame::Response { number, response });
+    }
+}
+
+/// An uncommitted change of values, and the responses that wait for it.
+#[derive(Clone, Debug)]
+pub(crate) struct UncommittedValues {
+    change: Arc<ValuesSnapshot>,
+    index: u64,
+    pub(crate) responses: Vec<DeferredResponse>,
+}
+
+impl UncommittedValues {
+    pub(crate) fn new(change: Arc<ValuesSnapshot>, index: u64) -> Self {
+        Self { change, index, responses: Vec::new() }
+    }
+
+    /// Marks the change as committed in the data.
+    pub(crate) fn commit(&self, data: &mut SlotData) {
+        if let Some(table) = data.values.existing_mut() {
+            table.commit(Stamp { epoch: self.change.epoch, index: self.index });
+        }
+    }
+
+    /// Sends the deferred responses, and returns the outcome of the change's operation.
+    pub(crate) fn release(self, out: &mut Output) -> Outcome {
+        self.responses.into_iter().for_each(|response| response.send(out));
+        let reply = self.change.replies.first().and_then(|first| first.reply.clone());
+        reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
+    }
+}
+
+impl SlotState {
+    /// The state of a key of an owned slot, if the owner may serve it at once.
+    pub(crate) fn current_value(
+        &self,
+        key: &ValueKey,
+        node: &NodeState,
+        now: Millis,
+    ) -> Option<ValueState> {
+        let owned = self.owner()?;
+        let table = self.data().map_or(ValueTable::EMPTY, |data| &data.values);
+        let state = table.committed_state(key, now)?;
+        let is_ready = !owned.may_miss_values(now) && owned.has_replicas(node);
+        (is_ready && owned.has_lease_for_values(node, now)).then_some(state)
+    }
+}
+
+impl OwnedValues<'_, '_> {
+    /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a lease.
+    pub(in crate::slot) fn accepts_reads(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let (slot, must_refuse) = (self.0.id, self.0.state.may_miss_values(cx.now));
+        if must_refuse || !self.accepts_requests(cx) {
+            return must_refuse;
+        }
+        let has_lease = self.0.state.has_lease_for_values(cx.node, cx.now);
+        if !has_lease {
+            self.0.state.request_lease(slot, cx);
+        }
+        has_lease
+    }
+
+    /// Logs the deletion of an expired key, before any client sees it as expired. Returns false if the log is full.
+    fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
+        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
+        let mut execution = Execution::new(self.table(), false, Stamp { epoch, index }, cx.now);
+        execution.confirm_expiry(key);
+        let values = execution.into_written();
+        if values.is_empty() || self.0.state.may_miss_values(cx.now) {
+            return true;
+        }
+        let can_append = self.0.state.can_append(cx.node);
+        if can_append {
+            self.log(ValuesSnapshot { values, ..ValuesSnapshot::new(epoch) }, 0, cx);
+        }
+        can_append
+    }
+
+    /// Responds to a gateway's query with this `number`, at once or after a commit.
+    pub(in crate::slot) fn handle_query(
+        &mut self,
+        to: Incarnation,
+        number: u64,
+        query: &ValueQuery,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let ValueQuery::Read(key) = query
+            && !self.log_expiry(key, cx)
+        {
+            // The gateway retries.
+            return cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None });
+        }
+        let table = self.table();
+        let (response, is_committed) = match query {
+            ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),
+            _ if self.0.state.may_miss_values(cx.now) => {
+                (Response::Failed(Self::missing_replica_error(cx.node)), true)
+            }
+            ValueQuery::Read(key) => {
+                let state = ValueResponse::State(table.state(key, cx.now));
+                (Response::Value(state), table.is_committed(key))
+            }
+            ValueQuery::List { space, from, .. } => {
+                (Response::Value(table.list(*space, *from, cx.now)), false)
+            }
+        };
+        let response = DeferredResponse { to, number, response };
+        let log = self.0.log_mut().filter(|_| !is_committed && !without(Rule::ValuesReadCommitted));
+        let last =
+            log.into_iter().flat_map(|log| log.uncommitted.iter_mut().rev()).find_map(|it| {
+                if let Some(ChangeTarget::Values(waiting)) = &mut it.target {
+                    Some(waiting)
+                } else {
+                    None
+                }
+            });
+        match last {
+            None => response.send(cx.out),
+            Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {
+                cx.node.counters.queries_deferred += 1;
+                waiting.responses.push(response);
+            }
+            Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Prepares an owned slot to serve its values, in this order:
+//!
+//! 1. The claim finds the latest values (`procedures/claim/values.rs`).
+//! 2. The owner takes them over under its epoch.
+//! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority.
+//!
+//! From then on, a change of values is committed when all of these replicas store it. If one fails, requests wait until
+//! another follower has a snapshot and a new set is registered.
+use std::sync::Arc;
+
+use super::OwnedValues;
+use crate::slot::log::FollowerProgress;
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::owned::OwnerState;
+use crate::slot::replication::FOLLOWER_TIMEOUT_MS;
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::peer::{Change, ReplicaSet, ValuesSnapshot};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+
+/// Where an owner got the slot's values from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum ValueSource {
+    /// The latest values may be on missing nodes.
+    #[default]
+    Missing,
+    /// From any nodes, because no replica set is known.
+    Unregistered,
+    /// From a replica of the last set. The owner of that set may serve reads until its lease expires.
+    Replica { leased_until: Millis },
+}
+
+/// An owner's state for the values of a slot.
+#[derive(Debug, Default)]
+pub(crate) struct OwnerValueState {
+    pub(crate) source: ValueSource,
+    /// The index of the change with which this owner took over the values; 0 = not yet.
+    pub(crate) takeover_index: u64,
+    /// The set that this owner has chosen last.
+    pub(crate) set: Option<Arc<ReplicaSet>>,
+    /// When the last confirmed lease request that counts for this set was sent.
+    pub(crate) lease_confirmed_at: Option<Millis>,
+}
+
+impl OwnerState {
+    /// Whether missing nodes may have later values. The owner then refuses all requests for values.
+    pub(crate) fn may_miss_values(&self, now: Millis) -> bool {
+        match self.values.source {
+            ValueSource::Missing => true,
+            ValueSource::Unregistered => {
+                self.may_miss_data(now) && !without(Rule::NoValuesWhileIncomplete)
+            }
+            ValueSource::Replica { .. } => false,
+        }
+    }
+
+    /// Whether requests for values can be executed.
+    pub(crate) fn has_replicas(&self, node: &NodeState) -> bool {
+        match node.cluster.has_older_nodes {
+            true => self.has_committed_inherited(),
+            false => self.replicated_index(node).is_some(),
+        }
+    }
+
+    /// Whether this owner has the values, but no registered replica set that could commit them.
+    pub(crate) fn awaits_replicas(&self, node: &NodeState) -> bool {
+        let has_sets = node.registry.is_active() && !node.cluster.has_older_nodes;
+        has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
+    }
+
+    /// The index up to which all registered replicas have the log. `None` unless a majority has registered the set, and
+    /// each replica has the values that this owner took over.
+    pub(crate) fn replicated_index(&self, node: &NodeState) -> Option<u64> {
+        let set = self.values.set.as_deref()?;
+        let is_registered =
+            set.number <= node.registry.last_registered || without(Rule::RegisterFirst);
+        if !is_registered || set.replicas.len() < node.cluster.required_replicas() {
+            return None;
+        }
+        let Some(log) = self.log.as_deref() else { return Some(0) };
+        let mut followers = set.replicas.iter().filter(|replica| replica.incarnation != node.me);
+        followers.try_fold(log.durable(), |index, replica| {
+            let follower =
+                log.followers.get(&replica.incarnation).filter(|it| self.has_values(it))?;
+            Some(index.min(follower.acked))
+        })
+    }
+
+    fn has_values(&self, follower: &FollowerProgress) -> bool {
+        follower.is_full_replica() && follower.acked >= self.values.takeover_index
+            || without(Rule::TakeOverFirst)
+    }
+}
+
+impl OwnedValues<'_, '_> {
+    /// Whether the slot has values, or has had some.
+    pub(crate) fn has_values(&self) -> bool {
+        !self.table().is_empty()
+    }
+
+    /// Takes the next step towards serving the values. Call this whenever that may have become possible.
+    pub(crate) fn reconcile(&mut self, cx: &mut SlotContext<'_>) {
+        let slot = self.0.id;
+        cx.node.pending.awaiting_replicas.remove(&slot);
+        if cx.node.cluster.has_older_nodes {
+            self.downgrade_for_older_nodes(cx);
+        } else if self.0.state.values.source == ValueSource::Missing
+            || cx.node.cluster.required_replicas() == 0
+        {
+            return;
+        } else {
+            if self.has_values() {
+                cx.node.registry.activate();
+                self.take_over(cx);
+            }
+            if !cx.node.registry.is_active() {
+                return self.register_as_empty(cx);
+            }
+            if !self.choose_replicas(cx) || !self.0.state.has_replicas(cx.node) {
+                cx.node.pending.awaiting_replicas.insert(slot);
+                self.prioritize_snapshots(cx);
+            }
+        }
+        if self.0.state.has_replicas(cx.node) {
+            self.commit_inherited();
+            self.0.try_commit(cx);
+            self.0.serve_parked(cx);
+        }
+    }
+
+    /// Registers an empty replica set, so that all nodes know that the slot has no values. With `partition =
+    /// "majority"`, the next owner would otherwise wait for every member.
+    fn register_as_empty(&mut self, cx: &mut SlotContext<'_>) {
+        let NodeState { cluster, registry, .. } = &mut *cx.node;
+        let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
+        if cluster.memberships.is_some() && !is_registered {
+            registry.choose(self.0.id, self.0.epoch, Vec::new(), Vec::new());
+        }
+    }
+
+    /// Starts or continues the history of the values under this owner's epoch, unless that is already done.
+    pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
+        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        if self.table().is_taken_over_in(epoch) {
+            return;
+        }
+        let base = self.table().fingerprint();
+        self.0.data_or_insert(&mut cx.node.slots_with_data);
+        self.0.state.values.takeover_index =
+            self.0.apply_change(Change::TakeOverValues { epoch, base }, None, cx);
+        // A follower with different values can't continue them. It detects that when it is asked to pull a snapshot.
+        let log = self.0.log_mut().filter(|log| base != 0 && log.has_requested_snapshots());
+        if let Some(log) = log {
+            log.renew_snapshot_ids();
+            cx.node.pending.needs_snapshot.insert(self.0.id);
+        }
+    }
+
+    /// Marks the values of earlier owners as committed. All registered replicas must have them.
+    fn commit_inherited(&mut self) {
+        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        let table = self.0.data_mut().and_then(|data| data.values.existing_mut());
+        table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
+    }
+
+    /// Keeps the replica set while all of its nodes are eligible, and otherwise chooses a new one. Returns false if
+    /// there are too few eligible followers.
+    fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let (state, NodeState { me, cluster, registry, abandoned, .. }) =
+            (&*self.0.state, &mut *cx.node);
+        if matches!(state.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
+        {
+            return false;
+        }
+        let targets = cluster.replication_targets(*me, self.0.id);
+        let committed = Some(self.table().committed()).filter(|it| it.epoch == self.0.epoch);
+        let is_eligible = |node: &Incarnation| match state.log.as_deref() {
+            _ if node == me => true,
+            None => targets.contains(node),
+            Some(log) => log.followers.get(node).is_some_and(|follower| {
+                state.has_values(follower)
+                    && committed.is_none_or(|committed| follower.acked >= committed.index)
+                    && follower.unresponsive_ms(cx.now) < FOLLOWER_TIMEOUT_MS
+            }),
+        };
+        let required = cluster.required_replicas();
+        let missing = abandoned.get(&self.0.id).map_or(&[][..], Vec::as_slice);
+        let is_still_valid = |set: &ReplicaSet| {
+            set.missing == missing
+                && set.replicas.len() == required
+                && set.replicas.iter().all(|it| is_eligible(&it.incarnation))
+        };
+        if state.values.set.as_deref().is_some_and(is_still_valid) {
+            return true;
+        }
+        let followers = state.log.iter().flat_map(|log| log.followers.keys());
+        let others = followers.filter(|node| !targets.contains(node));
+        let eligible =
+            [&*me].into_iter().chain(&targets).chain(others).filter(|node| is_eligible(node));
+        let ids = eligible.filter_map(|node| {
+            Some(NodeId { name: cluster.names.get(node)?.clone(), incarnation: *node })
+        });
+        let replicas: Vec<NodeId> = ids.take(required).collect();
+        if replicas.len() < required {
+            return false;
+        }
+        self.0.state.lease.cancel_request();
+        let state = &mut self.0.state.values;
+        (state.set, state.lease_confirmed_at) =
+            (Some(registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec())), None);
+        true
+    }
+
+    /// If requests wait for followers, makes these followers pull their snapshots of this slot first.
+    fn prioritize_snapshots(&mut self, cx: &mut SlotContext<'_>) {
+        let (slot, required) = (self.0.id, cx.node.cluster.required_replicas());
+        let has_changes = self.0.log_mut().is_some_and(|log| log.first_value_change(0).is_some());
+        if !has_changes && !cx.node.parked.has_requests(slot) {
+            return;
+        }
+        cx.node.pending.blocking_requests.insert(slot);
+        if self.0.log_mut().is_some_and(|log| log.prioritize_snapshots(required, cx.now)) {
+            cx.node.pending.needs_snapshot.insert(slot);
+            cx.node.pending.urgent_snapshots.insert(slot);
+        }
+    }
+
+    /// Protocol version 4 has neither value histories nor replica sets.
+    fn downgrade_for_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
+        let state = &mut self.0.state.values;
+        *state =
+            OwnerValueState { source: ValueSource::Unregistered, ..OwnerValueState::default() };
+        if self.table().has_history() {
+            self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
+            // A change without a link makes the followers drop their histories, too.
+            self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
+            self.log_inherited(cx);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Validates the parts of frames that carry values.
+use super::{
+    COUNTER_MAX, InvalidFrame, NODES_MAX, check_slot_ranges, check_stamp, ensure, is_valid_epoch,
+};
+use crate::data::values::REPLY_TTL_MS;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+use orbweb_protocol::peer::{
+    KnownReplicaSet, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion, ValueSnapshot,
+    ValuesSnapshot,
+};
+use orbweb_protocol::value::{VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
+
+pub(super) fn check_request(
+    request: &ValueRequest,
+    slot: Slot,
+    slots: u16,
+) -> Result<(), InvalidFrame> {
+    ensure(request.slot(slots) == Ok(slot), InvalidFrame::Slot)?;
+    ensure(request.check().is_ok(), InvalidFrame::Value)
+}
+
+pub(super) fn check_snapshot(
+    snapshot: &ValuesSnapshot,
+    slot: Slot,
+    slots: u16,
+) -> Result<(), InvalidFrame> {
+    ensure(is_valid_epoch(snapshot.epoch), InvalidFrame::OutOfRange)?;
+    let mut replies = snapshot.replies.iter();
+    ensure(
+        replies.all(|it| it.operation.number < COUNTER_MAX && it.ttl_ms <= REPLY_TTL_MS),
+        InvalidFrame::OutOfRange,
+    )?;
+    snapshot.values.iter().try_for_each(|ValueSnapshot { key, stamp, value, .. }| {
+        ensure(key.slot(slots) == slot, InvalidFrame::Slot)?;
+        check_stamp(stamp)?;
+        ensure(stamp.epoch <= snapshot.epoch, InvalidFrame::OutOfRange)?;
+        let is_within_limits = value.as_ref().is_none_or(|value| {
+            value.bytes.len() <= VALUE_BYTES_MAX && value.ttl_ms <= Some(VALUE_TTL_MS_MAX)
+        });
+        ensure(is_within_limits, InvalidFrame::Value)
+    })
+}
+
+pub(super) fn check_table_part(part: &TablePart) -> Result<(), InvalidFrame> {
+    let TablePart::Last(TableVersion { history, committed }) = part else { return Ok(()) };
+    let (origins, epochs) = (&history.origins, &history.epochs);
+    ensure(
+        origins.len() <= HISTORY_ORIGINS_MAX && epochs.len() <= HISTORY_EPOCHS_MAX,
+        InvalidFrame::Value,
+    )?;
+    let is_sorted = origins.is_sorted_by(|previous, next| previous.id < next.id)
+        && epochs.is_sorted_by(|previous, next| {
+            (previous.term, previous.owner) < (next.term, next.owner)
+        });
+    ensure(is_sorted, InvalidFrame::Value)?;
+    ensure(epochs.iter().all(|it| it.term < COUNTER_MAX), InvalidFrame::OutOfRange)?;
+    check_stamp(committed)
+}
+
+pub(super) fn check_registrations(sets: &[Registration], slots: u16) -> Result<(), InvalidFrame> {
+    sets.iter().try_for_each(|registration| check_replica_set(&registration.set))?;
+    check_slot_ranges(&sets.iter().flat_map(|it| &it.slots).copied().collect::<Vec<_>>(), slots)
+}
+
+pub(super) fn check_known_sets(sets: &[KnownReplicaSet], slots: u16) -> Result<(), InvalidFrame> {
+    sets.iter().try_for_each(|known| check_replica_set(&known.set))?;
+    let ranges = sets.iter().flat_map(|known| &known.slots);
+    check_slot_ranges(
+        &ranges.map(|slots| RangeTerm { slots: *slots, term: 1 }).collect::<Vec<_>>(),
+        slots,
+    )
+}
+
+fn check_replica_set(set: &ReplicaSet) -> Result<(), InvalidFrame> {
+    ensure(is_valid_epoch(set.epoch), InvalidFrame::OutOfRange)?;
+    ensure(set.replicas.len().max(set.missing.len()) <= NODES_MAX, InvalidFrame::Nodes)
+}

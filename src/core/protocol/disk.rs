@@ -1,0 +1,159 @@
+//! The on-disk format. The I/O layer `data_dir` manages the files; this module defines their contents.
+//!
+//! A disk stores data, never identity. A restarted node is a new incarnation, and treats the data on its disk like a
+//! snapshot pulled from another node. `ownership::replay` applies the records the way a follower applies changes.
+//!
+//! **Segments.** A file is a sequence of frames: a 4-byte length, an 8-byte checksum, and a [`Record`] in MessagePack.
+//! The first record is a [`SegmentHeader`]. It states the format, so that every later version can read the file. Times
+//! are relative milliseconds, as in the snapshots that nodes send each other. They count from the last
+//! [`Record::ClusterTime`], so the time during which all nodes were down doesn't count.
+//!
+//! **Corruption.** A power loss can truncate a file anywhere, and a disk can flip bits. Reading a segment stops at the
+//! first unreadable frame, and the records before it are used. So each record must leave its slot in a state that the
+//! slot once had. Changes after the corruption are ignored until the next full snapshot of their slot: a stream with a
+//! hole could make other nodes believe that it has evicted publications because of its limits.
+mod segment;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::ids::{Epoch, NodeName, Slot};
+use crate::peer::{Change, SlotSnapshot};
+pub use segment::{SegmentReader, append};
+
+/// The format that this version writes. Format 2 adds the history of values to format 1.
+pub const FORMAT: u8 = 2;
+
+/// One record of a segment.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Record {
+    /// The first record of each segment.
+    #[serde(rename = "Head")]
+    Header(SegmentHeader),
+    /// Nodes of the cluster. These records come in pairs. The first lists the stable membership, which earlier versions
+    /// neither write nor need. The second lists the nodes that wait for each other after a full cluster restart.
+    Members {
+        /// The node names.
+        names: Vec<NodeName>,
+    },
+    /// The cluster time at which the following records were written.
+    #[serde(rename = "Lived")]
+    ClusterTime {
+        /// The cluster's running time in milliseconds, excluding periods when all nodes were down.
+        ms: u64,
+    },
+    /// One part of a full snapshot of a slot. Once the last part is read, the snapshot replaces all earlier records of
+    /// that slot.
+    Slot {
+        /// The highest epoch that the node promised for the slot.
+        promised: Epoch,
+        /// The number of the part, from 0.
+        part: u32,
+        /// The total number of parts.
+        parts: u32,
+        /// The data of this part.
+        snapshot: SlotSnapshot,
+    },
+    /// Changes that the slot's owner made, in order.
+    Changes {
+        /// The slot.
+        slot: Slot,
+        /// The owner's epoch.
+        epoch: Epoch,
+        /// The index of the change before the first of these.
+        after: u64,
+        /// The changes.
+        changes: Vec<Arc<Change>>,
+        /// Changes up to this index were committed.
+        committed: u64,
+    },
+    /// A snapshot from another node, which was merged into the local slot data.
+    Merged {
+        /// The snapshot.
+        snapshot: SlotSnapshot,
+        /// Whether it came from the slot's owner.
+        from_owner: bool,
+    },
+    /// All local data of a slot was committed.
+    #[serde(rename = "Settled")]
+    Committed {
+        /// The slot.
+        slot: Slot,
+    },
+    /// The node shut down cleanly, so no record before this one is missing.
+    #[serde(rename = "End")]
+    CleanShutdown,
+}
+
+/// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Members {
+    /// The nodes that were recently members.
+    pub recent: Vec<NodeName>,
+    /// The stable membership.
+    pub stable: Vec<NodeName>,
+}
+
+impl Members {
+    /// The nodes of both lists.
+    pub fn all(&self) -> BTreeSet<&NodeName> {
+        self.recent.iter().chain(&self.stable).collect()
+    }
+
+    /// Records that a node was renamed. Does nothing if the new name is listed already.
+    pub fn rename(&mut self, old_name: &NodeName, new_name: &NodeName) {
+        if !self.all().contains(new_name) {
+            let names = self.recent.iter_mut().chain(&mut self.stable);
+            names.filter(|name| *name == old_name).for_each(|name| *name = new_name.clone());
+        }
+    }
+
+    /// The two records that store these lists.
+    pub fn records(&self) -> [Record; 2] {
+        [&self.stable, &self.recent].map(|names| Record::Members { names: names.clone() })
+    }
+}
+
+/// The header of a segment.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SegmentHeader {
+    /// The format version of the following records.
+    pub format: u8,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The cluster's number of slots.
+    pub slots: u16,
+    /// The name of the node.
+    pub node: NodeName,
+    /// The cluster's running time, in milliseconds.
+    pub cluster_time_ms: u64,
+    /// The number of the first file of this run. A run starts when the node begins to write from memory: at startup,
+    /// and after a failure. It doesn't continue any earlier file.
+    pub run: u64,
+}
+
+/// Why a segment can't be read to its end.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum SegmentError {
+    /// The segment is truncated in the middle of a frame.
+    #[error("the file is truncated after {0} bytes")]
+    Truncated(u64),
+    /// The checksum of a frame is wrong.
+    #[error("checksum mismatch at byte {0}")]
+    ChecksumMismatch(u64),
+    /// The checksum is correct, but the record can't be decoded.
+    #[error("unknown record at byte {0}: {1}")]
+    UnknownRecord(u64, String),
+    /// The segment has no header.
+    #[error("not an Orbweb data file: the header is missing")]
+    MissingHeader,
+    /// An I/O error occurred.
+    #[error("the file can't be read: {0}")]
+    Io(String),
+    /// A newer version wrote the segment.
+    #[error("the file has format {0}, but this version supports only formats up to {FORMAT}")]
+    UnsupportedFormat(u8),
+}

@@ -1,0 +1,84 @@
+//! Writes and reads the checksummed frames of a segment.
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{FORMAT, Record, SegmentError, SegmentHeader};
+use crate::msgpack;
+
+const LENGTH_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 8;
+
+/// Appends a record to the bytes of a segment.
+pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
+    let start = bytes.len();
+    bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
+    if let Err(error) = rmp_serde::encode::write(bytes, record) {
+        bytes.truncate(start);
+        return Err(error);
+    }
+    let body = start + LENGTH_BYTES + CHECKSUM_BYTES;
+    let length = (bytes.len() - body) as u32;
+    let checksum = checksum(&bytes[body..]);
+    bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    bytes[start + LENGTH_BYTES..body].copy_from_slice(&checksum.to_le_bytes());
+    Ok(())
+}
+
+/// The checksum is seeded with the length. So a run of zeros, which a file may contain after a power loss, isn't a
+/// valid frame.
+fn checksum(body: &[u8]) -> u64 {
+    xxh3_64_with_seed(body, body.len() as u64 + 1)
+}
+
+/// Reads the records of a segment in order. Iteration stops after the last record or the first error.
+#[derive(Debug)]
+pub struct SegmentReader<'a> {
+    bytes: &'a [u8],
+    offset: usize,
+    /// The first record of the segment.
+    pub header: SegmentHeader,
+}
+
+impl<'a> SegmentReader<'a> {
+    /// Reads the header.
+    pub fn open(bytes: &'a [u8]) -> Result<Self, SegmentError> {
+        let (record, position) = read_record(bytes, 0).map_err(|_| SegmentError::MissingHeader)?;
+        match record {
+            Record::Header(header) if header.format <= FORMAT => {
+                Ok(Self { bytes, offset: position, header })
+            }
+            Record::Header(header) => Err(SegmentError::UnsupportedFormat(header.format)),
+            _ => Err(SegmentError::MissingHeader),
+        }
+    }
+}
+
+impl Iterator for SegmentReader<'_> {
+    type Item = Result<Record, SegmentError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.offset == self.bytes.len() {
+            return None;
+        }
+        let result = read_record(self.bytes, self.offset);
+        self.offset = result.as_ref().map_or(self.bytes.len(), |(_, end)| *end);
+        Some(result.map(|(record, _)| record))
+    }
+}
+
+/// Reads the record at a byte offset. Returns it with the offset of the next one.
+fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), SegmentError> {
+    let offset = position as u64;
+    let (length, rest) = bytes[position..]
+        .split_first_chunk::<LENGTH_BYTES>()
+        .ok_or(SegmentError::Truncated(offset))?;
+    let (expected_checksum, rest) =
+        rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(SegmentError::Truncated(offset))?;
+    let length = u32::from_le_bytes(*length) as usize;
+    let body = rest.get(..length).ok_or(SegmentError::Truncated(offset))?;
+    if checksum(body) != u64::from_le_bytes(*expected_checksum) {
+        return Err(SegmentError::ChecksumMismatch(offset));
+    }
+    let record = msgpack::decode(body)
+        .map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
+    Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
+}

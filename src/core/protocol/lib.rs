@@ -1,0 +1,26 @@
+//! Identifiers, messages and frames that all other modules use. The code here only parses, compares and encodes.
+#![forbid(unsafe_code)]
+
+pub mod backend;
+pub mod channel;
+pub mod codes;
+pub mod disk;
+#[cfg(test)]
+mod golden;
+pub mod headroom;
+pub mod histogram;
+pub mod ids;
+pub mod link;
+pub mod message;
+pub mod msgpack;
+pub mod mutant;
+mod named_enum;
+pub mod pattern;
+pub mod payload;
+pub mod peer;
+pub mod reachability;
+pub mod small_map;
+pub mod time;
+pub mod user;
+pub mod value;
+pub mod version;

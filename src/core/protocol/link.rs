@@ -1,0 +1,349 @@
+//! Control frames of a link: hello, accept, refusal, ping, gossip. They are MessagePack with field names. A decoder
+//! skips unknown fields, so versions can be mixed. The same link carries the frames of the state machines, which have
+//! no field names: read [`PROTOCOL_MAX`] before you change one.
+use std::fmt;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::ids::{Incarnation, NodeId};
+use super::msgpack;
+
+/// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
+pub const ALPN: &[u8] = b"orbweb/1";
+/// The oldest version of peer frames that this build supports.
+pub const PROTOCOL_MIN: u16 = 4;
+/// The newest version of peer frames that this build supports. Release 0.3 uses version 4, which has the frames in
+/// `tests/fixtures/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
+///
+/// To add a frame, or a field to one:
+///
+/// 1. If the latest release uses the current version, increment this constant.
+/// 2. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
+///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
+///    or `Router::handle`.
+/// 3. Send it only to nodes that support the new version: others close the link when they read an unknown variant or
+///    field. `ClusterState::has_older_nodes` returns whether there are any, and `PeerFrame::downgrade` then removes the new
+///    fields.
+/// 4. Validate its content in `src/core/ownership/validate.rs`.
+/// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
+///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
+pub const PROTOCOL_MAX: u16 = 5;
+/// The first version in which values have a history and a replica set.
+pub const PROTOCOL_OF_REPLICA_SETS: u16 = 5;
+/// Maximum size of a gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds 56,000.
+pub const GOSSIP_BYTES_MAX: usize = 192 << 10;
+/// Maximum size of a control frame: a gossip message and its envelope.
+pub const LINK_FRAME_BYTES_MAX: usize = GOSSIP_BYTES_MAX + (4 << 10);
+/// Maximum number of proofs in a hello. There is one for each secret, so two during a secret rotation; a few more are
+/// tolerated.
+pub const PROOFS_MAX: usize = 4;
+
+/// A control frame of a link.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LinkFrame {
+    /// The sender introduces itself. The first frame in both directions.
+    Hello(Box<Hello>),
+    /// The sender accepts the receiver's hello. The second frame; the link is up when both nodes have sent it.
+    Accept(Accept),
+    /// Requests a `Pong`.
+    Ping {
+        /// The pong echoes this number.
+        number: u64,
+    },
+    /// Acknowledges a ping and all earlier ones.
+    Pong {
+        /// The ping's number.
+        number: u64,
+    },
+    /// A gossip message.
+    Gossip(Bytes),
+}
+
+/// A node's identity, its cluster, and the protocol versions that it supports.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Hello {
+    /// The oldest version of peer frames that the node supports.
+    pub version_min: u16,
+    /// The newest version of peer frames that the node supports.
+    pub version_max: u16,
+    /// Name and incarnation; the certificate must name the same node.
+    pub node: NodeId,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The cluster's number of slots.
+    pub slots: u16,
+    /// The node's configured replication factor.
+    pub copies: u8,
+    /// The address for other nodes.
+    pub advertise: SocketAddr,
+    /// The address for clients.
+    #[serde(default)]
+    pub url: Option<String>,
+    /// The uptime of the process, in milliseconds. If two nodes have the same name, the one that started later gives it
+    /// up.
+    #[serde(default)]
+    pub age_ms: u64,
+    /// The node's number of working links.
+    #[serde(default)]
+    pub links: u32,
+    /// Proofs that the node knows the cluster's secret: one for each secret that it accepts.
+    pub proofs: Vec<Bytes>,
+}
+
+impl Hello {
+    /// The newest version that both nodes support.
+    pub fn common_version(&self, min: u16, max: u16) -> Option<u16> {
+        let newest = self.version_max.min(max);
+        (newest >= self.version_min && newest >= min).then_some(newest)
+    }
+}
+
+/// The response to a valid hello.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Accept {
+    /// The negotiated version of peer frames.
+    pub version: u16,
+}
+
+/// Why a node closes a link: the QUIC application error code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u32)]
+pub enum CloseCode {
+    /// The node is leaving.
+    Shutdown = 0,
+    /// The hello was refused; the reason is an encoded [`Refuse`].
+    Refused = 1,
+    /// A frame exceeded a limit or couldn't be decoded.
+    Invalid = 2,
+    /// Another link to the same node replaced this one.
+    Replaced = 3,
+    /// No complete hello arrived before the timeout.
+    HandshakeTimeout = 4,
+    /// The closing node has declared its peer dead. A peer that reads this code is alive, and opens a new link.
+    Dead = 5,
+}
+
+/// Why a node refuses a link. The messages address the refused node: "yours" is its value, "ours" that of the refusing
+/// node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, Error)]
+pub enum Refusal {
+    /// No common version.
+    #[error("no protocol version in common: you support {} to {}, we support {} to {}", .yours.0, .yours.1, .ours.0, .ours.1)]
+    Version {
+        /// Oldest and newest version of the refused node.
+        yours: (u16, u16),
+        /// Oldest and newest version of the refusing node.
+        ours: (u16, u16),
+    },
+    /// Each side chooses the newest version that both support. A node that accepts with another version would decode
+    /// frames incorrectly.
+    #[error("you accept with protocol version {yours}, the newest in common is {ours}")]
+    Accepted {
+        /// The version in the refused node's accept.
+        yours: u16,
+        /// The version in the refusing node's accept.
+        ours: u16,
+    },
+    /// The nodes belong to different clusters.
+    #[error("your cluster is named {yours:?}, ours {ours:?}")]
+    Cluster {
+        /// The refused node's cluster.
+        yours: String,
+        /// The refusing node's cluster.
+        ours: String,
+    },
+    /// The clusters have different numbers of slots.
+    #[error("your cluster has slots = {yours}, ours has slots = {ours}")]
+    Slots {
+        /// The refused node's number.
+        yours: u16,
+        /// The refusing node's number.
+        ours: u16,
+    },
+    /// The nodes have different replication factors. Only a node of an earlier version sends this, on behalf of even
+    /// older nodes in its cluster that accept only their own replication factor.
+    #[error(
+        "your node has copies = {yours}, ours has copies = {ours}, and some nodes run a version that requires the same value everywhere: give your node the same value, and change it when all nodes are upgraded"
+    )]
+    Copies {
+        /// The refused node's replication factor.
+        yours: u8,
+        /// The refusing node's replication factor.
+        ours: u8,
+    },
+    /// The certificate or the proof isn't derived from our secret.
+    #[error("your secret is not ours")]
+    Secret,
+    /// The certificate is for another node.
+    #[error("your hello names {hello}, but your certificate names {certificate}")]
+    Identity {
+        /// The node that the hello names.
+        hello: String,
+        /// The node that the certificate names.
+        certificate: String,
+    },
+    /// Another node has this name and is responsive.
+    #[error("node name {} is taken: {yours} uses it, and so does the running node at {theirs}", .holder.name)]
+    DuplicateName {
+        /// The node that keeps the name.
+        holder: NodeId,
+        /// Address of the refused node.
+        yours: SocketAddr,
+        /// Address of the node that keeps the name.
+        theirs: SocketAddr,
+        /// The uptime of the node that keeps the name, in milliseconds.
+        age_ms: u64,
+        /// Working links that this node is known to have.
+        links: u32,
+    },
+    /// The two nodes have a working link already.
+    #[error("the two nodes already have a working link")]
+    AlreadyLinked,
+    /// A node dialled itself.
+    #[error("the node dialled itself: both endpoints are incarnation {0}")]
+    #[serde(rename = "Myself")]
+    SelfDial(Incarnation),
+    /// A reason that this build doesn't know.
+    #[error("{0}")]
+    Other(String),
+}
+
+/// A refusal on the wire. A node that doesn't know the reason displays the text.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Refuse {
+    /// The reason as text.
+    pub text: String,
+    /// The reason.
+    pub reason: Refusal,
+}
+
+/// The part of [`Refuse`] that every version has.
+#[derive(Deserialize)]
+struct RefuseText {
+    text: String,
+}
+
+impl Refusal {
+    /// Swaps "yours" and "ours", so that the text suits the other node.
+    pub fn mirrored(self) -> Self {
+        match self {
+            Self::Version { yours, ours } => Self::Version { yours: ours, ours: yours },
+            Self::Accepted { yours, ours } => Self::Accepted { yours: ours, ours: yours },
+            Self::Cluster { yours, ours } => Self::Cluster { yours: ours, ours: yours },
+            Self::Slots { yours, ours } => Self::Slots { yours: ours, ours: yours },
+            Self::Copies { yours, ours } => Self::Copies { yours: ours, ours: yours },
+            other => other,
+        }
+    }
+
+    /// Encodes the refusal as the close reason of a link.
+    pub fn encode(&self) -> Vec<u8> {
+        let refuse = Refuse { text: self.to_string(), reason: self.clone() };
+        rmp_serde::to_vec_named(&refuse).unwrap_or_default()
+    }
+
+    /// Decodes a refusal from the close reason of a link.
+    pub fn decode(reason: &[u8]) -> Self {
+        if let Ok(refuse) = msgpack::decode::<Refuse>(reason) {
+            return refuse.reason;
+        }
+        let text = msgpack::decode::<RefuseText>(reason).map(|refuse| refuse.text);
+        Self::Other(text.unwrap_or_else(|_| "the reason could not be decoded".to_owned()))
+    }
+}
+
+/// Why a control frame could not be decoded or encoded.
+#[derive(Debug, Error)]
+pub enum LinkFrameError {
+    /// The bytes aren't a control frame that this build knows.
+    #[error("a control frame could not be decoded: {0}")]
+    Decode(#[from] rmp_serde::decode::Error),
+    /// A frame of this node can't be encoded.
+    #[error("a control frame could not be encoded: {0}")]
+    Encode(#[from] rmp_serde::encode::Error),
+}
+
+impl LinkFrame {
+    /// Encodes the frame as MessagePack with field names.
+    pub fn encode(&self) -> Result<Vec<u8>, LinkFrameError> {
+        Ok(rmp_serde::to_vec_named(self)?)
+    }
+
+    /// Decodes a frame. Unknown fields are skipped. An unknown variant is an error, which the caller may ignore.
+    pub fn decode(bytes: &[u8]) -> Result<Self, LinkFrameError> {
+        Ok(msgpack::decode(bytes)?)
+    }
+}
+
+impl fmt::Display for CloseCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Shutdown => "the node is leaving",
+            Self::Refused => "refused",
+            Self::Invalid => "a frame exceeded a limit or could not be decoded",
+            Self::Replaced => "replaced by another link",
+            Self::HandshakeTimeout => "timed out waiting for a complete hello",
+            Self::Dead => "the peer was declared dead",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hello() -> Hello {
+        Hello {
+            version_min: 1,
+            version_max: 3,
+            node: NodeId { name: "a".parse().unwrap(), incarnation: Incarnation(7) },
+            cluster: "demo".into(),
+            slots: 16384,
+            copies: 2,
+            advertise: "127.0.0.1:7400".parse().unwrap(),
+            url: Some("ws://127.0.0.1:8000".into()),
+            age_ms: 5,
+            links: 1,
+            proofs: vec![Bytes::from_static(&[1; 32])],
+        }
+    }
+
+    #[test]
+    fn a_hello_round_trips() {
+        let frame = LinkFrame::Hello(Box::new(hello()));
+        assert_eq!(LinkFrame::decode(&frame.encode().unwrap()).unwrap(), frame);
+    }
+
+    #[test]
+    fn fields_of_later_versions_are_skipped() {
+        #[derive(Serialize)]
+        enum Later {
+            Accept { colour: &'static str, version: u16 },
+        }
+        let bytes = rmp_serde::to_vec_named(&Later::Accept { colour: "red", version: 1 }).unwrap();
+        assert_eq!(LinkFrame::decode(&bytes).unwrap(), LinkFrame::Accept(Accept { version: 1 }));
+    }
+
+    #[test]
+    fn the_newest_common_version_is_negotiated() {
+        assert_eq!(hello().common_version(2, 5), Some(3));
+        assert_eq!(hello().common_version(1, 1), Some(1));
+        assert_eq!(hello().common_version(4, 5), None);
+    }
+
+    #[test]
+    fn an_unknown_reason_keeps_its_text() {
+        #[derive(Serialize)]
+        struct Later {
+            text: &'static str,
+            reason: &'static str,
+        }
+        let bytes = rmp_serde::to_vec_named(&Later { text: "too blue", reason: "Blue" }).unwrap();
+        assert_eq!(Refusal::decode(&bytes), Refusal::Other("too blue".into()));
+        let slots = Refusal::Slots { yours: 1, ours: 2 };
+        assert_eq!(Refusal::decode(&slots.encode()), slots);
+    }
+}

@@ -1,0 +1,244 @@
+//! Mutation testing: protocol rules that a test build can disable. A simulation or a test must then fail. Only builds
+//! with `--cfg mutants` can disable a rule; in all others [`without`] is `false` at compile time. In such a build, the
+//! environment variable `ORBWEB_WITHOUT` names the disabled rule.
+//!
+//! To add a rule, name it in the list below, and call [`without`] where the code enforces it. `.ci/sim mutants` then
+//! expects the simulations to fail without it. The tables in that script list the rules that need a directed test or
+//! complete nodes.
+
+macro_rules! rules {
+    ($($(#[$doc:meta])* $rule:ident = $name:literal,)+) => {
+        /// A protocol rule that can be disabled.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[repr(u8)]
+        pub enum Rule {
+            $($(#[$doc])* $rule),+
+        }
+
+        impl Rule {
+            /// All rules, with the names that the simulations use.
+            pub const ALL: [(Self, &'static str); [$($name),+].len()] = [$((Self::$rule, $name)),+];
+        }
+    };
+}
+
+rules! {
+    /// A node refuses to promise an epoch if it has promised a higher one.
+    Fence = "fence",
+    /// A node that lost a slot to a higher promise claims it again after a backoff.
+    ClaimAgain = "claim-again",
+    /// A claimant pulls the data of other replicas before it serves.
+    PullBeforeServing = "pull-before-serving",
+    /// Gateways send a claimant their interest before it serves, and compare it with the new owner immediately.
+    InterestInClaims = "interest-in-claims",
+    /// A leaving node stays until its data is replicated to other nodes.
+    StayUntilReplicated = "stay-until-covered",
+    /// Nothing is acknowledged before the required number of replicas has stored it.
+    AckAfterReplication = "all-copies",
+    /// A retried operation is acknowledged only when enough replicas have stored it.
+    DedupAfterReplication = "dedup-of-held",
+    /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
+    /// exceptions.
+    FixedReplicationFactor = "fixed-copies",
+    /// A node claims only while it may serve.
+    ClaimWhenServing = "claim-when-serving",
+    /// A node claims slots of live owners only once its view is stable.
+    ClaimWhenStable = "claim-when-quiet",
+    /// Only nodes that a former owner depends on notify it that its epoch is superseded.
+    TargetedFencing = "few-fence",
+    /// The winner of a claim notifies only the nodes that the slots affect.
+    TargetedOwnerAnnouncement = "few-owned",
+    /// A response to a claim lists the live nodes unless the claimant sees the same ones.
+    ListLiveNodes = "name-other-nodes",
+    /// A stream's epoch changes with the first publication after a change of owner.
+    NewEpoch = "new-epoch",
+    /// An epoch includes the incarnation that claimed it.
+    IncarnationInEpoch = "incarnation-in-epoch",
+    /// A recreated stream gets an epoch that no stream had before.
+    IndexInEpoch = "index-in-epoch",
+    /// A node doesn't drop a replica because the ring has changed.
+    KeepOrphans = "keep-strays",
+    /// The owner acknowledges an operation, not the gateway.
+    OwnerAcknowledges = "owner-acknowledges",
+    /// A claimant doesn't count a node as missing while snapshots arrive from it.
+    TransferCountsAsResponse = "transfer-is-answer",
+    /// An owner serves a read as current only if another node has recently confirmed its ownership.
+    ReadLease = "read-lease",
+    /// An owner responds to a query only after it has committed everything that a follower may have delivered already.
+    ReadAfterDelivered = "read-behind-shown",
+    /// While a replica may be missing, the owner doesn't declare any position unrecoverable.
+    NoGapWhileIncomplete = "no-verdict-while-incomplete",
+    /// A client doesn't resume if it has seen a publication that the owner doesn't have.
+    ReportLoss = "loss-is-told",
+    /// A new owner commits the changes that it inherited with a slot before it serves reads.
+    CommitInheritedFirst = "settle-first",
+    /// If a field of a user's record was changed twice, the change with the later stamp wins.
+    LaterStampWins = "later-stamp",
+    /// A user without connections is marked offline only after a grace period.
+    OfflineGracePeriod = "wait-for-return",
+    /// A publication that a stream has evicted because of its limits isn't appended again.
+    EvictedStaysEvicted = "outlived",
+    /// Publications with the same idempotency key are one message, even if several owners accepted them.
+    OneMessagePerKey = "one-message-a-key",
+    /// An operation keeps its number when it is retried.
+    RetryKeepsNumber = "retry-keeps-number",
+    /// A client learns of a new epoch no later than with the first publication of that epoch.
+    ReportEpoch = "epoch-is-told",
+    /// A gateway delivers only publications that continue the position that it has reached.
+    ContinuesPosition = "continues-position",
+    /// A gateway notifies the owner when a client unsubscribes.
+    ReportUnsubscribe = "end-is-told",
+    /// A stream remembers which publications the positions of a diverged branch referred to.
+    RememberForks = "remember-sides",
+    /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
+    ReportGap = "gap-is-told",
+    /// A node whose own ticks are late doesn't declare other nodes dead.
+    DetectOwnStall = "self-doubt",
+    /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
+    MergeBothBranches = "both-lines-stay",
+    /// A position is resolved by its epoch and its offset, not by its offset alone.
+    EpochInPosition = "epoch-in-position",
+    /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.
+    OneNodeReportsLostClients = "one-node-mourns",
+    /// A reliable channel delivers a message only once, however often it arrives.
+    ChannelDeliversOnce = "line-takes-once",
+    /// A reliable channel delivers a message only after all earlier ones have arrived.
+    ChannelDeliversInOrder = "line-has-no-gaps",
+    /// The bus retransmits messages that another node hasn't acknowledged.
+    BusRetransmits = "bus-repeats",
+    /// A subscription is acknowledged only when all live nodes know of it.
+    BusWaitsForAcks = "bus-waits-for-answers",
+    /// A node that hasn't announced its subscriptions yet gets all messages.
+    BusSendsToUnannounced = "bus-sends-to-untold",
+    /// A node that has just started buffers its messages for nodes that it doesn't know yet.
+    BusBuffersAtStartup = "bus-keeps-early",
+    /// Messages are buffered for a node that is briefly missing.
+    BusWaitsForMissing = "bus-waits-for-missing",
+    /// If messages for a node were dropped, its subscribers are disconnected.
+    BusReportsGaps = "bus-tells-of-gaps",
+    /// A node that has discarded the subscriptions of a peer requests them again.
+    BusResyncsSubscriptions = "bus-asks-again",
+    /// Subscribers on a missing or unresponsive node aren't counted.
+    BusCountsLiveNodes = "bus-counts-the-living",
+    /// Neither publishers nor subscribers wait long for a stalled node.
+    BusSkipsStalledNodes = "bus-leaves-the-stuck",
+    /// A removal from a history covers everything that precedes it in the log.
+    RemovalCoversLog = "removal-covers-log",
+    /// A snapshot doesn't restore publications that were removed from a history.
+    RemovedStaysRemoved = "removed-stays-away",
+    /// A webhook event is retained until the backend has acknowledged it.
+    RetainEventsUntilAcked = "events-wait",
+    /// Every replica of a publication also stores the webhook event about it.
+    FollowersKeepEvents = "followers-keep-events",
+    /// A new owner checks which connections of users have closed in the meantime.
+    NewOwnerChecksConnections = "next-owner-looks",
+    /// After a full cluster restart, the next epoch of a slot is higher than all earlier ones.
+    EpochFloor = "epoch-floor",
+    /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
+    WaitForOthers = "wait-for-others",
+    /// Data on a disk ages by the time for which its cluster has run without it.
+    DiskDataAges = "disk-ages",
+    /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
+    PersistFirst = "stored-first",
+    /// The interest that a gateway sends with its promise replaces its requests from before the claim.
+    LatestInterest = "latest-interest",
+    /// Bytes that are truncated from a file after a failed write don't reappear after a power loss.
+    DurableTruncation = "cuts-last",
+    /// If a value was changed twice, the change with the later stamp wins.
+    LaterValueWins = "later-value",
+    /// A retried operation on values gets its original reply, and doesn't run again.
+    RetryGetsFirstReply = "first-reply",
+    /// An owner returns a value only once it is committed.
+    ValuesReadCommitted = "values-shown-committed",
+    /// An owner serves no values while all replicas of some of them may be missing.
+    NoValuesWhileIncomplete = "no-values-while-lacking",
+    /// A value table replaces an earlier one, including the uncommitted changes that only the earlier one has.
+    LaterHistoryWins = "later-history-wins",
+    /// A key isn't resurrected if a table doesn't have it although the table's history includes the key's change.
+    HistoryImpliesDeletions = "history-shows-deletions",
+    /// An owner serves inherited values only once its replicas have them under its epoch.
+    TakeOverFirst = "take-over-first",
+    /// An owner relies on a replica set only once a majority has registered it.
+    RegisterFirst = "register-first",
+    /// A change of values is committed only when all registered replicas have stored it.
+    OnlyReplicasCommit = "only-replicas-commit",
+    /// Only its replicas or a majority can grant an owner a lease for reading values.
+    LeaseFromReplicas = "lease-from-replicas",
+    /// A new owner serves no values while the previous one may have a lease.
+    WaitOutLease = "wait-out-lease",
+    /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
+    MajorityKnowsSet = "majority-knows-set",
+    /// A transaction runs only if its guards match.
+    CheckGuards = "guards-hold",
+    /// A job stays in its queue until its worker acknowledges it.
+    JobsAreLeased = "jobs-are-lent",
+    /// A joining node immediately counts among the nodes of which a degraded node must see half.
+    JoiningNodesCount = "newcomers-count",
+    /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
+    OutnumberSeeds = "outnumber-seeds",
+    /// While members are missing, a restarted node doesn't count towards a majority.
+    RestartedDontVote = "restarted-dont-vote",
+    /// A later duplicate of a refused operation on values doesn't run.
+    RefusedStaysRefused = "refused-stays-refused",
+    /// An owner reports a key as expired only once its replicas have deleted it.
+    ExpiryIsLogged = "expiry-is-logged",
+    /// A node counts towards the majority of an owner only after it has joined.
+    JoinBeforeCounting = "join-before-counting",
+    /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
+    KeysAreCompared = "keys-are-compared",
+    /// A field isn't resurrected if a replica doesn't have it although the replica's ranges include the field's change.
+    RangesImplyDeletions = "ranges-show-deletions",
+    /// When two histories are merged, a conflicting transaction is rolled back as a whole.
+    AtomicRollback = "whole-transactions",
+    /// A slot that has continued without its replicas retains its tombstones until they return.
+    KeepTombstones = "keep-tombstones",
+    /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
+    UnknownSetWaits = "unknown-set-waits",
+}
+
+/// Whether a rule is disabled.
+#[cfg(not(mutants))]
+pub const fn without(_rule: Rule) -> bool {
+    false
+}
+
+#[cfg(mutants)]
+pub use switch::{switch_off, without};
+
+#[cfg(mutants)]
+mod switch {
+    use std::sync::LazyLock;
+    use std::sync::atomic::{AtomicU8, Ordering};
+
+    use super::Rule;
+
+    /// The discriminant that means that no rule is disabled.
+    const NONE: u8 = u8::MAX;
+
+    /// The discriminant of the disabled rule.
+    static OFF: LazyLock<AtomicU8> =
+        LazyLock::new(|| AtomicU8::new(from_environment().map_or(NONE, |rule| rule as u8)));
+
+    /// Whether a rule is disabled.
+    ///
+    /// # Panics
+    /// If `ORBWEB_WITHOUT` is set to a name that no rule has.
+    pub fn without(rule: Rule) -> bool {
+        OFF.load(Ordering::Relaxed) == rule as u8
+    }
+
+    /// Disables one rule for the lifetime of the process. Overrides `ORBWEB_WITHOUT`.
+    pub fn switch_off(rule: Rule) {
+        OFF.store(rule as u8, Ordering::Relaxed);
+    }
+
+    fn from_environment() -> Option<Rule> {
+        let wanted = std::env::var_os("ORBWEB_WITHOUT").filter(|name| !name.is_empty())?;
+        match Rule::ALL.into_iter().find(|(_, name)| wanted == *name) {
+            Some((rule, _)) => Some(rule),
+            None => panic!(
+                "unknown rule in ORBWEB_WITHOUT: {wanted:?}; see src/core/protocol/mutant.rs"
+            ),
+        }
+    }
+}

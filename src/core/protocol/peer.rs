@@ -1,0 +1,457 @@
+//! Frames between the state machines of two nodes. Links carry them. A frame that a node sends to itself takes the same
+//! path, but isn't encoded. [`PROTOCOL_MAX`](super::link::PROTOCOL_MAX) explains how to add a frame or a field.
+mod change;
+mod claim;
+mod control;
+mod downgrade;
+mod event;
+mod interest;
+mod operation;
+mod query;
+mod replicas;
+mod slots;
+mod snapshot;
+mod value;
+mod value_history;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::channel::{Channel, ChannelOptions};
+use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
+use super::message::{ClientInfo, Message, Publication};
+use super::msgpack;
+pub use change::{Change, FollowRequest, SlotTail, TailAck};
+pub use claim::{ClaimResponse, CompactResponse, FailedMember};
+pub use control::{
+    ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
+    Subscription,
+};
+pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
+pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
+pub use operation::{Operation, OperationBody, Outcome};
+pub use query::{Attribute, Query, Response, Subscribed};
+pub use replicas::{KnownReplicaSet, Registration, ReplicaSet};
+pub use slots::{
+    AckedOrphan, FollowAck, RangeTerm, SlotComparison, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
+    SlotTops, StreamTop,
+};
+pub use snapshot::{
+    ChangeRange, DetachedPublication, DetachedSnapshot, EntrySnapshot, EpochStart, FieldSnapshot,
+    ForkAlias, ForkEpoch, ForkStart, ForksSnapshot, KeySnapshot, MergedEpoch, RecordsPart, Removal,
+    RemovalSnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot, TruncatedFork, UserSnapshot,
+};
+pub use value::{
+    ChangeLink, EpochChanges, HistoryOrigin, PurgedKey, ReplySnapshot, TablePart, TableVersion,
+    ValueHistory, ValueSnapshot, ValuesSnapshot,
+};
+pub use value_history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+
+/// Maximum size of a frame: a response full of publications of the maximum size.
+pub const FRAME_BYTES_MAX: usize = 24 << 20;
+/// Replaces the fingerprint in a `DigestResponse` that the gateway didn't request. It means that the gateway is missing
+/// something.
+pub const UNSOLICITED: u64 = 0;
+
+/// The stream of a link that carries a frame. Frames are ordered within a lane.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Lane {
+    /// Claims and acknowledgements. They are small, and never wait behind a backlog.
+    Control,
+    /// Operations, deliveries, and frames that must stay in order with them.
+    Data,
+    /// Slot snapshots, and large responses to reads.
+    Bulk,
+}
+
+/// A frame between the state machines of two nodes.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum PeerFrame {
+    // From a gateway to an owner, on the data lane.
+    /// A numbered operation. The owner applies it once, in the order of the numbers.
+    Operation(Operation),
+    /// A publication to an ephemeral channel. The owner forwards it to all nodes with subscribers.
+    Fanout {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+        /// The message.
+        message: Arc<Message>,
+        /// Whether a node that isn't the owner has forwarded it already.
+        forwarded: bool,
+    },
+    /// A query: a read, a subscription, or a publication of the server API to a channel without history. The requester
+    /// may retry it. It retries a publication only if the receiver responded that it isn't the owner.
+    #[serde(rename = "Ask")]
+    Query {
+        /// The request number.
+        number: u64,
+        /// The channel's slot.
+        slot: Slot,
+        /// The highest epoch of the slot that the requester promised.
+        epoch: Epoch,
+        /// The channel.
+        channel: Channel,
+        /// The requester's configuration of the channel.
+        options: ChannelOptions,
+        /// The query.
+        query: Query,
+    },
+    /// A client has left a channel.
+    Unsubscribe {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+        /// The client.
+        client: ClientId,
+        /// Whether the client was the gateway's last subscriber. If so, the gateway withdraws its interest in the
+        /// channel.
+        detach: bool,
+    },
+    /// Fingerprints of the sender's interest in slots of the receiver.
+    Digest {
+        /// One for each slot.
+        slots: Vec<SlotDigest>,
+    },
+    /// The sender's complete interest in one span of a slot. It replaces the interest that the receiver has stored for
+    /// that span.
+    Interest {
+        /// The interest.
+        interest: SlotInterest,
+        /// The span.
+        span: InterestSpan,
+    },
+
+    // To a gateway, on the data lane unless a comment says otherwise.
+    /// The outcome of an operation.
+    Result {
+        /// The slot.
+        slot: Slot,
+        /// The operation's number.
+        number: u64,
+        /// The outcome.
+        outcome: Outcome,
+    },
+    /// The response to a [`PeerFrame::Query`]. Large responses to reads use the bulk lane.
+    #[serde(rename = "Answer")]
+    Response {
+        /// The request number.
+        number: u64,
+        /// The response.
+        response: Response,
+    },
+    /// The receiver of a [`PeerFrame::Query`] doesn't own the slot.
+    NotOwner {
+        /// The request number.
+        number: u64,
+        /// The owner in the view of the responding node.
+        owner: Option<Incarnation>,
+    },
+    /// A publication of a stream.
+    Deliver {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+        /// The preceding position; `None` if that is the previous offset of the same epoch.
+        follows: Option<Position>,
+        /// The publication.
+        publication: Publication,
+    },
+    /// A publication to an ephemeral channel.
+    Ephemeral {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+        /// The message.
+        message: Arc<Message>,
+    },
+    /// A client has joined or left a channel.
+    Presence {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+        /// The client.
+        info: ClientInfo,
+        /// Whether the client has joined.
+        joined: bool,
+    },
+    /// The subscriptions or the status of a user have changed: the gateway must fetch them.
+    UserChanged {
+        /// The user's slot.
+        slot: Slot,
+        /// The user's inbox or status channel.
+        channel: Channel,
+    },
+    /// The stream that the gateway follows can't be continued.
+    #[serde(rename = "Lost")]
+    StreamLost {
+        /// The channel's slot.
+        slot: Slot,
+        /// The channel.
+        channel: Channel,
+    },
+    /// The response to a `Digest`, for the slots that the sender owns.
+    #[serde(rename = "DigestAnswer")]
+    DigestResponse {
+        /// One result for each slot.
+        slots: Vec<SlotComparison>,
+    },
+    /// Announces that the sender owns these slots, so the receiver can send the requests that wait for their owner. An
+    /// owner sends this to all nodes that may be affected, on the data lane or the control lane.
+    Owned {
+        /// The slots, with the terms of the sender's epochs.
+        slots: Vec<RangeTerm>,
+        /// Whether the receiver is the preferred owner in the sender's view, and so may reclaim the slots.
+        is_preferred_owner: bool,
+    },
+
+    // Claims.
+    /// Asks the receiver to promise these epochs, to step down as owner, and to report what data it has (control lane).
+    Prepare {
+        /// The claimant's number for its claim.
+        claim: u64,
+        /// How many times the claimant has sent this request to this receiver.
+        attempt: u32,
+        /// The slots, with the terms claimed.
+        slots: Vec<RangeTerm>,
+        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows a [`CompactResponse`]
+        /// (version 4).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        live_hash: Option<u64>,
+    },
+    /// One part of the response to `Prepare` (data lane).
+    Promise(ClaimResponse),
+    /// Requests the data of these slots that the sender is missing (control lane).
+    Pull {
+        /// The sender's number for its claim; 0 = the pull belongs to no claim.
+        claim: u64,
+        /// The sender's number for the pull.
+        pull: u64,
+        /// For each slot, the streams that the sender has, and their last positions.
+        slots: Vec<SlotTops>,
+    },
+    /// One part of the response to `Pull` (bulk lane).
+    Pulled {
+        /// The receiver's number for its claim.
+        claim: u64,
+        /// The receiver's number for the pull.
+        pull: u64,
+        /// The sequence number of the part.
+        number: u64,
+        /// Slot snapshots, or parts of them.
+        snapshots: Vec<SlotSnapshot>,
+        /// Whether this is the last part.
+        last: bool,
+    },
+
+    /// The pulling node acknowledges this part and all earlier ones (control lane).
+    PulledAck {
+        /// The sender's number for the pull.
+        pull: u64,
+        /// The sequence number of the part; 0 cancels the pull.
+        number: u64,
+    },
+
+    /// Fingerprints of the sender's replicas of slots that it doesn't own (control lane).
+    #[serde(rename = "Stray")]
+    OrphanReport {
+        /// One for each slot.
+        slots: Vec<SlotDigest>,
+    },
+
+    /// The sender owns these slots, and all required replicas have the data that the receiver reported (control lane).
+    #[serde(rename = "Kept")]
+    OrphanAck {
+        /// One acknowledgement for each slot.
+        slots: Vec<AckedOrphan>,
+    },
+
+    // Replication, between an owner and its replicas.
+    /// The newest changes of slots that the sender owns (data lane).
+    Replicate {
+        /// One tail for each slot.
+        tails: Vec<SlotTail>,
+    },
+    /// Acknowledges the changes that the sender has stored. The response to `Replicate` (control lane).
+    Replicated {
+        /// One acknowledgement for each slot.
+        slots: Vec<TailAck>,
+    },
+    /// The sender has promised these slots to other nodes, so the receiver's epochs are superseded (control lane).
+    Fenced {
+        /// The slots, with the epochs promised.
+        slots: Vec<SlotEpoch>,
+    },
+    /// Asks the receiver to keep full replicas of these slots, and to pull the data that it is missing (control lane).
+    Follow {
+        /// One entry for each slot.
+        slots: Vec<FollowRequest>,
+    },
+    /// The sender has the full replicas that `Follow` requested (control lane).
+    Followed {
+        /// One acknowledgement for each slot.
+        slots: Vec<FollowAck>,
+    },
+    /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
+    Confirm {
+        /// The request number.
+        number: u64,
+        /// The slots, with the terms of the sender's epochs.
+        slots: Vec<SlotTerm>,
+    },
+    /// The response to `Confirm`: these epochs are still the highest. `Fenced` lists the others (control lane).
+    Confirmed {
+        /// The request number.
+        number: u64,
+        /// The slots, with the terms from the request.
+        slots: Vec<SlotTerm>,
+    },
+    /// Notifies a joining node that it has full replicas of all of the sender's slots that it will own or follow
+    /// (control lane).
+    #[serde(rename = "Covered")]
+    CaughtUp,
+
+    // Status.
+    /// Requests the receiver's status report (control lane).
+    Inspect {
+        /// The request number.
+        number: u64,
+    },
+    /// The response to `Inspect` (control lane).
+    Inspected {
+        /// The request number.
+        number: u64,
+        /// The report, as JSON.
+        report: Bytes,
+    },
+
+    // Version 2.
+    /// Asks the receiver to respond once it has applied a user's record for one channel to the user's connections (data
+    /// lane).
+    #[serde(rename = "Heed")]
+    WaitApplied {
+        /// The request number.
+        number: u64,
+        /// The user's inbox.
+        user: Channel,
+        /// The channel that the user was subscribed to or unsubscribed from.
+        channel: Channel,
+    },
+    /// The response to `WaitApplied`: the record is applied (data lane).
+    #[serde(rename = "Heeded")]
+    Applied {
+        /// The request number.
+        number: u64,
+    },
+    /// Forwards commands that a client sent to a node other than the one that has its connection (data lane).
+    #[serde(rename = "Carry")]
+    ForwardCommands {
+        /// The request number.
+        number: u64,
+        /// The connection.
+        client: ClientId,
+        /// The secret that the client received in the connect reply.
+        session: ClientId,
+        /// The commands, as the client sent them.
+        commands: Bytes,
+    },
+    /// The response to `ForwardCommands` (data lane).
+    #[serde(rename = "Carried")]
+    CommandsForwarded {
+        /// The request number.
+        number: u64,
+        /// Whether the node has the connection and accepted the commands.
+        accepted: bool,
+    },
+    /// Asks the receiver to act on its connections, or to report on them (data lane).
+    #[serde(rename = "Order")]
+    ControlCommand {
+        /// The request number.
+        number: u64,
+        /// The control command.
+        command: Arc<ControlCommand>,
+    },
+    /// The response to a control command that was executed (data lane).
+    #[serde(rename = "Ordered")]
+    ControlResult {
+        /// The request number.
+        number: u64,
+        /// The matching connections or channels.
+        result: ControlResult,
+    },
+    /// A packet between the GatewayWorker frontends of two nodes (data lane).
+    GatewayWorker {
+        /// The packet. It is opaque to all other modules.
+        packet: Bytes,
+    },
+
+    // Version 3.
+    /// A query from an operator who inspects the cluster. The response is an `Inspected` (control lane).
+    #[serde(rename = "Question")]
+    AdminQuery {
+        /// The request number.
+        number: u64,
+        /// The query in JSON. A node that doesn't know it responds with `null`.
+        query: Bytes,
+    },
+
+    // Version 4.
+    /// A packet between the buses of two nodes, which carry messages between processes (data lane).
+    Bus {
+        /// The packet. It is opaque to all other modules.
+        packet: Bytes,
+    },
+
+    // Version 5.
+    /// Asks the receiver to store replica sets, and to promise their slots to the sender (data lane). It contains all
+    /// sets that have changed since the last frame that the receiver acknowledged.
+    Register {
+        /// The highest number that the sender has assigned to a change of sets.
+        number: u64,
+        /// The sets.
+        sets: Vec<Registration>,
+    },
+    /// The response to `Register` (control lane).
+    Registered {
+        /// The number of the acknowledged frame.
+        number: u64,
+        /// Slots for which the sender has promised a higher epoch, and that epoch.
+        rejected: Vec<SlotEpoch>,
+    },
+}
+
+impl PeerFrame {
+    /// Appends the frame to `bytes` as MessagePack. Other crates call this and [`Self::decode`], because each crate
+    /// that uses serde on a frame compiles the codec of all frames again, which takes minutes.
+    #[inline(never)]
+    pub fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
+        rmp_serde::encode::write(bytes, self)
+    }
+
+    /// Decodes a frame.
+    #[inline(never)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        msgpack::decode(bytes)
+    }
+
+    /// Whether an I/O layer handles the frame, rather than the state machines.
+    pub fn is_for_io_layer(&self) -> bool {
+        matches!(
+            self,
+            Self::Inspect { .. }
+                | Self::Inspected { .. }
+                | Self::AdminQuery { .. }
+                | Self::ForwardCommands { .. }
+                | Self::CommandsForwarded { .. }
+                | Self::GatewayWorker { .. }
+                | Self::Bus { .. }
+        )
+    }
+}

@@ -1,0 +1,196 @@
+//! The change log of a slot, and the followers' replication progress. Only the slot's owner makes changes.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::event::EventWatermark;
+use super::snapshot::{ChangeRange, EntrySnapshot, Removal};
+use super::value::{ChangeLink, PurgedKey, ValuesSnapshot};
+use crate::channel::{Channel, ChannelOptions};
+use crate::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
+use crate::message::OperationId;
+use crate::user::{Stamp, StampedChange};
+
+/// The tail of one slot's change log, in order.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SlotTail {
+    /// The slot.
+    pub slot: Slot,
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// The receiver gets the changes after this index in tails, and all earlier ones in a full snapshot.
+    pub from: u64,
+    /// The index of the change before the first of these.
+    pub after: u64,
+    /// The changes.
+    pub changes: Vec<Arc<Change>>,
+    /// Changes up to this index are committed.
+    pub committed: u64,
+    /// Whether the changes are committed as soon as the receiver has stored them, too. It can then deliver them to its
+    /// clients immediately.
+    pub commit_on_receipt: bool,
+}
+
+/// Acknowledges the changes of a slot that a node has stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TailAck {
+    /// The slot.
+    pub slot: Slot,
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// The `from` of the acknowledged tail.
+    pub from: u64,
+    /// The node has all changes after `from`, up to this index.
+    pub index: u64,
+    /// Whether changes are missing before those of the tail.
+    pub has_gap: bool,
+    /// The node has delivered the publications after this index to its clients, and has acknowledged them to their
+    /// senders.
+    pub delivered_after: u64,
+}
+
+/// Asks a node to keep a full replica of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FollowRequest {
+    /// The slot.
+    pub slot: Slot,
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// The owner's number for this request; a later request replaces it.
+    pub number: u64,
+    /// The fingerprint of the owner's slot data.
+    pub digest: u64,
+    /// Whether all of that data is committed.
+    pub committed: bool,
+    /// Whether requests are waiting for this replica, so that its transfer has priority (version 5).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub urgent: bool,
+}
+
+/// One change of a slot's data. The owner assigns an index to each.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Change {
+    /// A publication is appended to a stream.
+    Publish {
+        /// The channel.
+        channel: Channel,
+        /// The channel's configuration.
+        options: ChannelOptions,
+        /// The preceding position; `None` if that is the previous offset of the same epoch.
+        follows: Option<Position>,
+        /// The publication, with the operation that created it.
+        entry: EntrySnapshot,
+        /// The publication's idempotency key.
+        key: Option<Arc<str>>,
+        /// The stamp of the webhook event that the publication triggers.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        event: Option<Box<Stamp>>,
+    },
+    /// A new, empty stream is created.
+    #[serde(rename = "Begin")]
+    CreateStream {
+        /// The channel.
+        channel: Channel,
+        /// The channel's configuration.
+        options: ChannelOptions,
+        /// The stream's first epoch.
+        epoch: StreamEpoch,
+    },
+    /// A stream is deleted, because it was empty for a long time.
+    #[serde(rename = "Forget")]
+    DeleteStream {
+        /// The channel.
+        channel: Channel,
+        /// The stream's last position.
+        position: Position,
+    },
+    /// A user's record is changed.
+    User {
+        /// The user's inbox.
+        user: Channel,
+        /// The TTL of the user's record, in milliseconds.
+        ttl_ms: u64,
+        /// The gateway's operation that requested the change; `None` if there is none, or if it is recorded already.
+        operation: Option<OperationId>,
+        /// The change.
+        stamped: StampedChange,
+        /// The range from the owner's last tracked change to this one, if this one is tracked and new (version 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        range: Option<ChangeRange>,
+    },
+    /// The owner purges the tombstones of a user's record, up to a stamp.
+    #[serde(rename = "ForgetUser")]
+    PurgeUserTombstones {
+        /// The user's inbox.
+        user: Channel,
+        /// The stamp of the last purged tombstone.
+        up_to: Stamp,
+    },
+
+    // Version 2.
+    /// Publications are removed from a channel's history.
+    Remove {
+        /// The channel.
+        channel: Channel,
+        /// The publications.
+        removal: Removal,
+        /// The operation that requested the removal.
+        operation: OperationId,
+    },
+    /// Webhook events were delivered to the backend.
+    #[serde(rename = "Told")]
+    EventsDelivered {
+        /// The inbox or channel of the last delivered event.
+        subject: Channel,
+        /// For each epoch, the index up to which no event needs to be sent any more.
+        watermarks: Vec<EventWatermark>,
+    },
+
+    // Version 3.
+    /// A publication was delivered but isn't stored. Only its idempotency key is stored.
+    #[serde(rename = "Key")]
+    IdempotencyKey {
+        /// The channel.
+        channel: Channel,
+        /// The key.
+        key: Arc<str>,
+        /// The operation that used it.
+        operation: OperationId,
+        /// The range from the owner's last tracked change to this one, if the cluster has no node of version 4 (version
+        /// 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        range: Option<ChangeRange>,
+    },
+
+    // Version 4.
+    /// Values are written, and operations get their replies.
+    Values {
+        /// The values and the replies.
+        change: Arc<ValuesSnapshot>,
+        /// The gateways of these operations have no pending operation below this number.
+        lowest_pending: u64,
+        /// The position of the change in the history of the values (version 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        link: Option<ChangeLink>,
+    },
+    /// The owner purges tombstones of values that have no history.
+    #[serde(rename = "ForgetValues")]
+    PurgeValueTombstones {
+        /// The keys.
+        keys: Vec<PurgedKey>,
+    },
+
+    // Version 5.
+    /// The owner continues from the values that it has. Uncommitted changes that it doesn't have are discarded.
+    TakeOverValues {
+        /// The owner's epoch.
+        epoch: Epoch,
+        /// The fingerprint of the owner's values; 0 if it has none.
+        base: u64,
+    },
+    /// These gateways are gone, so the owner discards its record of their applied operations.
+    ForgetGateways {
+        /// The gateways.
+        gateways: Vec<Incarnation>,
+    },
+}

@@ -1,0 +1,53 @@
+//! The response to a claimant that requests a promise.
+use serde::{Deserialize, Serialize};
+
+use super::{KnownReplicaSet, SlotDigest, SlotEpoch, SlotInterest};
+use crate::ids::Incarnation;
+
+/// One part of the response to a claim.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ClaimResponse {
+    /// The claimant's number for its claim.
+    pub claim: u64,
+    /// The `attempt` of the `Prepare` that this responds to.
+    pub attempt: u32,
+    /// Numbers the parts from 0, so that the claimant detects a lost one.
+    pub part: u32,
+    /// Slots for which the sender has promised a higher epoch, and that epoch.
+    pub rejected: Vec<SlotEpoch>,
+    /// The digests of the slots for which the sender has data.
+    pub digests: Vec<SlotDigest>,
+    /// The sender's interest in the slots.
+    pub interest: Vec<SlotInterest>,
+    /// The live nodes in the sender's view, and gateways that it has served. See [`CompactResponse::same_live_nodes`].
+    pub live: Vec<Incarnation>,
+    /// Members that the sender recently saw fail.
+    pub failed: Vec<FailedMember>,
+    /// Whether this is the last part.
+    pub last: bool,
+    /// Set in the last part, if the `Prepare` allowed it (version 4).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact: Option<CompactResponse>,
+    /// The replica sets that the sender knows for the slots. Only sent together with `compact` (version 5).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replica_sets: Vec<KnownReplicaSet>,
+}
+
+/// Flags for what a response omits, and for what the claimant may omit. In a large cluster, most responses set both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CompactResponse {
+    /// The sender sees the same live nodes as the claimant, so the response doesn't list them.
+    pub same_live_nodes: bool,
+    /// The sender has no data of the slots, and its clients have no interest or pending request in them. So it needs no
+    /// `Owned` when the claim succeeds.
+    pub is_unaffected: bool,
+}
+
+/// A member that a node has seen fail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailedMember {
+    /// The member's incarnation.
+    pub node: Incarnation,
+    /// Milliseconds since the failure.
+    pub ago_ms: u32,
+}

@@ -1,0 +1,151 @@
+//! Queries to the owner of a channel, and their responses. Some come from clients or the server API: the gateway
+//! forwards these, and returns the responses. A gateway may retry a query, also at another owner, unless
+//! [`Query::is_at_most_once`] forbids it.
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codes::ErrorCode;
+use crate::ids::{Incarnation, Position};
+use crate::message::{ClientInfo, HistoryQuery, Message, Publication, Recover};
+use crate::user::UserState;
+use crate::value::{ValueQuery, ValueResponse};
+
+/// A query to the owner of a channel.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum Query {
+    /// Start delivering to the requesting gateway, and add the client in `info` to the presence.
+    Subscribe {
+        /// The client, if the channel has presence or announces who joins and leaves.
+        info: Option<ClientInfo>,
+        /// The point from which the client recovers.
+        recover: Recover,
+    },
+    /// The gateway itself is missing the publications after this position.
+    Resume(Position),
+    /// Read a stream.
+    History(HistoryQuery),
+    /// The clients that are present.
+    Presence,
+    /// How many clients and users are present.
+    PresenceStats,
+    /// The state of the user whose inbox or status channel this is.
+    User,
+    /// The user's attributes, or only the one with this key.
+    Attributes(Option<Arc<str>>),
+
+    // Version 2.
+    /// Publish to a channel without history, and acknowledge it. A gateway sends this to one owner only.
+    Fanout(Arc<Message>),
+    /// The nodes that have subscribers of the channel.
+    Gateways,
+
+    // Version 4.
+    /// A query on values. Their keys determine the slot; the channel is ignored.
+    Values(ValueQuery),
+}
+
+impl Query {
+    /// Whether the gateway must not retry the query, because the owner may have acted on it.
+    pub fn is_at_most_once(&self) -> bool {
+        matches!(self, Self::Fanout(_))
+    }
+
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Subscribe { info, .. } => info.as_ref().map_or(0, ClientInfo::size_bytes),
+            Self::Attributes(key) => key.as_ref().map_or(0, |key| key.len()),
+            Self::Fanout(message) => message.size_bytes(),
+            Self::Values(query) => query.size_bytes(),
+            Self::Gateways
+            | Self::Resume(_)
+            | Self::History(_)
+            | Self::Presence
+            | Self::PresenceStats
+            | Self::User => 0,
+        }
+    }
+}
+
+/// The response to a [`Query`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Response {
+    /// The response to `Subscribe` and `Resume`.
+    Subscribed(Subscribed),
+    /// The response to `Query::History`.
+    History {
+        /// The publications, in the requested order.
+        publications: Vec<Publication>,
+        /// The stream's last committed position.
+        position: Position,
+    },
+    /// The response to `Presence`.
+    Presence(Vec<ClientInfo>),
+    /// The response to `PresenceStats`.
+    PresenceStats {
+        /// The number of connections.
+        clients: u64,
+        /// The number of distinct users.
+        users: u64,
+    },
+    /// The response to `User`.
+    User(UserState),
+    /// The response to `Attributes`.
+    Attributes(Vec<Attribute>),
+    /// The query failed and had no effect.
+    Failed(ErrorCode),
+
+    // Version 2.
+    /// The response to `Fanout`: the publication is being sent to all subscribers.
+    #[serde(rename = "Taken")]
+    Accepted,
+    /// The response to `Gateways`.
+    Gateways(Vec<Incarnation>),
+
+    // Version 4.
+    /// The response to `Values`.
+    Value(ValueResponse),
+}
+
+/// The start of a subscription. Later deliveries continue from `position`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Subscribed {
+    /// The stream's last committed position; `None` for ephemeral channels.
+    pub position: Option<Position>,
+    /// Whether `publications` is everything that was missed. False if nothing was to be recovered.
+    pub recovered: bool,
+    /// The publications that were missed, oldest first.
+    pub publications: Vec<Publication>,
+    /// The state of the user, if this is an inbox or a status channel.
+    pub user: UserState,
+}
+
+/// An attribute of a user.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Attribute {
+    /// The attribute's key.
+    pub key: Arc<str>,
+    /// The attribute's value in JSON.
+    pub value: Bytes,
+}
+
+impl Response {
+    /// The approximate size in bytes of the channel content in the response.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Subscribed(Subscribed { publications, .. })
+            | Self::History { publications, .. } => {
+                publications.iter().map(Publication::size_bytes).sum()
+            }
+            Self::Presence(present) => present.iter().map(ClientInfo::size_bytes).sum(),
+            Self::Attributes(attributes) => {
+                attributes.iter().map(|it| it.key.len() + it.value.len()).sum()
+            }
+            Self::Gateways(nodes) => size_of_val(&nodes[..]),
+            Self::Value(response) => response.size_bytes(),
+            Self::PresenceStats { .. } | Self::User(_) | Self::Failed(_) | Self::Accepted => 0,
+        }
+    }
+}

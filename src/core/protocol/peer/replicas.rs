@@ -1,0 +1,51 @@
+//! Replica sets: the nodes on which an owner commits the values of a slot. The owner registers the set with a majority
+//! before it relies on it. So the next owner, which gets responses from a majority, knows where the latest values are.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{RangeTerm, SlotRange};
+use crate::ids::{Epoch, NodeId};
+
+/// The nodes that store every change of a slot's values that is committed while this set is the latest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaSet {
+    /// The epoch of the owner that chose it.
+    pub epoch: Epoch,
+    /// Later sets of the same epoch have higher numbers.
+    pub number: u64,
+    /// The owner and its followers; none if the cluster has never had values.
+    pub replicas: Vec<NodeId>,
+    /// Former replicas whose values the slot has had to continue without.
+    pub missing: Vec<NodeId>,
+}
+
+impl ReplicaSet {
+    /// Whether this set replaces another one.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        (self.epoch, self.number) > (other.epoch, other.number)
+    }
+}
+
+/// Slots that the sender owns, and their replica set.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Registration {
+    /// The set. While the sender is waiting for the values, it is the set of an earlier owner.
+    pub set: Arc<ReplicaSet>,
+    /// The slots, with the terms of the sender's epochs.
+    pub slots: Vec<RangeTerm>,
+}
+
+/// The latest replica set that a node knows for some slots of a claim.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KnownReplicaSet {
+    /// The set.
+    pub set: Arc<ReplicaSet>,
+    /// The slots.
+    pub slots: Vec<SlotRange>,
+    /// Whether the node received this set, or an earlier one, directly from the owner that chose it. If not, the node
+    /// may have lost a later one.
+    pub is_from_owner: bool,
+    /// Milliseconds until the last lease that the node granted to that owner expires.
+    pub lease_remaining_ms: u32,
+}

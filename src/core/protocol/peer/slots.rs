@@ -1,0 +1,114 @@
+//! Parts of frames that describe slots. Each is encoded as an array of its fields, in declaration order.
+use serde::{Deserialize, Serialize};
+
+use crate::channel::Channel;
+use crate::ids::{Epoch, Position, Slot};
+
+/// An inclusive range of slots.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct SlotRange {
+    /// The lowest slot.
+    pub first: Slot,
+    /// The highest slot.
+    pub last: Slot,
+}
+
+impl SlotRange {
+    /// All slots of the range in order.
+    pub fn iter(self) -> impl Iterator<Item = Slot> {
+        (self.first.0..=self.last.0).map(Slot)
+    }
+
+    /// Whether the range contains a slot.
+    pub fn contains(self, slot: Slot) -> bool {
+        (self.first..=self.last).contains(&slot)
+    }
+}
+
+/// Slots that one node owns or claims under the same term.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeTerm {
+    /// The slots.
+    pub slots: SlotRange,
+    /// The term of the node's epoch in each of them.
+    pub term: u64,
+}
+
+/// A slot, and a term in it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotTerm {
+    /// The slot.
+    pub slot: Slot,
+    /// The term of an owner's epoch.
+    pub term: u64,
+}
+
+/// A slot, and the epoch that a node has promised for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotEpoch {
+    /// The slot.
+    pub slot: Slot,
+    /// The epoch.
+    pub epoch: Epoch,
+}
+
+/// A fingerprint of a node's data or interest for a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct SlotDigest {
+    /// The slot.
+    pub slot: Slot,
+    /// The fingerprint.
+    pub digest: u64,
+}
+
+/// The result of an owner comparing a gateway's interest in a slot with its own record of that interest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotComparison {
+    /// The slot.
+    pub slot: Slot,
+    /// Whether the interest is equal.
+    pub equal: bool,
+    /// A fingerprint of the last positions of the slot's streams and of the state of its users, or
+    /// [`UNSOLICITED`](super::UNSOLICITED).
+    pub tops: u64,
+}
+
+/// An owner's response to a node that reported its replica of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AckedOrphan {
+    /// The slot.
+    pub slot: Slot,
+    /// The fingerprint of the replica, as the node reported it.
+    pub digest: u64,
+    /// Whether the node has a full replica of the slot. It may be missing the latest changes.
+    pub is_complete: bool,
+}
+
+/// Acknowledges that a follower has the full replica that the slot's owner requested.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FollowAck {
+    /// The slot.
+    pub slot: Slot,
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// The owner's number for the request.
+    pub number: u64,
+}
+
+/// The last positions of the streams that a node has in a slot.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotTops {
+    /// The slot.
+    pub slot: Slot,
+    /// The slot's streams.
+    pub streams: Vec<StreamTop>,
+}
+
+/// The last position that a node has of a stream.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StreamTop {
+    /// The channel.
+    pub channel: Channel,
+    /// The position of the last publication.
+    pub position: Position,
+}

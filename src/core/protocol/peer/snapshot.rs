@@ -1,0 +1,305 @@
+//! Snapshots of slot data, for a node that is missing it. Times are remaining or elapsed milliseconds, because the
+//! clocks of two nodes are never compared.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::event::EventsSnapshot;
+use super::value::{TablePart, ValuesSnapshot};
+use crate::channel::{Channel, ChannelOptions};
+use crate::ids::{Epoch, Position, Slot, StreamEpoch};
+use crate::message::{OperationId, Publication};
+use crate::user::{Stamp, StampedChange};
+
+/// A snapshot of a node's data for one slot, or one part of such a snapshot.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SlotSnapshot {
+    /// The slot.
+    pub slot: Slot,
+    /// For each gateway, the first and the last id of each contiguous range of applied operations. Released versions
+    /// send and use only the last one.
+    pub applied: Vec<OperationId>,
+    /// The slot's streams.
+    pub streams: Vec<StreamSnapshot>,
+    /// Detached publications, which aren't on their channel's branch: their predecessor is missing, or their branch has
+    /// diverged.
+    pub detached: Vec<DetachedSnapshot>,
+    /// The idempotency keys that were used.
+    pub keys: Vec<KeySnapshot>,
+    /// Records of users.
+    pub users: Vec<UserSnapshot>,
+    /// Data that few slots have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extras: Option<Box<SnapshotExtras>>,
+}
+
+impl SlotSnapshot {
+    /// The extras, created if there are none yet.
+    pub fn extras_mut(&mut self) -> &mut SnapshotExtras {
+        self.extras.get_or_insert_default()
+    }
+}
+
+/// The optional part of a snapshot, with data that few slots have.
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
+pub struct SnapshotExtras {
+    /// The publications that were removed from histories.
+    pub removed: Vec<RemovalSnapshot>,
+    /// Webhook events.
+    #[serde(default)]
+    pub events: Option<EventsSnapshot>,
+    /// Values and jobs (version 4).
+    #[serde(default)]
+    pub values: Option<ValuesSnapshot>,
+    /// Only sent together with `values`, if these have a history (version 5).
+    #[serde(default)]
+    pub table_part: Option<TablePart>,
+    /// Only sent in the parts with records and idempotency keys, if the slot data has change ranges (version 5).
+    #[serde(default)]
+    pub records_part: Option<RecordsPart>,
+}
+
+/// Fields are positional on the wire, and earlier versions read fewer of them. So only trailing empty fields are
+/// omitted.
+impl Serialize for SnapshotExtras {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { removed, events, values, table_part, records_part } = self;
+        match (events, values, table_part, records_part) {
+            (None, None, None, None) => (removed,).serialize(serializer),
+            (_, None, None, None) => (removed, events).serialize(serializer),
+            (_, _, None, None) => (removed, events, values).serialize(serializer),
+            (_, _, _, None) => (removed, events, values, table_part).serialize(serializer),
+            _ => (removed, events, values, table_part, records_part).serialize(serializer),
+        }
+    }
+}
+
+/// Marks the records in a snapshot as one part of all records of a replica. All parts are merged together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RecordsPart {
+    /// More parts follow.
+    More,
+    /// This is the last part. The replica has applied these changes.
+    Last(Vec<ChangeRange>),
+}
+
+/// The changes of attributes, subscriptions and idempotency keys that one owner has made between two indexes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ChangeRange {
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// A hash of the owner.
+    pub owner: u64,
+    /// The range starts after this index.
+    pub after: u64,
+    /// The last index of the range.
+    pub last: u64,
+}
+
+impl ChangeRange {
+    /// Whether the range contains the change with this stamp.
+    pub fn contains(&self, Stamp { epoch, index }: Stamp) -> bool {
+        epoch.compact() == (self.term, self.owner) && self.after < index && index <= self.last
+    }
+}
+
+impl SnapshotExtras {
+    /// The values, created if there are none yet.
+    pub fn values_mut(&mut self, epoch: Epoch) -> &mut ValuesSnapshot {
+        // Version 4 always encodes the events when there are values.
+        self.events.get_or_insert_default();
+        self.values.get_or_insert_with(|| ValuesSnapshot::new(epoch))
+    }
+
+    /// Appends webhook events.
+    pub fn add_events(&mut self, other: EventsSnapshot) {
+        let events = self.events.get_or_insert_default();
+        events.pending.extend(other.pending);
+        events.watermarks.extend(other.watermarks);
+    }
+}
+
+/// The publications that were removed from the history of a channel.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RemovalSnapshot {
+    /// The channel.
+    pub channel: Channel,
+    /// The publications.
+    pub removal: Removal,
+}
+
+/// Publications that are removed from a history.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Removal {
+    /// For each epoch, the position of the last removed publication.
+    pub last_positions: Vec<Position>,
+    /// Milliseconds until the publications have expired on all nodes.
+    pub ttl_ms: u64,
+}
+
+/// A snapshot of a user's record, or of a part of it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct UserSnapshot {
+    /// The user's inbox.
+    pub user: Channel,
+    /// The TTL of the record, in milliseconds.
+    pub ttl_ms: u64,
+    /// The record's fields.
+    pub fields: Vec<FieldSnapshot>,
+}
+
+/// The last change of a field of a record.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct FieldSnapshot {
+    /// The change.
+    pub stamped: StampedChange,
+    /// Whether it is committed.
+    pub committed: bool,
+    /// Milliseconds since it was made.
+    pub age_ms: u64,
+}
+
+/// A detached publication with its channel.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct DetachedSnapshot {
+    /// The channel.
+    pub channel: Channel,
+    /// The publication.
+    pub publication: DetachedPublication,
+}
+
+/// A publication that isn't on its channel's branch, with its position on its own branch.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct DetachedPublication {
+    /// The channel's configuration when it was published.
+    pub options: ChannelOptions,
+    /// The preceding position on its own branch.
+    pub follows: Position,
+    /// The publication.
+    pub entry: EntrySnapshot,
+}
+
+/// An idempotency key that was used.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct KeySnapshot {
+    /// The channel.
+    pub channel: Channel,
+    /// The key.
+    pub key: Arc<str>,
+    /// An operation that used it. A key with several operations is sent once for each.
+    pub operation: OperationId,
+    /// Milliseconds until the key expires.
+    pub ttl_ms: u64,
+    /// The position of the publication, even if the stream has evicted it since; offset 0 if it was never stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
+}
+
+/// A snapshot of a stream, or of its tail.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StreamSnapshot {
+    /// The channel.
+    pub channel: Channel,
+    /// The channel's configuration as of the last publication.
+    pub options: ChannelOptions,
+    /// The stream's epochs, oldest first.
+    pub lineage: Vec<EpochStart>,
+    /// The offset of the last publication.
+    pub top: u64,
+    /// The low watermark: publications up to this offset are evicted.
+    pub low: u64,
+    /// Publications up to this offset are committed.
+    pub committed: u64,
+    /// Milliseconds since the stream last had a publication or a subscriber.
+    pub idle_ms: u64,
+    /// `entries` starts after this offset.
+    pub after: u64,
+    /// The publications with offsets greater than `after`, in order.
+    pub entries: Vec<EntrySnapshot>,
+    /// Whether the next part starts with more entries of this stream, which may be longer than one part.
+    pub has_more: bool,
+    /// Branches that diverged from this one.
+    pub forks: ForksSnapshot,
+    /// No client can resume from a position before this offset. Other branches had evicted publications there, and the
+    /// stream no longer knows which branches.
+    pub gap: u64,
+}
+
+/// The known forks of a stream: branches that diverged from its own.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct ForksSnapshot {
+    /// The epochs of the forks, and where each starts.
+    pub epochs: Vec<ForkEpoch>,
+    /// The positions that publications had on the forks.
+    pub aliases: Vec<ForkAlias>,
+    /// The forks that had evicted publications before this node received them.
+    pub truncated: Vec<TruncatedFork>,
+    /// The epochs whose publications were merged.
+    pub merged: Vec<MergedEpoch>,
+}
+
+/// An epoch of a fork.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForkEpoch {
+    /// The epoch.
+    pub epoch: StreamEpoch,
+    /// Where the epoch starts.
+    pub start: ForkStart,
+}
+
+/// The position that a publication had on a fork.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForkAlias {
+    /// The position.
+    pub position: Position,
+    /// The operation that created the publication.
+    pub operation: OperationId,
+}
+
+/// A fork that had evicted publications. A client whose offset is lower than `gap_offset` can resume only if it has
+/// already passed the evicted publications.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TruncatedFork {
+    /// The position of the last evicted publication.
+    pub last: Position,
+    /// The stream's next offset at the time when it learned of the eviction; 0 = clients needn't be notified.
+    pub gap_offset: u64,
+}
+
+/// An epoch whose publications were merged up to an offset: they are in the stream, or were reported as lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MergedEpoch {
+    /// The epoch.
+    pub epoch: StreamEpoch,
+    /// The offset.
+    pub up_to: u64,
+}
+
+/// The start of an epoch on a fork.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForkStart {
+    /// The epoch's first offset.
+    pub first: u64,
+    /// The position before the epoch's first publication; `None` if the channel started with this epoch.
+    pub follows: Option<Position>,
+}
+
+/// An epoch of a stream and its first offset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EpochStart {
+    /// The epoch.
+    pub epoch: StreamEpoch,
+    /// The epoch's first offset.
+    pub first: u64,
+}
+
+/// A publication with its operation and its remaining TTL.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EntrySnapshot {
+    /// The publication.
+    pub publication: Publication,
+    /// The operation that created the publication.
+    pub operation: OperationId,
+    /// Milliseconds until it expires.
+    pub ttl_ms: u64,
+}

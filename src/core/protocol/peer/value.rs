@@ -1,0 +1,143 @@
+//! Values as replicas exchange them, in an owner's changes and in snapshots. The owner logs the result of a request,
+//! not the request, so no other node decides anything.
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use crate::ids::Epoch;
+use crate::message::OperationId;
+use crate::user::Stamp;
+use crate::value::{STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueReply};
+
+/// The last change of a key.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ValueSnapshot {
+    /// The key.
+    pub key: ValueKey,
+    /// The stamp of the change. Of two changes of a key, the later one wins.
+    pub stamp: Stamp,
+    /// The value; `None` if it was deleted or has expired. For a job, `ttl_ms` is the remaining time of its lease.
+    pub value: Option<StoredValue>,
+    /// Milliseconds since the value was deleted or expired.
+    pub deleted_ago_ms: u64,
+    /// Whether the change is known to be committed.
+    pub committed: bool,
+    /// Whether a transaction has written the key together with others, and it wasn't deleted alone since (version 5).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_transaction: bool,
+}
+
+impl ValueSnapshot {
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        self.key.name().len()
+            + self.value.as_ref().map_or(0, |it| it.bytes.len())
+            + STEP_OVERHEAD_BYTES
+    }
+}
+
+/// An operation on values that was applied, with its reply.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReplySnapshot {
+    /// The operation.
+    pub operation: OperationId,
+    /// The reply; `None` if it is uncertain whether the operation took effect.
+    pub reply: Option<ValueReply>,
+    /// Milliseconds until the reply expires.
+    pub ttl_ms: u64,
+}
+
+impl ReplySnapshot {
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        self.reply.as_ref().map_or(STEP_OVERHEAD_BYTES, ValueReply::size_bytes)
+    }
+}
+
+/// A change of values, or one part of a snapshot of them.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ValuesSnapshot {
+    /// The epoch of the last owner that operated on these values.
+    pub epoch: Epoch,
+    /// The last change of each key.
+    pub values: SmallVec<[ValueSnapshot; 1]>,
+    /// The applied operations with their replies.
+    pub replies: SmallVec<[ReplySnapshot; 1]>,
+}
+
+impl ValuesSnapshot {
+    /// Creates an empty snapshot.
+    pub fn new(epoch: Epoch) -> Self {
+        Self { epoch, values: SmallVec::new(), replies: SmallVec::new() }
+    }
+
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        let replies = self.replies.iter().map(ReplySnapshot::size_bytes);
+        self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).sum()
+    }
+}
+
+/// An old tombstone to purge from a table without a history.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PurgedKey {
+    /// The key.
+    pub key: ValueKey,
+    /// The stamp of the key's last change.
+    pub stamp: Stamp,
+}
+
+/// Describes which changes a value table includes.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ValueHistory {
+    /// The origins of the table, sorted by id. A table has several after it was merged with another one.
+    pub origins: Vec<HistoryOrigin>,
+    /// The latest epochs in which the table was changed, in order.
+    pub epochs: Vec<EpochChanges>,
+}
+
+/// The origin of a value table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryOrigin {
+    /// Tables with a common origin have the same id.
+    pub id: u64,
+    /// The table has all changes that tables of this origin got before this term.
+    pub horizon: u64,
+}
+
+/// The changes of one epoch that a table has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EpochChanges {
+    /// The term of the epoch.
+    pub term: u64,
+    /// A hash of the epoch's owner.
+    pub owner: u64,
+    /// The table has all changes up to this index.
+    pub last: u64,
+}
+
+/// Links a change of values to the previous one in its epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangeLink {
+    /// The index of the previous change; 0 = none.
+    pub follows: u64,
+    /// The index of this change.
+    pub index: u64,
+}
+
+/// The version of a value table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TableVersion {
+    /// The changes that the table includes.
+    pub history: ValueHistory,
+    /// Changes up to this stamp are known to be committed.
+    pub committed: Stamp,
+}
+
+/// Marks the values in a snapshot as one part of a table with a history. All parts are merged together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TablePart {
+    /// More parts follow.
+    More,
+    /// This is the last part.
+    Last(TableVersion),
+}

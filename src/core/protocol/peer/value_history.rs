@@ -1,0 +1,147 @@
+//! The history of a value table records which changes the table has applied. It is a version vector with one entry per
+//! epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones don't have to
+//! wait for absent nodes.
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::ids::Epoch;
+use crate::peer::{EpochChanges, HistoryOrigin, ValueHistory};
+use crate::user::Stamp;
+
+/// Maximum number of epochs in a history. It claims to have all changes of earlier epochs. So if a slot changes owner
+/// more often than this on one side of a partition, changes that the other side committed in such an epoch are dropped.
+pub const HISTORY_EPOCHS_MAX: usize = 16;
+/// Maximum number of origins in a history. It gains one when it is merged with a table that was created elsewhere.
+pub const HISTORY_ORIGINS_MAX: usize = 16;
+
+impl EpochChanges {
+    fn epoch(&self) -> (u64, u64) {
+        (self.term, self.owner)
+    }
+}
+
+impl HistoryOrigin {
+    /// The origin of a table that an owner creates. Any keys that the table already has are from earlier terms, or from
+    /// earlier changes of this term.
+    pub fn of(epoch: Epoch) -> Self {
+        let (term, owner) = epoch.compact();
+        Self { id: owner ^ term.rotate_left(32), horizon: term }
+    }
+
+    /// The origin of keys from a table without a history, identified by that table's fingerprint.
+    pub fn unknown(fingerprint: u64) -> Self {
+        Self { id: fingerprint, horizon: 0 }
+    }
+}
+
+// Queries.
+impl ValueHistory {
+    /// The index of the last change of an epoch, or 0 if there is none.
+    pub fn last(&self, epoch: Epoch) -> u64 {
+        self.last_of(epoch.compact())
+    }
+
+    fn last_of(&self, epoch: (u64, u64)) -> u64 {
+        self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
+    }
+
+    /// Returns the term before which this history has all changes of `other`. A change may come from any origin of
+    /// `other`, and terms of different origins aren't comparable.
+    pub fn horizon_for(&self, other: &Self) -> u64 {
+        let horizon = |theirs: &HistoryOrigin| {
+            self.origins.iter().find(|ours| ours.id == theirs.id).map_or(0, |ours| ours.horizon)
+        };
+        other.origins.iter().map(horizon).min().unwrap_or(0)
+    }
+
+    fn has_origin(&self, id: u64) -> bool {
+        self.origins.iter().any(|origin| origin.id == id)
+    }
+
+    /// Whether this history includes a change of another table, given its `horizon` for that table.
+    pub fn contains(&self, stamp: Stamp, horizon: u64) -> bool {
+        stamp.epoch.term < horizon || stamp.index <= self.last(stamp.epoch)
+    }
+
+    /// Whether this history includes all changes of another one.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.covers_each(other, |changes| changes.last)
+    }
+
+    /// Whether this history includes the committed changes of another one, which are those up to the given stamp.
+    pub fn covers_committed(&self, other: &Self, committed: Stamp) -> bool {
+        self.covers_each(other, |changes| match changes.epoch() == committed.epoch.compact() {
+            true => changes.last.min(committed.index),
+            false if changes.term <= committed.epoch.term => changes.last,
+            false => 0,
+        })
+    }
+
+    fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
+        let horizon = self.horizon_for(other);
+        let is_covered =
+            |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
+        // The other history no longer lists the changes before its horizon, so they can't be compared one by one.
+        let term_bound = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
+        other.origins.iter().all(|origin| self.has_origin(origin.id))
+            && other.horizon_for(other) <= term_bound
+            && other.epochs.iter().all(is_covered)
+    }
+
+    /// The fingerprint is equal on all nodes whose table has this history and was last taken over in `epoch`.
+    pub fn fingerprint(&self, epoch: Epoch) -> u64 {
+        let mut hash = Xxh3::new();
+        let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
+        let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
+        let (term, owner) = epoch.compact();
+        origins.chain(epochs).chain([term, owner]).for_each(|it| hash.update(&it.to_le_bytes()));
+        hash.digest()
+    }
+
+    /// Approximate memory usage of the two lists in bytes.
+    pub fn bytes(&self) -> usize {
+        size_of_val(&self.origins[..]) + size_of_val(&self.epochs[..])
+    }
+}
+
+// Mutations.
+impl ValueHistory {
+    /// Adds a change, with all earlier ones of its epoch.
+    pub fn add(&mut self, Stamp { epoch, index }: Stamp) {
+        let (term, owner) = epoch.compact();
+        self.add_changes(EpochChanges { term, owner, last: index });
+    }
+
+    fn add_changes(&mut self, changes: EpochChanges) {
+        match self.epochs.binary_search_by_key(&changes.epoch(), EpochChanges::epoch) {
+            Ok(index) => self.epochs[index].last = changes.last.max(self.epochs[index].last),
+            Err(index) => {
+                self.epochs.reserve_exact(1);
+                self.epochs.insert(index, changes);
+            }
+        }
+        if self.epochs.len() > HISTORY_EPOCHS_MAX {
+            let horizon = self.epochs.remove(0).term + 1;
+            self.origins.iter_mut().for_each(|it| it.horizon = it.horizon.max(horizon));
+        }
+    }
+
+    /// Adds an origin, or raises its horizon.
+    pub fn add_origin(&mut self, origin: HistoryOrigin) {
+        match self.origins.binary_search_by_key(&origin.id, |it| it.id) {
+            Ok(index) => {
+                self.origins[index].horizon = origin.horizon.max(self.origins[index].horizon)
+            }
+            Err(index) => {
+                self.origins.reserve_exact(1);
+                self.origins.insert(index, origin);
+                self.origins.truncate(HISTORY_ORIGINS_MAX);
+            }
+        }
+    }
+
+    /// Adds all changes of another history.
+    pub fn add_all(&mut self, other: &Self) {
+        other.origins.iter().for_each(|origin| self.add_origin(*origin));
+        other.epochs.iter().for_each(|changes| self.add_changes(*changes));
+    }
+}

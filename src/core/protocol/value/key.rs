@@ -1,0 +1,195 @@
+//! The keys of values, and how they map to slots.
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::ids::Slot;
+use crate::user::Stamp;
+
+/// Maximum size of a key or a queue name in bytes. Caches use entire URLs and queries as keys.
+pub const VALUE_KEY_BYTES_MAX: usize = 16 << 10;
+/// The size of a job key's suffix: the stamp of the change that enqueued the job.
+const STAMP_BYTES: usize = 32;
+/// The size of a job key's prefix: the length of the queue name.
+const LENGTH_BYTES: usize = 2;
+
+/// A request on values exceeds a limit. Nothing was changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum ValueLimitError {
+    /// A key is too long.
+    #[error("the key has {0} bytes; at most {VALUE_KEY_BYTES_MAX} are allowed")]
+    Key(usize),
+    /// A value is too large.
+    #[error("the value has {0} bytes; at most {VALUE_BYTES_MAX} are allowed")]
+    Value(usize),
+    /// A transaction is too large.
+    #[error("the transaction has {0} bytes; at most {TRANSACTION_BYTES_MAX} are allowed")]
+    Transaction(usize),
+    /// The keys of a transaction hash to different slots.
+    #[error("the keys hash to different slots; give them the same {{tag}}")]
+    CrossSlot,
+}
+
+/// A namespace for keys. Keys in different key spaces are independent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum KeySpace {
+    /// A numbered database. The server API uses number 0.
+    Database(u8),
+    /// Variables that processes share.
+    Variables,
+    /// The jobs of all queues.
+    Jobs,
+}
+
+/// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
+/// with the same tag can be changed in one transaction.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "(KeySpace, Bytes)", into = "(KeySpace, Bytes)")]
+pub struct ValueKey {
+    space: KeySpace,
+    cursor: u32,
+    name: Bytes,
+}
+
+impl ValueKey {
+    /// Validates an untrusted name, and copies it.
+    pub fn new(space: KeySpace, name: &[u8]) -> Result<Self, ValueLimitError> {
+        Self::try_from((space, Bytes::copy_from_slice(name)))
+    }
+
+    /// The smallest possible key at a cursor.
+    pub fn first_at_cursor(space: KeySpace, cursor: u32) -> Self {
+        Self { space, cursor, name: Bytes::new() }
+    }
+
+    /// The key space.
+    pub fn space(&self) -> KeySpace {
+        self.space
+    }
+
+    /// The bytes of the key.
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// A hash that orders the keys of a slot. So one number is enough as the cursor of a listing.
+    pub fn cursor(&self) -> u32 {
+        self.cursor
+    }
+
+    /// The slot in a cluster of `slots` slots.
+    pub fn slot(&self, slots: u16) -> Slot {
+        Slot::for_bytes(self.queue_name().unwrap_or_else(|| hash_tag(&self.name)), slots)
+    }
+
+    /// The part of the name that determines the slot, unless this is the key of a job.
+    pub fn tag(&self) -> &[u8] {
+        hash_tag(&self.name)
+    }
+
+    /// The queue, if this is the key of a job.
+    pub fn queue(&self) -> Option<QueueName> {
+        self.queue_name().map(|name| QueueName(self.name.slice_ref(name)))
+    }
+
+    fn queue_name(&self) -> Option<&[u8]> {
+        let end = self.name.len().checked_sub(STAMP_BYTES)?;
+        self.name.get(LENGTH_BYTES..end).filter(|_| self.space == KeySpace::Jobs)
+    }
+
+    fn unchecked(space: KeySpace, name: Bytes) -> Self {
+        let mut key = Self { space, cursor: 0, name };
+        // The low bits of the hash determine the slot, so many keys of one slot share them.
+        key.cursor = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
+        key
+    }
+}
+
+impl TryFrom<(KeySpace, Bytes)> for ValueKey {
+    type Error = ValueLimitError;
+
+    fn try_from((space, name): (KeySpace, Bytes)) -> Result<Self, ValueLimitError> {
+        let key = Self::unchecked(space, name);
+        match key.queue_name().unwrap_or(&key.name).len() {
+            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
+            _ => Ok(key),
+        }
+    }
+}
+
+impl From<ValueKey> for (KeySpace, Bytes) {
+    fn from(key: ValueKey) -> Self {
+        (key.space, key.name)
+    }
+}
+
+impl fmt::Debug for ValueKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}/{}", self.space, self.name.escape_ascii())
+    }
+}
+
+/// The bytes between the first `{` and the next `}`, if there are any. Otherwise the whole name.
+fn hash_tag(name: &[u8]) -> &[u8] {
+    let after_brace = name.iter().position(|byte| *byte == b'{').map(|index| &name[index + 1..]);
+    let tag =
+        after_brace.and_then(|rest| Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]));
+    tag.filter(|tag| !tag.is_empty()).unwrap_or(name)
+}
+
+/// The name of a queue: arbitrary bytes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(try_from = "Bytes", into = "Bytes")]
+pub struct QueueName(Bytes);
+
+impl QueueName {
+    /// Validates an untrusted name, and copies it.
+    pub fn new(name: &[u8]) -> Result<Self, ValueLimitError> {
+        Self::try_from(Bytes::copy_from_slice(name))
+    }
+
+    /// The bytes of the name.
+    pub fn name(&self) -> &Bytes {
+        &self.0
+    }
+
+    /// The slot in a cluster of `slots` slots.
+    pub fn slot(&self, slots: u16) -> Slot {
+        Slot::for_bytes(&self.0, slots)
+    }
+
+    /// The key of the job that the change with this stamp enqueues. The keys of one queue sort together, in stamp
+    /// order.
+    pub fn job_key(&self, Stamp { epoch, index }: Stamp) -> ValueKey {
+        let length = (self.0.len() as u16).to_be_bytes();
+        let (term, owner) = (epoch.term.to_be_bytes(), { epoch.owner.0 }.to_be_bytes());
+        let name = [&length[..], &self.0, &term, &owner, &index.to_be_bytes()].concat();
+        ValueKey::unchecked(KeySpace::Jobs, name.into())
+    }
+
+    /// Whether a key belongs to a job of this queue.
+    pub fn contains(&self, key: &ValueKey) -> bool {
+        key.queue_name() == Some(&self.0)
+    }
+}
+
+impl TryFrom<Bytes> for QueueName {
+    type Error = ValueLimitError;
+
+    fn try_from(name: Bytes) -> Result<Self, ValueLimitError> {
+        match name.len() {
+            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
+            _ => Ok(Self(name)),
+        }
+    }
+}
+
+impl From<QueueName> for Bytes {
+    fn from(queue: QueueName) -> Self {
+        queue.0
+    }
+}

@@ -1,0 +1,212 @@
+//! Dispatches a method by name: takes a JSON body and returns a JSON result. A batch calls many methods.
+use axum::response::Response;
+use futures_util::stream::{StreamExt as _, iter};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use std::collections::BTreeMap;
+use std::future::Future;
+use tokio::time::Instant;
+
+use super::error::ApiError;
+use super::methods::{self, Bool, FieldSpec, Json, List, Map, optional, required};
+use super::params::Params;
+use super::requester::{DEADLINE, REPLY_TIMEOUT};
+use super::results::ResultReply;
+use super::values::with_read_budget;
+use super::{Api, chunked_json};
+use orbweb_config::ApiKey;
+use orbweb_protocol::codes::ErrorCode;
+
+/// Maximum number of commands in a batch.
+pub const BATCH_COMMANDS_MAX: usize = 1000;
+/// How many sub-requests of one call are in flight at once. Other callers then queue behind this many requests instead
+/// of a thousand. A lower value isn't better: fewer messages are batched to other nodes and clients, so everything
+/// takes longer. Measured next to a channel with 60 publications per call, other callers waited longer with 8, and
+/// longest with 2.
+const CONCURRENCY: usize = 32;
+/// Maximum number of rounds. Larger calls get a higher concurrency, so that they complete before their deadline.
+const ROUNDS_MAX: usize = 128;
+
+/// The parameters of `batch`.
+pub(super) const BATCH: &[FieldSpec] = &[
+    required(
+        "commands",
+        List(&Map(&Json), BATCH_COMMANDS_MAX),
+        "Each with one field, `METHOD: BODY`.",
+    ),
+    optional("parallel", Bool, "Whether the commands may run concurrently."),
+];
+
+/// The replies of a batch, one per command. Each is an object with one field: the method name or `error`.
+#[derive(Serialize)]
+struct BatchReply {
+    replies: Vec<BTreeMap<String, Box<RawValue>>>,
+}
+
+/// Runs the futures with bounded concurrency. They start in input order, and the results keep that order.
+pub(super) async fn run_buffered<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let concurrency = CONCURRENCY.max(futures.size_hint().0.div_ceil(ROUNDS_MAX));
+    iter(futures).buffered(concurrency).collect().await
+}
+
+impl Api {
+    /// Calls a method and wraps its result as a reply.
+    pub(super) async fn reply(
+        &self,
+        key: &ApiKey,
+        method: &str,
+        body: &[u8],
+    ) -> Result<Box<RawValue>, ApiError> {
+        if method == "batch" {
+            return with_read_budget(self.batch(key, Params::parse(body)?)).await;
+        }
+        Ok(to_raw(&ResultReply { result: self.call(key, method, body).await? }))
+    }
+
+    /// Calls `history` or `presence`. Identical calls share most of a large response, so it isn't copied.
+    pub(super) async fn zero_copy_reply(
+        &self,
+        key: &ApiKey,
+        method: &str,
+        body: &[u8],
+    ) -> Result<Response, ApiError> {
+        let parts = async {
+            authorize(key, method)?;
+            Ok(match method {
+                "history" => self.history(Params::parse(body)?).await?.into_parts(),
+                _ => self.presence(Params::parse(body)?).await?.into_parts(),
+            })
+        };
+        Ok(chunked_json(self.record_call(key, method, parts.await)?))
+    }
+
+    /// Calls a method and records the call in the metrics.
+    pub(super) async fn call(
+        &self,
+        key: &ApiKey,
+        method: &str,
+        body: &[u8],
+    ) -> Result<Box<RawValue>, ApiError> {
+        let result = match authorize(key, method) {
+            Ok(()) => {
+                let deadline = Instant::now() + REPLY_TIMEOUT;
+                DEADLINE.scope(deadline, self.dispatch(method, body)).await
+            }
+            Err(error) => Err(error),
+        };
+        self.record_call(key, method, result)
+    }
+
+    fn record_call<T>(
+        &self,
+        key: &ApiKey,
+        method: &str,
+        result: Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
+        let method = methods::method(method).map_or("unknown", |spec| spec.name);
+        let code = result.as_ref().err().map_or(0, |error| error.code().code());
+        tracing::debug!(key = key.name, method, code, "api.called");
+        self.metrics.record_call(method, code, &key.name);
+        if let Err(error @ ApiError::PermissionDenied(_)) = &result {
+            self.refused_callers.log(error);
+        }
+        result
+    }
+
+    pub(super) async fn dispatch(
+        &self,
+        method: &str,
+        body: &[u8],
+    ) -> Result<Box<RawValue>, ApiError> {
+        let method = methods::method(method).ok_or_else(|| method_not_found(method))?;
+        (method.run)(self, Params::parse(body)?).await
+    }
+
+    async fn batch(&self, key: &ApiKey, mut fields: Params<'_>) -> Result<Box<RawValue>, ApiError> {
+        let commands: Vec<Box<RawValue>> = fields.required("commands")?;
+        let parallel = fields.optional("parallel")?.unwrap_or_default();
+        let count = commands.len();
+        if count > BATCH_COMMANDS_MAX {
+            return Err(ApiError::LimitExceeded(format!(
+                "{count} commands; at most {BATCH_COMMANDS_MAX} are allowed"
+            )));
+        }
+        let mut replies = Vec::with_capacity(count);
+        if parallel {
+            let futures = commands.into_iter().map(|command| self.run_batch_command(key, command));
+            replies = run_buffered(futures).await;
+        } else {
+            for command in commands {
+                replies.push(self.run_batch_command(key, command).await);
+            }
+        }
+        Ok(to_raw(&BatchReply { replies }))
+    }
+
+    async fn run_batch_command(
+        &self,
+        key: &ApiKey,
+        command: Box<RawValue>,
+    ) -> BTreeMap<String, Box<RawValue>> {
+        let result = match only_field(&command) {
+            Ok((method, body)) => {
+                let result = self.call(key, &method, body.get().as_bytes()).await;
+                result.map(|result| (method, result))
+            }
+            Err(error) => Err(error),
+        };
+        let error = |error: ApiError| ("error".to_owned(), to_raw(&error.body()));
+        BTreeMap::from([result.unwrap_or_else(error)])
+    }
+}
+
+/// Fails if the method doesn't exist or the key lacks the required right.
+fn authorize(key: &ApiKey, method: &str) -> Result<(), ApiError> {
+    let spec = methods::method(method).ok_or_else(|| method_not_found(method))?;
+    super::auth::authorize(key, spec.name, spec.right)
+}
+
+pub(super) fn method_not_found(method: &str) -> ApiError {
+    ApiError::MethodNotFound(method.chars().take(64).collect())
+}
+
+fn only_field(command: &RawValue) -> Result<(String, &RawValue), ApiError> {
+    let mut fields = Params::parse(command.get().as_bytes())?.non_null();
+    match (fields.next(), fields.next()) {
+        (Some(field), None) => Ok(field),
+        _ => Err(ApiError::BadRequest("a command is an object of one field".to_owned())),
+    }
+}
+
+pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
+    to_raw_value(value).unwrap_or_else(|error| {
+        // Unreachable: our own types have string keys and no fields that fail to serialize.
+        tracing::error!(code = ErrorCode::Internal.code(), %error, "api.result.unserialisable");
+        RawValue::NULL.to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrency_is_bounded_and_results_keep_their_order() {
+        let (running, peak) = (Cell::new(0), Cell::new(0));
+        let task = async |n: usize| {
+            running.update(|running| running + 1);
+            peak.set(peak.get().max(running.get()));
+            // Among concurrent tasks, the later ones finish first.
+            for _ in 0..CONCURRENCY - n % CONCURRENCY {
+                tokio::task::yield_now().await;
+            }
+            running.update(|running| running - 1);
+            n
+        };
+        let results = run_buffered((0..100).map(task)).await;
+        assert_eq!(results, Vec::from_iter(0..100));
+        assert_eq!(peak.get(), CONCURRENCY);
+    }
+}

@@ -1,0 +1,360 @@
+//! Server API methods for channels. Each validates the call, sends a request to the state machines, and responds in the
+//! format of Centrifugo's `cent` library. Channel options apply to the API; client permissions don't.
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::Api;
+use super::call::run_buffered;
+use super::content::{CONTENT, PublishFields};
+use super::error::{ApiError, ErrorBody};
+use super::methods::*;
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::results::{
+    self, CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
+    PresenceResult, PublishResult, StatsResult,
+};
+use orbweb_config::Namespace;
+use orbweb_delivery::event::{HistoryQuery, Reply, RequestKind};
+use orbweb_delivery::shared::{ResponseEncoding, Shared};
+use orbweb_ownership::stream::READ_LEN_MAX;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::message::{ClientInfo, Message, Publication};
+use orbweb_protocol::peer::{OperationBody, Query, Response};
+
+/// Maximum number of channels in a broadcast.
+pub const BROADCAST_CHANNELS_MAX: usize = 10_000;
+/// Maximum number of publications in one response, which is the limit of one stream read. Callers page with `since`.
+pub const HISTORY_MAX: u32 = READ_LEN_MAX as u32;
+
+/// Larger responses need free memory in the budget for unsent data.
+const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
+
+pub(super) const METHODS: &[ApiMethod] = &[
+    ApiMethod {
+        name: "publish",
+        right: Publish,
+        summary: "Publishes to a channel.",
+        params: &[CHANNEL_PARAM, CONTENT],
+        result: PUBLISH_RESULT,
+        run: run!(publish),
+    },
+    ApiMethod {
+        name: "broadcast",
+        right: Publish,
+        summary: "Publishes the same message to several channels.",
+        params: &[
+            &[required("channels", List(&CHANNEL, BROADCAST_CHANNELS_MAX), "The channel names.")],
+            CONTENT,
+        ],
+        result: &[required(
+            "responses",
+            List(&FieldKind::Outcome(PUBLISH_RESULT), UNBOUNDED),
+            "One for each channel, in order.",
+        )],
+        run: run!(broadcast),
+    },
+    ApiMethod {
+        name: "presence",
+        right: Read,
+        summary: "Lists the subscribers of a channel.",
+        params: &[CHANNEL_PARAM],
+        result: &[required("presence", Map(&Object(CLIENT)), "The subscribers, by client id.")],
+        run: run!(presence),
+    },
+    ApiMethod {
+        name: "presence_stats",
+        right: Read,
+        summary: "Counts the subscribers of a channel.",
+        params: &[CHANNEL_PARAM],
+        result: &[
+            required("num_clients", Unsigned, "The number of clients."),
+            required("num_users", Unsigned, "The number of users."),
+        ],
+        run: run!(owners.presence_stats),
+    },
+    ApiMethod {
+        name: "history",
+        right: Read,
+        summary: "Reads the history of a channel.",
+        params: &[
+            CHANNEL_PARAM,
+            &[
+                optional(
+                    "limit",
+                    Integer,
+                    "Maximum number of publications; -1 = the limit of one response, 0 = none.",
+                ),
+                optional("since", Object(POSITION), "Only publications after this position."),
+                optional("reverse", Bool, "Whether to return the newest first."),
+            ],
+        ],
+        result: &[
+            required(
+                "publications",
+                List(&Object(PUBLICATION), UNBOUNDED),
+                "The publications, in order.",
+            ),
+            required("offset", Unsigned, "The offset of the latest publication."),
+            required("epoch", Text, "The epoch of the offset."),
+        ],
+        run: run!(history),
+    },
+    ApiMethod {
+        name: "history_remove",
+        right: Manage,
+        summary: "Clears the history of a channel. Its latest position is preserved.",
+        params: &[CHANNEL_PARAM],
+        result: CHANGE_RESULT,
+        run: run!(owners.history_remove),
+    },
+];
+
+pub(super) const POSITION: &[FieldSpec] = &[
+    optional("offset", Unsigned, "The offset of the last known publication."),
+    optional("epoch", Text, "The epoch of that offset; defaults to the current epoch."),
+];
+
+/// A position as given by a caller. An empty epoch means the current epoch.
+pub(super) struct PositionParam {
+    pub(super) offset: u64,
+    pub(super) epoch: String,
+}
+
+impl PositionParam {
+    pub(super) fn parse(mut fields: Params<'_>) -> Result<Self, ApiError> {
+        Ok(Self {
+            offset: fields.optional("offset")?.unwrap_or_default(),
+            epoch: fields.optional("epoch")?.unwrap_or_default(),
+        })
+    }
+}
+
+/// A message and its deduplication keys.
+pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
+
+/// The keys by which the channel's owner detects a duplicate or outdated message.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PublicationKeys {
+    /// The caller's idempotency key.
+    pub(super) idempotency: Option<Arc<str>>,
+    /// The key derived from the message's version. It applies only if the message is stored in a history.
+    pub(super) version: Option<Arc<str>>,
+}
+
+/// The result of a broadcast for one channel.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum BroadcastOutcome {
+    Result(PublishResult),
+    Error(ErrorBody),
+}
+
+/// Result of `broadcast`, in the order of its channels.
+#[derive(Serialize)]
+pub(super) struct BroadcastResult {
+    responses: Vec<BroadcastOutcome>,
+}
+
+impl Api {
+    async fn publish(&self, mut fields: Params<'_>) -> Result<PublishResult, ApiError> {
+        let channel: String = fields.required("channel")?;
+        let content = PublishFields::parse(fields)?;
+        let skip_history = content.skip_history;
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&channel, &mut message.0);
+        let result = self.publish_to(&channel, skip_history, message).await;
+        span.into_iter().for_each(|span| span.end(result.is_err()));
+        result
+    }
+
+    async fn broadcast(&self, mut fields: Params<'_>) -> Result<BroadcastResult, ApiError> {
+        let channels: Vec<String> = fields.required("channels")?;
+        let content = PublishFields::parse(fields)?;
+        if channels.is_empty() {
+            return Err(ApiError::BadRequest("`channels` is empty".to_owned()));
+        }
+        if channels.len() > BROADCAST_CHANNELS_MAX {
+            let count = channels.len();
+            return Err(ApiError::LimitExceeded(format!(
+                "{count} channels; at most {BROADCAST_CHANNELS_MAX} are allowed"
+            )));
+        }
+        let skip_history = content.skip_history;
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&channels[0], &mut message.0);
+        let futures = channels.into_iter().map(|channel| {
+            let message = message.clone();
+            async move {
+                match self.publish_to(&channel, skip_history, message).await {
+                    Ok(result) => BroadcastOutcome::Result(result),
+                    Err(error) => BroadcastOutcome::Error(error.body()),
+                }
+            }
+        });
+        let responses = run_buffered(futures).await;
+        span.into_iter().for_each(|span| span.end(false));
+        Ok(BroadcastResult { responses })
+    }
+
+    pub(super) async fn publish_to(
+        &self,
+        name: &str,
+        skip_history: bool,
+        (message, keys): KeyedMessage,
+    ) -> Result<PublishResult, ApiError> {
+        let (channel, options) = self.owners.channel(name)?;
+        if channel.status_user().is_some() {
+            return Err(ApiError::BadRequest(format!(
+                "`{name}` is a user's status channel: nothing can be published to it"
+            )));
+        }
+        let options = options.options();
+        let has_history = options.is_stream();
+        let is_stored = has_history && !skip_history;
+        let key = keys.version.filter(|_| is_stored).or(keys.idempotency);
+        // The reply comes from the owner, or from a follower that has delivered the message. The caller's next
+        // publication, through any node, is therefore ordered after this one.
+        let kind = match key {
+            Some(key) if has_history && !is_stored => {
+                RequestKind::Operation(OperationBody::PublishTransient { message, key })
+            }
+            None if !is_stored => RequestKind::Fanout(message),
+            key => RequestKind::Operation(OperationBody::Publish { message, key }),
+        };
+        let started_at = (self.wall_clock)();
+        let response = self.owners.requester.request(channel, options, kind).await;
+        let elapsed = (self.wall_clock)().saturating_sub(started_at);
+        self.metrics.publish_latency.record(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
+        match response {
+            // The message isn't stored: the owner has recorded only its key.
+            Ok(Reply::Published { .. }) if !is_stored => Ok(PublishResult::new(None, 0)),
+            Ok(Reply::Published { position, copies }) => Ok(PublishResult::new(position, copies)),
+            Ok(reply) => Err(unexpected_reply(&reply)),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) async fn presence(&self, fields: Params<'_>) -> Result<PresenceResult, ApiError> {
+        let (channel, options) = self.owners.channel_with_presence(fields)?;
+        let response = self.owners.read(channel, options.options(), Query::Presence).await?;
+        let Response::Presence(clients) = &*response else {
+            return Err(unexpected_reply(&response));
+        };
+        let bytes = clients.iter().map(ClientInfo::size_bytes).sum();
+        let presence = self.encode_response(&response, bytes, || results::presence(clients))?;
+        Ok(PresenceResult { presence })
+    }
+
+    pub(super) async fn history(&self, mut fields: Params<'_>) -> Result<HistoryResult, ApiError> {
+        let name: String = fields.required("channel")?;
+        let limit: i64 = fields.optional("limit")?.unwrap_or_default();
+        let since = fields.optional("since")?.map(PositionParam::parse).transpose()?;
+        let reverse = fields.optional("reverse")?.unwrap_or_default();
+        let (channel, options) = self.owners.channel_with_history(&name)?;
+        // A negative limit means "all". Without a limit, the call returns only the position.
+        let limit = match u32::try_from(limit) {
+            Ok(limit) => limit.min(HISTORY_MAX),
+            Err(_) => HISTORY_MAX,
+        };
+        let since = match since {
+            Some(since) => Some(self.owners.resolve_position(&channel, options, &since).await?),
+            None => None,
+        };
+        let query = HistoryQuery { limit, since, reverse, bytes: u32::MAX };
+        let response = self.owners.read(channel, options.options(), Query::History(query)).await?;
+        let Response::History { publications, position: latest } = &*response else {
+            return Err(unexpected_reply(&response));
+        };
+        let bytes = Publication::reply_capacity(publications);
+        let publications =
+            self.encode_response(&response, bytes, || results::publications(publications))?;
+        Ok(HistoryResult { publications, offset: latest.offset, epoch: latest.epoch.to_string() })
+    }
+
+    /// Encodes a response as JSON. Identical calls share the result, which counts as unsent memory until all have read
+    /// it. `bytes` is the estimated size: a large response is refused while the unsent budget is exhausted.
+    fn encode_response(
+        &self,
+        response: &Shared<Response>,
+        bytes: usize,
+        encode: impl FnOnce() -> Vec<u8>,
+    ) -> Result<Encoded, ApiError> {
+        if bytes > LARGE_RESPONSE_BYTES && !self.memory.has_unsent_capacity(0) {
+            return Err(ApiError::Refused(ErrorCode::NoMemory));
+        }
+        let encode_tracked = || self.memory.track_unsent(encode());
+        Ok(Encoded(response.encoded(ResponseEncoding::ServerApi, encode_tracked)))
+    }
+}
+
+impl OwnerClient {
+    async fn presence_stats(&self, fields: Params<'_>) -> Result<StatsResult, ApiError> {
+        let (channel, options) = self.channel_with_presence(fields)?;
+        match &*self.read(channel, options.options(), Query::PresenceStats).await? {
+            &Response::PresenceStats { clients, users } => {
+                Ok(StatsResult { num_clients: clients, num_users: users })
+            }
+            response => Err(unexpected_reply(response)),
+        }
+    }
+
+    async fn history_remove(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let name: String = fields.required("channel")?;
+        let (channel, options) = self.channel_with_history(&name)?;
+        let kind = RequestKind::Operation(OperationBody::RemoveHistory);
+        match self.requester.request(channel, options.options(), kind).await {
+            Ok(Reply::Changed { copies }) => Ok(ChangeResult { copies: Some(copies) }),
+            Ok(reply) => Err(unexpected_reply(&reply)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Resolves a caller's position. A missing epoch means the current one.
+    async fn resolve_position(
+        &self,
+        channel: &Channel,
+        options: &Namespace,
+        since: &PositionParam,
+    ) -> Result<Position, ApiError> {
+        if !since.epoch.is_empty() {
+            let epoch = since.epoch.parse().map_err(|_| ApiError::UnknownPosition)?;
+            return Ok(Position { epoch, offset: since.offset });
+        }
+        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
+        let position_only = Query::History(position_only);
+        match &*self.read(channel.clone(), options.options(), position_only).await? {
+            Response::History { position: latest, .. } => {
+                Ok(Position { epoch: latest.epoch, offset: since.offset })
+            }
+            response => Err(unexpected_reply(response)),
+        }
+    }
+
+    fn channel_with_presence(
+        &self,
+        mut fields: Params<'_>,
+    ) -> Result<(Channel, &Namespace), ApiError> {
+        let name: String = fields.required("channel")?;
+        let (channel, options) = self.channel(&name)?;
+        if options.presence {
+            Ok((channel, options))
+        } else {
+            Err(feature_disabled(&name, "presence"))
+        }
+    }
+}
+
+pub(super) fn feature_disabled(channel: &str, feature: &str) -> ApiError {
+    ApiError::NotAvailable(format!("`{channel}` has no {feature} enabled in its configuration"))
+}
+
+/// The error for a reply or response that doesn't match its request. This is a server bug.
+pub(super) fn unexpected_reply(reply: &impl Debug) -> ApiError {
+    tracing::error!(?reply, "api.reply.mismatched");
+    ApiError::Refused(ErrorCode::Internal)
+}

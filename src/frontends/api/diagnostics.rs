@@ -1,0 +1,44 @@
+//! The diagnostics of a node for `orbweb doctor`, which extend its report for `orbweb status`. Everything here must be
+//! cheap to compute, because nodes also request each other's reports.
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use orbweb_protocol::ids::NodeName;
+
+/// The data about one node that `orbweb doctor` checks.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Diagnostics {
+    /// The node's clock, in Unix milliseconds.
+    pub clock_ms: u64,
+    /// The clock of the node that forwards this report, at the time it received the report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heard_ms: Option<u64>,
+    /// `client.connections_max`.
+    pub clients_max: u64,
+    /// How many clients the node's open file limit allows.
+    pub clients_reachable: u64,
+    /// Seconds until expiry, for each certificate that was loaded from a file.
+    pub certificates: BTreeMap<String, i64>,
+    /// The links to other nodes.
+    pub links: Vec<LinkDiagnostics>,
+    /// The number of liveness connections: TCP connections to other nodes that reveal a crash immediately.
+    pub lifelines: u64,
+    /// The addresses that the node fails to dial: one sentence each, with the remedy.
+    pub unreached: Vec<String>,
+    /// A fingerprint of each table of settings that must match on all nodes. Different settings give different
+    /// fingerprints, and nobody can brute-force the settings from them without the cluster secret.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// One link, as seen by the reporting node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LinkDiagnostics {
+    /// The peer.
+    pub to: NodeName,
+    /// The round-trip time in microseconds.
+    pub rtt_us: u64,
+    /// The path MTU discovered so far: the largest UDP packet in bytes.
+    pub packet_bytes: u16,
+}

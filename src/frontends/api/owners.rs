@@ -1,0 +1,146 @@
+//! Sends the server API's requests to the owners of channels and users, together with the channel options from the
+//! configuration.
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Requester;
+use super::channels::{feature_disabled, unexpected_reply};
+use super::error::ApiError;
+use super::results::ChangeResult;
+use orbweb_config::{Channels, Namespace};
+use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_delivery::shared::Shared;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{
+    ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, Query,
+    Response,
+};
+use orbweb_protocol::user::UserChange;
+
+/// The client for requests to slot owners. The modules of the API methods add their own requests to it.
+pub(super) struct OwnerClient {
+    pub(super) channels: Channels,
+    pub(super) requester: Arc<Requester>,
+}
+
+impl OwnerClient {
+    pub(super) fn channel(&self, name: &str) -> Result<(Channel, &Namespace), ApiError> {
+        let channel =
+            Channel::parse(name).map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        let options = self.channels.of(&channel);
+        let options = options.ok_or_else(|| ApiError::UnknownChannel(name.to_owned()))?;
+        Ok((channel, options))
+    }
+
+    pub(super) fn channel_with_history(
+        &self,
+        name: &str,
+    ) -> Result<(Channel, &Namespace), ApiError> {
+        let (channel, options) = self.channel(name)?;
+        let has_history = options.options().is_stream();
+        if has_history { Ok((channel, options)) } else { Err(feature_disabled(name, "history")) }
+    }
+
+    pub(super) fn inbox(&self, user: &str) -> Result<(Channel, &Namespace), ApiError> {
+        let inbox = Channel::inbox(user).ok().filter(|inbox| inbox.inbox_user().is_some());
+        let inbox = inbox
+            .ok_or_else(|| ApiError::BadRequest("`user` must be 1 to 254 bytes".to_owned()))?;
+        let options = self.channels.of(&inbox);
+        let options = options.ok_or_else(|| ApiError::UnknownChannel(inbox.to_string()))?;
+        Ok((inbox, options))
+    }
+
+    /// Sends a query to the owner of a channel.
+    pub(super) async fn read(
+        &self,
+        channel: Channel,
+        options: ChannelOptions,
+        query: Query,
+    ) -> Result<Shared<Response>, ApiError> {
+        match self.requester.request(channel, options, RequestKind::Read(query)).await? {
+            Reply::Read(response) => Ok(response),
+            reply => Err(unexpected_reply(&reply)),
+        }
+    }
+
+    pub(super) async fn change_user(
+        &self,
+        user: &str,
+        change: UserChange,
+    ) -> Result<ChangeResult, ApiError> {
+        let (inbox, options) = self.inbox(user)?;
+        change.check().map_err(|limit| ApiError::LimitExceeded(limit.to_string()))?;
+        match self
+            .requester
+            .request(inbox, options.options(), RequestKind::Operation(OperationBody::User(change)))
+            .await?
+        {
+            Reply::Changed { copies } => Ok(ChangeResult { copies: Some(copies) }),
+            reply => Err(unexpected_reply(&reply)),
+        }
+    }
+
+    /// Waits until the user's connections have applied a change of the user's subscription to a channel.
+    pub(super) async fn wait_until_applied(
+        &self,
+        user: &str,
+        channel: Channel,
+    ) -> Result<(), ApiError> {
+        let (inbox, options) = self.inbox(user)?;
+        match self
+            .requester
+            .request(inbox, options.options(), RequestKind::AwaitApplied(channel))
+            .await?
+        {
+            Reply::Applied => Ok(()),
+            reply => Err(unexpected_reply(&reply)),
+        }
+    }
+
+    /// Runs a control command on a user's connections, or on anonymous clients if the id is empty. Returns the response
+    /// of each connection.
+    pub(super) async fn control_connections(
+        &self,
+        user: &str,
+        selection: ConnectionSelector,
+        action: ConnectionAction,
+    ) -> Result<Vec<Bytes>, ApiError> {
+        let (user, options) = match user {
+            "" => (Channel::anonymous(), ChannelOptions::default()),
+            user => self.inbox(user).map(|(inbox, options)| (inbox, options.options()))?,
+        };
+        let command =
+            ControlCommand::Connections { user: user.clone(), selector: selection, action };
+        let reply =
+            self.requester.request(user, options, RequestKind::Control(command.into())).await;
+        let Reply::Control { results, .. } = reply? else {
+            return Err(ApiError::Refused(ErrorCode::Internal));
+        };
+        let connections = results.into_iter().filter_map(|(_, results)| match results {
+            ControlResult::Connections(connections) => Some(connections),
+            _ => None,
+        });
+        Ok(connections.flatten().collect())
+    }
+
+    /// Runs a control command on all nodes. Returns each node's result, and the names of the nodes that didn't respond.
+    pub(super) async fn control_all_nodes(
+        &self,
+        command: ControlCommand,
+    ) -> Result<(Vec<(Incarnation, ControlResult)>, Vec<String>), ApiError> {
+        // The channel name is irrelevant, because the request doesn't go to an owner.
+        let placeholder =
+            Channel::parse("nodes").map_err(|_| ApiError::Refused(ErrorCode::Internal))?;
+        match self
+            .requester
+            .request(placeholder, Default::default(), RequestKind::Control(Arc::new(command)))
+            .await?
+        {
+            Reply::Control { results, unresponsive } => Ok((results, unresponsive)),
+            reply => Err(unexpected_reply(&reply)),
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! A node's report about itself, which is one row of `orbweb status`. Other nodes and API callers get it as JSON.
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::diagnostics::Diagnostics;
+use super::methods::*;
+use super::missing_values::{MISSING_SLOTS, MissingSlots};
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+
+object! {
+    /// The status of one node. Older versions omit some fields.
+    pub NodeReport, REPORT:
+    name: NodeName = required(Text, "The node name.");
+    #[serde(with = "hex")]
+    incarnation: Incarnation = required(Text, "The id of this run of the node.");
+    state: NodeState = required(Text, "`joining`, `up`, `leaving` or `silent`.");
+    serving: ServingState = required(Text, "`full`, `standalone`, `degraded` or `no`.");
+    client_url: String = required(Text, "The URL for clients.");
+    // `None` for a standalone node.
+    link_address: Option<String> = required(Json, "The address for other nodes, or null.");
+    slots_owned: u32 = required(Unsigned, "Slots that it owns.");
+    slots_claiming: u32 = required(Unsigned, "Slots that it is claiming.");
+    // The lowest value that is configured on any node of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copies: Option<u32> = optional(Unsigned, "The effective replication factor.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copies_set: Option<u32> = optional(Unsigned, "The replication factor configured on this node.");
+    #[serde(default)]
+    slots_under_replicated: u32 = required(Unsigned, "Slots with too few replicas.");
+    // The remaining under-replicated slots wait for more nodes.
+    #[serde(default)]
+    slots_unrepaired: u32 = required(Unsigned, "Under-replicated slots for which enough nodes are up.");
+    // The node has data that the owner hasn't confirmed to have.
+    #[serde(default)]
+    slots_astray: u32 = required(Unsigned, "Slots of other owners for which it may have the only replica.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    missing_values: Option<MissingSlots> =
+        optional(Object(MISSING_SLOTS), "Its slots whose latest values are only on missing nodes, if any.");
+    #[serde(default)]
+    changes_uncommitted: u64 = required(Unsigned, "Changes that are not yet on enough replicas.");
+    links: u32 = required(Unsigned, "Links to other nodes.");
+    // During a rolling upgrade, links use different versions.
+    #[serde(default)]
+    link_versions: BTreeMap<u16, u32> =
+        required(Map(&Unsigned), "The number of links per protocol version.");
+    connections: u64 = required(Unsigned, "The number of client connections.");
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    ports: BTreeMap<String, u64> =
+        optional(Map(&Unsigned), "Backend connections, for each protocol that has a port.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    users: Option<u64> = optional(Unsigned, "The number of connected users.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    subscriptions: Option<u64> = optional(Unsigned, "The number of subscriptions.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
+    uptime_s: u64 = required(Unsigned, "Uptime in seconds.");
+    // Excludes the periods in which all nodes were down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lived_ms: Option<u64> = optional(Unsigned, "The age of the cluster, in milliseconds.");
+    // Only nodes with `data_dir` report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    data_behind_s: Option<u64> =
+        optional(Unsigned, "How far writes to `data_dir` lag behind `data_sync`, in seconds.");
+    // Read from the node's data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former_name: Option<NodeName> =
+        optional(Text, "The node's name in its previous run, if it has changed.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory_bytes: Option<u64> = optional(Unsigned, "Memory usage in bytes.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory_max_bytes: Option<u64> = optional(Unsigned, "The memory limit in bytes.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    commands_per_s: Option<u64> = optional(Unsigned, "Client commands received per second.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    messages_per_s: Option<u64> = optional(Unsigned, "Messages sent to clients per second.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    events_noted: Option<u64> = optional(Unsigned, "The number of events recorded since startup.");
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<NodeName> =
+        optional(List(&Text, UNBOUNDED), "Nodes that disappeared without announcing a drain.");
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    round_trips_us: BTreeMap<NodeName, u64> =
+        optional(Map(&Unsigned), "Round-trip times to linked nodes, in microseconds.");
+    version: String = required(Text, "The Orbweb version.");
+    view_hash: String = required(Text, "The hash of the node's view: equal views have equal hashes.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checkup: Option<Box<Diagnostics>> = optional(Json, "The diagnostics for `orbweb doctor`.");
+}
+
+impl NodeReport {
+    /// The placeholder report for a node that doesn't respond. All its numbers are 0.
+    pub fn unresponsive(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
+        Self {
+            name: id.name,
+            incarnation: id.incarnation,
+            state: NodeState::Silent,
+            serving: ServingState::No,
+            client_url,
+            link_address,
+            slots_owned: 0,
+            slots_claiming: 0,
+            copies: None,
+            copies_set: None,
+            slots_under_replicated: 0,
+            slots_unrepaired: 0,
+            slots_astray: 0,
+            missing_values: None,
+            changes_uncommitted: 0,
+            links: 0,
+            link_versions: BTreeMap::new(),
+            connections: 0,
+            ports: BTreeMap::new(),
+            users: None,
+            subscriptions: None,
+            channels: None,
+            uptime_s: 0,
+            lived_ms: None,
+            data_behind_s: None,
+            former_name: None,
+            memory_bytes: None,
+            memory_max_bytes: None,
+            commands_per_s: None,
+            messages_per_s: None,
+            events_noted: None,
+            missing: Vec::new(),
+            round_trips_us: BTreeMap::new(),
+            version: String::new(),
+            view_hash: String::new(),
+            checkup: None,
+        }
+    }
+}
+
+/// The lifecycle state of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    /// The node is catching up and owns no slots yet.
+    Joining,
+    /// The node is in the ring.
+    Up,
+    /// The node is handing over its slots.
+    Leaving,
+    /// The node is known through gossip, but didn't respond to the request for its report. All its numbers are 0.
+    Silent,
+}
+
+/// [`Serving`] as it appears in JSON.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServingState {
+    /// The node serves with all replicas.
+    Full,
+    /// The node serves alone, with fewer replicas.
+    Standalone,
+    /// The node serves with fewer replicas.
+    Degraded,
+    /// The node doesn't serve.
+    No,
+}
+
+impl From<Serving> for ServingState {
+    fn from(serving: Serving) -> Self {
+        match serving {
+            Serving::Full => Self::Full,
+            Serving::Standalone => Self::Standalone,
+            Serving::Degraded => Self::Degraded,
+            Serving::No => Self::No,
+        }
+    }
+}
+
+impl fmt::Display for NodeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Joining => "joining",
+            Self::Up => "up",
+            Self::Leaving => "leaving",
+            Self::Silent => "silent",
+        })
+    }
+}
+
+impl fmt::Display for ServingState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Full => "full",
+            Self::Standalone => "standalone",
+            Self::Degraded => "degraded",
+            Self::No => "no",
+        })
+    }
+}
+
+/// The slot of a key, and the nodes that are responsible for it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyPlacement {
+    /// The slot of the key.
+    pub slot: Slot,
+    /// The owner according to this node's view, or `None` if the view is empty.
+    pub owner: Option<NodeRef>,
+    /// The next nodes on the ring.
+    pub successors: Vec<NodeRef>,
+}
+
+object! {
+    /// A [`NodeId`] as JSON.
+    pub NodeRef, NODE_REF:
+    name: NodeName = required(Text, "The node name.");
+    #[serde(with = "hex")]
+    incarnation: Incarnation = required(Text, "The id of this run of the node.");
+}
+
+impl From<NodeId> for NodeRef {
+    fn from(node: NodeId) -> Self {
+        Self { name: node.name, incarnation: node.incarnation }
+    }
+}
+
+impl fmt::Display for NodeRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{:?}", self.name, self.incarnation)
+    }
+}
+
+/// Serializes incarnations as strings, because JSON has no 128-bit numbers.
+mod hex {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    use orbweb_protocol::ids::Incarnation;
+
+    pub(super) fn serialize<S: Serializer>(
+        id: &Incarnation,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(id)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Incarnation, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}

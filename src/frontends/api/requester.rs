@@ -1,0 +1,201 @@
+//! Sends the API's requests to the state machines, and completes them as replies arrive in the API's mailbox. A request
+//! never waits for queue capacity: a busy node refuses it.
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task_local;
+use tokio::time::{Instant, timeout_at};
+
+use super::error::ApiError;
+use super::tail::Tails;
+use orbweb_client::mailbox::{EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver};
+use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_runtime::tasks::lock;
+
+/// Maximum number of pending requests.
+pub const PENDING_MAX: usize = 16_384;
+const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "the mailbox must fit all replies");
+/// The reply timeout: longer than a slot failover, shorter than the usual timeout of callers.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+task_local! {
+    /// The deadline for all replies to one API call, regardless of how many users or channels it names.
+    pub(super) static DEADLINE: Instant;
+}
+/// Maximum number of replies that are received from the mailbox at once.
+const RECV_BATCH_LEN: usize = 256;
+
+/// The API's request-reply client for the state machines.
+#[derive(Debug)]
+pub struct Requester {
+    engine: EngineSender,
+    shard: ShardId,
+    next_number: AtomicU64,
+    pending: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    /// The readers of `/api/tail`.
+    pub(super) tails: Tails,
+}
+
+impl Requester {
+    /// Creates a requester that sends as `shard`. Pass that shard's mailbox to [`Requester::read_replies`].
+    pub fn new(engine: EngineSender, shard: ShardId) -> Self {
+        let (number, pending) = (AtomicU64::new(1), Mutex::default());
+        Self { engine, shard, next_number: number, pending, tails: Tails::default() }
+    }
+
+    /// Sends a request and waits for the reply, for at most [`REPLY_TIMEOUT`]. A failure reply is returned as an error.
+    pub async fn request(
+        &self,
+        channel: Channel,
+        options: ChannelOptions,
+        kind: RequestKind,
+    ) -> Result<Reply, ApiError> {
+        let deadline = DEADLINE.try_with(|deadline| *deadline);
+        let deadline = deadline.unwrap_or_else(|_| Instant::now() + REPLY_TIMEOUT);
+        if deadline <= Instant::now() {
+            return Err(ApiError::Timeout);
+        }
+        let (number, reply) = self.register()?;
+        let _guard = PendingGuard { requester: self, number };
+        let id = RequestId { shard: self.shard, number };
+        let event = Event::Request(Request { id, channel, options, kind });
+        self.engine.try_push(event).map_err(|_| ApiError::Busy)?;
+        match timeout_at(deadline, reply).await {
+            Ok(Ok(Reply::Failed(code))) => Err(ApiError::Refused(code)),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(_)) | Err(_) => Err(ApiError::Timeout),
+        }
+    }
+
+    /// Sends a request that has no reply. Waits until the queue has capacity.
+    pub(super) async fn notify(
+        &self,
+        channel: Channel,
+        options: ChannelOptions,
+        kind: RequestKind,
+    ) {
+        let id = RequestId { shard: self.shard, number: 0 };
+        // If the engine has stopped, the request doesn't matter.
+        let _closed =
+            self.engine.push(Event::Request(Request { id, channel, options, kind })).await;
+    }
+
+    /// Completes requests until all senders of the mailbox are dropped. Only one task runs this.
+    pub async fn read_replies(self: Arc<Self>, mut mailbox: ShardReceiver) {
+        let mut messages = Vec::with_capacity(RECV_BATCH_LEN);
+        while mailbox.recv_many(&mut messages, RECV_BATCH_LEN).await > 0 {
+            for message in messages.drain(..) {
+                let (number, reply) = match message {
+                    ShardMessage::Reply { number, reply } => (number, reply),
+                    ShardMessage::Deliver(delivery) => {
+                        self.tails.deliver(&delivery);
+                        continue;
+                    }
+                    // Only client connections get echo requests.
+                    ShardMessage::Echo { .. } => continue,
+                };
+                if let Some(sender) = lock(&self.pending).remove(&number) {
+                    // The caller may have timed out in the meantime.
+                    let _ = sender.send(reply);
+                }
+            }
+            if mailbox.take_overflowed() {
+                // Some replies were dropped, and it is unknown which, so all pending requests fail.
+                let lost = std::mem::take(&mut *lock(&self.pending)).len();
+                self.tails.close_all();
+                tracing::warn!(requests = lost, "api.replies.lost");
+            }
+        }
+    }
+
+    fn register(&self) -> Result<(u64, oneshot::Receiver<Reply>), ApiError> {
+        let mut pending = lock(&self.pending);
+        if pending.len() >= PENDING_MAX {
+            return Err(ApiError::Busy);
+        }
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let (sender, receiver) = oneshot::channel();
+        pending.insert(number, sender);
+        Ok((number, receiver))
+    }
+}
+
+/// Removes a pending request when it completes, times out, or is cancelled because its HTTP connection closed.
+struct PendingGuard<'a> {
+    requester: &'a Requester,
+    number: u64,
+}
+
+impl Drop for PendingGuard<'_> {
+    fn drop(&mut self) {
+        lock(&self.requester.pending).remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use orbweb_client::mailbox::ShardSender;
+    use orbweb_protocol::codes::ErrorCode;
+    use orbweb_protocol::peer::Query;
+
+    fn channel() -> Channel {
+        Channel::parse("news").expect("a short name")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_without_a_reply_times_out_and_is_removed() {
+        let (engine, _events) = EngineSender::channel();
+        let requester = Requester::new(engine, ShardId(9));
+        let result = requester
+            .request(channel(), ChannelOptions::default(), RequestKind::Read(Query::Presence))
+            .await;
+        assert_eq!(result, Err(ApiError::Timeout));
+        assert_eq!(lock(&requester.pending).len(), 0);
+    }
+
+    #[tokio::test]
+    async fn replies_are_matched_to_their_requests() {
+        let (engine, mut events) = EngineSender::channel();
+        let (replies, mailbox) = ShardSender::channel();
+        let requester = Arc::new(Requester::new(engine, ShardId(9)));
+        let reader = tokio::spawn(requester.clone().read_replies(mailbox));
+        let engine = async move {
+            for reply in
+                [Reply::Published { position: None, copies: 0 }, Reply::Failed(ErrorCode::Internal)]
+            {
+                let Some(Event::Request(request)) = events.recv().await else {
+                    panic!("no request")
+                };
+                assert_eq!(request.id.shard, ShardId(9));
+                replies.push(ShardMessage::Reply { number: request.id.number, reply });
+            }
+        };
+        let send_request = || {
+            requester.request(
+                channel(),
+                ChannelOptions::default(),
+                RequestKind::Read(Query::Presence),
+            )
+        };
+        let ((), first, second) = tokio::join!(engine, send_request(), send_request());
+        assert_eq!(first, Ok(Reply::Published { position: None, copies: 0 }));
+        assert_eq!(second, Err(ApiError::Refused(ErrorCode::Internal)));
+        reader.await.expect("the task exits when its senders are dropped");
+        assert_eq!(lock(&requester.pending).len(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_node_whose_engine_has_stopped_is_busy() {
+        let (engine, events) = EngineSender::channel();
+        drop(events);
+        let requester = Requester::new(engine, ShardId(9));
+        let result = requester
+            .request(channel(), ChannelOptions::default(), RequestKind::Read(Query::Presence))
+            .await;
+        assert_eq!((result, lock(&requester.pending).len()), (Err(ApiError::Busy), 0));
+    }
+}

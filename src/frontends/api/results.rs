@@ -1,0 +1,210 @@
+//! The JSON results of the server API, in the format that Centrifugo's Python library `cent` expects.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::ser::{Error as _, Serializer};
+use serde_json::value::RawValue;
+
+use super::methods::*;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::message;
+use orbweb_protocol::peer::Attribute;
+
+/// A successful reply.
+#[derive(Serialize)]
+pub(super) struct ResultReply<T> {
+    pub(super) result: T,
+}
+
+/// The stream position of a publication, and its number of replicas. Empty if the channel has no history.
+#[derive(Serialize, Default)]
+pub(super) struct PublishResult {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<String>,
+    /// The number of nodes that store the publication.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copies: Option<u8>,
+}
+
+pub(super) const PUBLISH_RESULT: &[FieldSpec] = &[
+    optional("offset", Unsigned, "The offset in the stream, if the channel has a history."),
+    optional("epoch", Text, "The epoch of the offset."),
+    optional("copies", Unsigned, "The number of nodes that store the publication."),
+];
+
+impl PublishResult {
+    /// Builds the result for a publication that is stored on `copies` nodes. 0 means that it isn't stored.
+    pub(super) fn new(position: Option<Position>, copies: u8) -> Self {
+        Self {
+            offset: position.map(|at| at.offset),
+            epoch: position.map(|at| at.epoch.to_string()),
+            copies: (copies > 0).then_some(copies),
+        }
+    }
+}
+
+/// A part of a result that is already encoded as JSON. Other calls may share it.
+pub(super) struct Encoded(pub(super) Bytes);
+
+impl Serialize for Encoded {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let json: &RawValue = serde_json::from_slice(&self.0).map_err(S::Error::custom)?;
+        json.serialize(serializer)
+    }
+}
+
+/// Result of `history`.
+#[derive(Serialize)]
+pub(super) struct HistoryResult {
+    pub(super) publications: Encoded,
+    pub(super) offset: u64,
+    pub(super) epoch: String,
+}
+
+impl HistoryResult {
+    /// Returns the whole reply in parts, without copying the large one.
+    pub(super) fn into_parts(self) -> [Bytes; 3] {
+        let Self { publications, offset, epoch } = self;
+        let suffix = format!(r#","offset":{offset},"epoch":"{epoch}"}}}}"#);
+        [r#"{"result":{"publications":"#.into(), publications.0, suffix.into()]
+    }
+}
+
+/// Encodes the publications of a history as JSON.
+pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(message::Publication::reply_capacity(all));
+    // Converts the items lazily, because collecting them would double the memory usage.
+    let items = all.iter().cloned().map(PublicationJson::from);
+    let written = serde_json::Serializer::new(&mut out).collect_seq(items);
+    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
+    out
+}
+
+/// Encodes one publication as a line of JSON.
+pub(super) fn publication_line(publication: message::Publication) -> Vec<u8> {
+    let mut line = serde_json::to_vec(&PublicationJson::from(publication)).unwrap_or_default();
+    line.push(b'\n');
+    line
+}
+
+/// Encodes presence as a JSON object that is keyed by client id.
+pub(super) fn presence(clients: &[message::ClientInfo]) -> Vec<u8> {
+    let by_id = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
+    let by_id: BTreeMap<String, ClientJson> = by_id.collect();
+    let mut out = Vec::with_capacity(message::ClientInfo::reply_capacity(clients));
+    let written = serde_json::to_writer(&mut out, &by_id);
+    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
+    out
+}
+
+/// One publication of a history.
+#[derive(Serialize)]
+struct PublicationJson {
+    data: Box<RawValue>,
+    offset: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    info: Option<ClientJson>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tags: BTreeMap<String, String>,
+}
+
+pub(super) const PUBLICATION: &[FieldSpec] = &[
+    required("data", Json, "The payload."),
+    required("offset", Unsigned, "The offset in the stream."),
+    optional("info", Object(CLIENT), "The client that published it."),
+    optional("tags", Map(&Text), "The tags of the publication."),
+];
+
+impl From<message::Publication> for PublicationJson {
+    fn from(publication: message::Publication) -> Self {
+        let message = &publication.message;
+        Self {
+            data: json(&message.data).unwrap_or_else(|| RawValue::NULL.to_owned()),
+            offset: publication.offset,
+            info: message.info.clone().map(ClientJson::from),
+            tags: message.tags.clone(),
+        }
+    }
+}
+
+/// A publisher or a subscriber.
+#[derive(Serialize)]
+struct ClientJson {
+    client: String,
+    user: Arc<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conn_info: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chan_info: Option<Box<RawValue>>,
+}
+
+pub(super) const CLIENT: &[FieldSpec] = &[
+    required("client", Text, "The id of the client."),
+    required("user", Text, "The id of its user."),
+    optional("conn_info", Json, "The connection info that other clients see."),
+    optional("chan_info", Json, "The channel info that other clients see."),
+];
+
+impl From<message::ClientInfo> for ClientJson {
+    fn from(info: message::ClientInfo) -> Self {
+        Self {
+            client: info.client.to_string(),
+            user: info.user,
+            conn_info: json(&info.conn_info),
+            chan_info: json(&info.chan_info),
+        }
+    }
+}
+
+/// Result of `presence`.
+#[derive(Serialize)]
+pub(super) struct PresenceResult {
+    pub(super) presence: Encoded,
+}
+
+impl PresenceResult {
+    /// Returns the whole reply in parts, without copying the large one.
+    pub(super) fn into_parts(self) -> [Bytes; 3] {
+        [r#"{"result":{"presence":"#.into(), self.presence.0, "}}".into()]
+    }
+}
+
+/// Result of `presence_stats`.
+#[derive(Serialize)]
+pub(super) struct StatsResult {
+    pub(super) num_clients: u64,
+    pub(super) num_users: u64,
+}
+
+/// The number of nodes that store a change to a user's record. Empty if the call affected only connections.
+#[derive(Serialize)]
+pub(super) struct ChangeResult {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) copies: Option<u8>,
+}
+
+pub(super) const CHANGE_RESULT: &[FieldSpec] =
+    &[optional("copies", Unsigned, "The number of nodes that store the change.")];
+
+/// Result of `session_get`.
+#[derive(Serialize)]
+pub(super) struct AttributesResult {
+    attributes: BTreeMap<String, Box<RawValue>>,
+}
+
+impl From<&[Attribute]> for AttributesResult {
+    fn from(attributes: &[Attribute]) -> Self {
+        let pairs = attributes.iter();
+        let pairs = pairs.filter_map(|it| Some((it.key.to_string(), json(&it.value)?)));
+        Self { attributes: pairs.collect() }
+    }
+}
+
+/// Parses the bytes as JSON. Returns `None` if they are empty or invalid.
+fn json(bytes: &[u8]) -> Option<Box<RawValue>> {
+    serde_json::from_slice(bytes).ok()
+}

@@ -1,0 +1,209 @@
+//! Server API methods that subscribe and unsubscribe users. Each sends its request to the owner of the user's inbox.
+use bytes::Bytes;
+use serde_json::value::RawValue;
+
+use super::channels::{POSITION, PositionParam, unexpected_reply};
+use super::connections::{CONNECTION_FILTER, parse_selection};
+use super::content::{client_payload, from_base64};
+use super::error::ApiError;
+use super::methods::*;
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::results::{CHANGE_RESULT, ChangeResult};
+use orbweb_config::Namespace;
+use orbweb_delivery::event::{HistoryQuery, Recover};
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response, Subscription};
+use orbweb_protocol::user::UserChange;
+
+pub(super) const METHODS: &[ApiMethod] = &[
+    ApiMethod {
+        name: "subscribe",
+        right: Manage,
+        summary: "Subscribes the connections of a user to a channel.",
+        params: &[USER_OR_ANONYMOUS_PARAM, CHANNEL_PARAM, CONNECTION_FILTER, SUBSCRIPTION],
+        result: CHANGE_RESULT,
+        run: run!(owners.subscribe),
+    },
+    ApiMethod {
+        name: "unsubscribe",
+        right: Manage,
+        summary: "Unsubscribes the connections of a user from a channel.",
+        params: &[USER_OR_ANONYMOUS_PARAM, CHANNEL_PARAM, CONNECTION_FILTER],
+        result: CHANGE_RESULT,
+        run: run!(owners.unsubscribe),
+    },
+];
+const SUBSCRIPTION: &[FieldSpec] = &[
+    optional("recover_since", Object(POSITION), "Current connections recover from this position."),
+    optional("info", Json, "The channel info that other clients see."),
+    optional("b64info", Base64, "`info` in base64."),
+    optional("data", Json, "A payload that the client gets with the subscription."),
+    optional("b64data", Base64, "`data` in base64."),
+    optional("expire_at", Unsigned, "When the subscription expires, in Unix seconds."),
+    optional("override", Object(OVERRIDES), "Overrides of the channel's options."),
+];
+const OVERRIDES: &[FieldSpec] = &[
+    optional("presence", Object(BOOL_VALUE), "Whether others see the client in the channel."),
+    optional("join_leave", Object(BOOL_VALUE), "Has the same effect as `presence`."),
+    optional(
+        "force_recovery",
+        Object(BOOL_VALUE),
+        "Whether the client recovers missed publications.",
+    ),
+];
+const BOOL_VALUE: &[FieldSpec] = &[optional("value", Bool, "On or off.")];
+
+/// The options of a server-side subscription, which apply to individual connections.
+#[derive(Clone, PartialEq, Default)]
+struct SubscriptionOptions {
+    info: Bytes,
+    data: Bytes,
+    /// When the subscription expires, in Unix seconds.
+    expire_at: Option<u64>,
+    hidden: bool,
+    recovery: Option<bool>,
+}
+
+impl SubscriptionOptions {
+    fn parse(fields: &mut Params<'_>) -> Result<Self, ApiError> {
+        let (presence, join_leave, recovery) = match fields.optional::<Params<'_>>("override")? {
+            Some(mut overrides) => {
+                let mut flag = |name: &str| -> Result<Option<bool>, ApiError> {
+                    let flag: Option<Params<'_>> = overrides.optional(name)?;
+                    let value = flag.map(|mut it| it.optional::<bool>("value")).transpose()?;
+                    Ok(value.map(Option::unwrap_or_default))
+                };
+                (flag("presence")?, flag("join_leave")?, flag("force_recovery")?)
+            }
+            None => (None, None, None),
+        };
+        Ok(Self {
+            info: payload(fields, "info", "b64info")?,
+            data: payload(fields, "data", "b64data")?,
+            expire_at: fields.optional("expire_at")?,
+            hidden: presence == Some(false) || join_leave == Some(false),
+            recovery,
+        })
+    }
+}
+
+/// The connections and the channel that a call applies to.
+struct Target {
+    user: String,
+    channel: String,
+    /// The default selects all current and future connections.
+    selection: ConnectionSelector,
+}
+
+impl Target {
+    fn parse(mut fields: Params<'_>) -> Result<Self, ApiError> {
+        // These fields would select other connections than `user`, `client` and `session` do.
+        fields.reject_unsupported(&["label_filter", "all_users"])?;
+        Ok(Self {
+            selection: parse_selection(&mut fields)?,
+            user: fields.required("user")?,
+            channel: fields.required("channel")?,
+        })
+    }
+}
+
+/// Parses a payload for clients, given as JSON or as base64. It is empty if both fields are absent.
+fn payload(fields: &mut Params<'_>, name: &str, base64_name: &str) -> Result<Bytes, ApiError> {
+    let raw: Option<&RawValue> = fields.optional(name)?;
+    let encoded = fields.optional::<String>(base64_name)?;
+    match encoded.filter(|text| !text.is_empty()) {
+        Some(text) => from_base64(base64_name, &text, usize::MAX),
+        None => raw.map_or(Ok(Bytes::new()), |json| client_payload(name, json)),
+    }
+}
+
+impl OwnerClient {
+    async fn subscribe(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let options = SubscriptionOptions::parse(&mut fields)?;
+        let since = fields.optional("recover_since")?.map(PositionParam::parse).transpose()?;
+        let Target { user, channel, selection } = Target::parse(fields)?;
+        let (channel, _) = self.channel(&channel)?;
+        if channel.inbox_user().is_some() {
+            let text =
+                "`channel` is an inbox: its user is always subscribed, and nobody else can be";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        }
+        let recover = match &since {
+            Some(since) => self.recovery_start(&channel, since).await?,
+            None => Recover::No,
+        };
+        // Anonymous clients have no record in which a subscription could outlive its connection, and subscriptions in a
+        // record never expire.
+        let current_only = selection != ConnectionSelector::default()
+            || user.is_empty()
+            || options.expire_at.is_some();
+        if current_only || recover != Recover::No || options != SubscriptionOptions::default() {
+            let SubscriptionOptions { info, data, expire_at, hidden, recovery } = options;
+            let subscription = Subscription {
+                channel: channel.clone(),
+                recover,
+                info,
+                data,
+                expires: expire_at,
+                hidden,
+                recovery,
+            };
+            self.control_connections(
+                &user,
+                selection,
+                ConnectionAction::Subscribe(subscription.into()),
+            )
+            .await?;
+        }
+        if current_only {
+            return Ok(ChangeResult { copies: None });
+        }
+        let result = self.change_user(&user, UserChange::Subscribe(channel.clone())).await?;
+        self.wait_until_applied(&user, channel).await?;
+        Ok(result)
+    }
+
+    async fn unsubscribe(&self, fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let Target { user, channel, selection } = Target::parse(fields)?;
+        // The namespace isn't checked, so that a user can leave a channel whose namespace was removed from the
+        // configuration.
+        let channel = Channel::parse(&channel);
+        let channel = channel.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        if channel.inbox_user().is_some() {
+            let text = "`channel` is an inbox: its user is always subscribed to it";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        }
+        let mut result = ChangeResult { copies: None };
+        if selection == ConnectionSelector::default() && !user.is_empty() {
+            let change = UserChange::Unsubscribe(channel.clone());
+            result = self.change_user(&user, change).await?;
+            self.wait_until_applied(&user, channel.clone()).await?;
+        }
+        // This also removes subscriptions that were made by clients or by their tokens.
+        self.control_connections(&user, selection, ConnectionAction::Unsubscribe(channel)).await?;
+        Ok(result)
+    }
+
+    /// Returns where the connections start to recover on a new subscription. They know no epochs yet, so only a
+    /// position in the current epoch is usable.
+    async fn recovery_start(
+        &self,
+        channel: &Channel,
+        since: &PositionParam,
+    ) -> Result<Recover, ApiError> {
+        let options = self.channels.of(channel).map(Namespace::options).unwrap_or_default();
+        if !options.is_stream() {
+            return Ok(Recover::No);
+        }
+        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
+        match &*self.read(channel.clone(), options, Query::History(position_only)).await? {
+            Response::History { position, .. } => {
+                let current_epoch = position.epoch.to_string();
+                let is_current_epoch = since.epoch.is_empty() || since.epoch == current_epoch;
+                Ok(if is_current_epoch { Recover::Offset(since.offset) } else { Recover::Unknown })
+            }
+            response => Err(unexpected_reply(response)),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Server API methods that revoke user tokens. The owner of the user's inbox stores the revocations.
+use super::Api;
+use super::channels::unexpected_reply;
+use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection};
+use super::error::ApiError;
+use super::methods::*;
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::results::{CHANGE_RESULT, ChangeResult};
+use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
+use orbweb_protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
+
+/// The TTL of a revocation in seconds if the caller gives no expiry time: 30 days.
+const REVOCATION_TTL_SECONDS: u64 = 30 * DAY_SECONDS;
+/// The maximum TTL of a revocation in seconds: ten years.
+const REVOCATION_TTL_SECONDS_MAX: u64 = 10 * 365 * DAY_SECONDS;
+const DAY_SECONDS: u64 = 24 * 3600;
+/// Tokens are accepted for this long after they expire, to allow for clock skew.
+const LEEWAY_SECONDS: u64 = 30;
+
+pub(super) const METHODS: &[ApiMethod] = &[
+    ApiMethod {
+        name: "revoke_token",
+        right: Manage,
+        summary: "Revokes one token of a user, identified by `uid`, `client` or `session`.",
+        params: &[
+            USER_PARAM,
+            CONNECTION_FILTER,
+            &[optional("uid", Text, "The `jti` of the token.")],
+            EXPIRE_AT,
+        ],
+        result: CHANGE_RESULT,
+        run: run!(revoke_token),
+    },
+    ApiMethod {
+        name: "invalidate_user_tokens",
+        right: Manage,
+        summary: "Revokes all tokens of a user that were issued earlier.",
+        params: &[
+            USER_PARAM,
+            &[optional(
+                "issued_before",
+                Unsigned,
+                "Only tokens issued before this time, in Unix seconds.",
+            )],
+            EXPIRE_AT,
+        ],
+        result: CHANGE_RESULT,
+        run: run!(invalidate_user_tokens),
+    },
+];
+const EXPIRE_AT: &[FieldSpec] =
+    &[optional("expire_at", Unsigned, "When the last of the tokens expires, in Unix seconds.")];
+
+impl Api {
+    async fn revoke_token(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let (selection, id) = (parse_selection(&mut fields)?, fields.optional::<String>("uid")?);
+        if id.is_some() == (selection != ConnectionSelector::default()) {
+            let text = "one of `uid`, `client` and `session` must name the token";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        }
+        let user: String = fields.required("user").map_err(|error| match error {
+            ApiError::BadRequest(reason) => ApiError::BadRequest(format!(
+                "{reason}: the `sub` of the token, which determines where the revocation is stored"
+            )),
+            error => error,
+        })?;
+        let expire_at = fields.optional("expire_at")?;
+        let (id, token_expiry) = match id {
+            Some(id) => (id, None),
+            None => self.owners.connection_token(&user, selection).await?,
+        };
+        if id.len() > TOKEN_ID_BYTES_MAX {
+            let length = id.len();
+            return Err(ApiError::LimitExceeded(format!(
+                "the token's id has {length} bytes; at most {TOKEN_ID_BYTES_MAX} can be revoked: use \
+                 `invalidate_user_tokens`"
+            )));
+        }
+        self.revoke(&user, TokenRevocation::Token(id.into()), expire_at.or(token_expiry)).await
+    }
+
+    async fn invalidate_user_tokens(
+        &self,
+        mut fields: Params<'_>,
+    ) -> Result<ChangeResult, ApiError> {
+        fields.reject_unsupported(&["channel"])?;
+        let user: String = fields.required("user")?;
+        let issued_before: Option<u64> = fields.optional("issued_before")?;
+        let expire_at = fields.optional("expire_at")?;
+        // The issue time of a token has a resolution of seconds, so include the current second.
+        let now = self.unix_seconds();
+        let before = issued_before.unwrap_or(now + 1);
+        if before > now + DAY_SECONDS {
+            let text = "`issued_before` is far in the future and would also block new tokens: give it in \
+                        seconds of the Unix epoch";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        }
+        self.revoke(&user, TokenRevocation::IssuedBefore(before), expire_at).await
+    }
+
+    /// Revokes tokens until `expire_at`, and waits until the user's connections have applied the revocation.
+    async fn revoke(
+        &self,
+        user: &str,
+        revoked: TokenRevocation,
+        expire_at: Option<u64>,
+    ) -> Result<ChangeResult, ApiError> {
+        let now = self.unix_seconds();
+        let expire_at = expire_at.unwrap_or(now + REVOCATION_TTL_SECONDS);
+        let Some(remaining) = expire_at.checked_sub(now) else {
+            let text = "`expire_at` is in the past, so the tokens have already expired";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        };
+        let ttl_ms = (remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
+        let (inbox, options) = self.owners.inbox(user)?;
+        let kind = RequestKind::Operation(OperationBody::User(revoked.into_change(ttl_ms)));
+        let copies =
+            match self.owners.requester.request(inbox.clone(), options.options(), kind).await {
+                Ok(Reply::Changed { copies }) => copies,
+                Ok(reply) => return Err(unexpected_reply(&reply)),
+                Err(error) => return Err(error),
+            };
+        self.owners.wait_until_applied(user, inbox).await?;
+        Ok(ChangeResult { copies: Some(copies) })
+    }
+
+    pub(super) fn unix_seconds(&self) -> u64 {
+        (self.wall_clock)().as_secs()
+    }
+}
+
+impl OwnerClient {
+    /// Returns the id and the expiry time of the token that a connection uses.
+    async fn connection_token(
+        &self,
+        user: &str,
+        selection: ConnectionSelector,
+    ) -> Result<(String, Option<u64>), ApiError> {
+        let descriptions =
+            self.control_connections(user, selection, ConnectionAction::Describe).await?;
+        let Some(connection) = parse_descriptions(&descriptions).next() else {
+            let text = "the user has no such connection: name the token by its `uid`";
+            return Err(ApiError::BadRequest(text.to_owned()));
+        };
+        match connection.state.connection_token.uid {
+            Some(id) => Ok((id, connection.expire_at)),
+            None => Err(ApiError::NotAvailable(
+                "the connection's token has no `jti`: use `disconnect` or `invalidate_user_tokens`"
+                    .to_owned(),
+            )),
+        }
+    }
+}

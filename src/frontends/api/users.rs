@@ -1,0 +1,235 @@
+//! Server API methods for users and the data that outlives their connections. Each sends its request to the owner of
+//! the user's inbox.
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::Api;
+use super::call::{run_buffered, to_raw};
+use super::channels::{KeyedMessage, unexpected_reply};
+use super::content::{PublishFields, client_payload};
+use super::error::{ApiError, ErrorBody};
+use super::methods::*;
+use super::owners::OwnerClient;
+use super::params::{Params, missing_field};
+use super::results::{AttributesResult, CHANGE_RESULT, ChangeResult, PublishResult};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response};
+use orbweb_protocol::user::{UserChange, UserState};
+
+/// Maximum number of users in one call.
+pub const USERS_MAX: usize = 1000;
+
+pub(super) const METHODS: &[ApiMethod] = &[
+    ApiMethod {
+        name: "send",
+        right: Publish,
+        summary: "Publishes to the inboxes of users.",
+        params: &[USERS_PARAM, &[required("data", Json, "The payload.")]],
+        result: &[required("users", Map(&OrError(SEND_OUTCOME)), "The results, by user id.")],
+        run: run!(send),
+    },
+    ApiMethod {
+        name: "online",
+        right: Read,
+        summary: "Reports which users are connected.",
+        params: &[USERS_PARAM],
+        result: &[required("users", Map(&Object(STATUS_OR_ERROR)), "The results, by user id.")],
+        run: run!(owners.online),
+    },
+    ApiMethod {
+        name: "user_status",
+        right: Read,
+        summary: "Reports whether a user is connected.",
+        params: &[USER_PARAM],
+        result: STATUS,
+        run: run!(owners.user_status),
+    },
+    ApiMethod {
+        name: "session_get",
+        right: Read,
+        summary: "Reads the attributes of a user.",
+        params: &[USER_PARAM, &[optional("key", Text, "Only the attribute with this name.")]],
+        result: &[required("attributes", Map(&Json), "The attributes, by name.")],
+        run: run!(owners.session_get),
+    },
+    ApiMethod {
+        name: "session_set",
+        right: Manage,
+        summary: "Sets an attribute of a user.",
+        params: &[USER_PARAM, ATTRIBUTE, &[required("value", Json, "The value of the attribute.")]],
+        result: CHANGE_RESULT,
+        run: run!(owners.session_set),
+    },
+    ApiMethod {
+        name: "session_delete",
+        right: Manage,
+        summary: "Removes an attribute of a user.",
+        params: &[USER_PARAM, ATTRIBUTE],
+        result: CHANGE_RESULT,
+        run: run!(owners.session_delete),
+    },
+];
+const USERS_PARAM: &[FieldSpec] =
+    &[required("users", List(&USER, USERS_MAX), "The ids of the users.")];
+const ATTRIBUTE: &[FieldSpec] = &[required("key", Text, "The name of the attribute.")];
+const STATUS: &[FieldSpec] = &[
+    required("online", Bool, "Whether the user is connected."),
+    optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
+];
+const STATUS_OR_ERROR: &[FieldSpec] = &[
+    optional("online", Bool, "Whether the user is connected."),
+    optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
+    optional("error", Json, "Why the status is unavailable."),
+];
+const SEND_OUTCOME: &[FieldSpec] = &[
+    optional("offset", Unsigned, "The offset in the inbox."),
+    optional("epoch", Text, "The epoch of the offset."),
+    optional("copies", Unsigned, "The number of nodes that store the message."),
+    optional("devices", Unsigned, "The number of connections that receive it immediately."),
+];
+
+/// Result of `online`.
+#[derive(Serialize)]
+pub(super) struct OnlineResult {
+    users: BTreeMap<String, Box<RawValue>>,
+}
+
+/// Replaces a user's result if the call failed for that user.
+#[derive(Serialize)]
+struct UserError {
+    error: ErrorBody,
+}
+
+/// Result of `send`, by user.
+#[derive(Serialize)]
+pub(super) struct SendResult {
+    users: BTreeMap<String, SendOutcome>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum SendOutcome {
+    Taken {
+        #[serde(flatten)]
+        place: PublishResult,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        devices: Option<usize>,
+    },
+    Failed(UserError),
+}
+
+impl Api {
+    async fn send(&self, fields: Params<'_>) -> Result<SendResult, ApiError> {
+        let (users, content) = parse_send_params(fields)?;
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&format!("#{}", users[0]), &mut message.0);
+        let futures = users.into_iter().map(|user| {
+            let message = message.clone();
+            async move {
+                let outcome = match self.send_to(&user, message).await {
+                    Ok((published, devices)) => SendOutcome::Taken { place: published, devices },
+                    Err(error) => SendOutcome::Failed(UserError { error: error.body() }),
+                };
+                (user, outcome)
+            }
+        });
+        let users = run_buffered(futures).await.into_iter().collect();
+        span.into_iter().for_each(|span| span.end(false));
+        Ok(SendResult { users })
+    }
+
+    /// Publishes to the user's inbox, and counts the connections that receive the message. The count is `None` if a
+    /// node doesn't respond. That isn't an error: the message is in the inbox, and a retry would duplicate it.
+    async fn send_to(
+        &self,
+        user: &str,
+        message: KeyedMessage,
+    ) -> Result<(PublishResult, Option<usize>), ApiError> {
+        let (inbox, _) = self.owners.inbox(user)?;
+        let published = self.publish_to(inbox.as_str(), false, message).await?;
+        let devices = self
+            .owners
+            .control_connections(user, ConnectionSelector::default(), ConnectionAction::Count)
+            .await;
+        Ok((published, devices.ok().map(|devices| devices.len())))
+    }
+}
+
+impl OwnerClient {
+    async fn online(&self, mut fields: Params<'_>) -> Result<OnlineResult, ApiError> {
+        let users: Vec<String> = fields.required("users")?;
+        fields.reject_unknown()?;
+        check_user_count(&users)?;
+        let futures = users.into_iter().map(|user| async move {
+            let status = self.status_of(&user).await;
+            (user, status.unwrap_or_else(|error| to_raw(&UserError { error: error.body() })))
+        });
+        Ok(OnlineResult { users: run_buffered(futures).await.into_iter().collect() })
+    }
+
+    async fn user_status(&self, mut fields: Params<'_>) -> Result<Box<RawValue>, ApiError> {
+        let user: String = fields.required("user")?;
+        fields.reject_unknown()?;
+        self.status_of(&user).await
+    }
+
+    async fn session_set(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
+        let value = fields.payload("value").ok_or_else(|| missing_field("value"))?;
+        fields.reject_unknown()?;
+        let value = client_payload("value", value)?;
+        self.change_user(&user, UserChange::Set { key: key.into(), value }).await
+    }
+
+    async fn session_delete(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+        let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
+        fields.reject_unknown()?;
+        self.change_user(&user, UserChange::Delete { key: key.into() }).await
+    }
+
+    async fn session_get(&self, mut fields: Params<'_>) -> Result<AttributesResult, ApiError> {
+        let user: String = fields.required("user")?;
+        let key: Option<String> = fields.optional("key")?;
+        fields.reject_unknown()?;
+        let (inbox, options) = self.inbox(&user)?;
+        let query = Query::Attributes(key.map(Into::into));
+        match &*self.read(inbox, options.options(), query).await? {
+            Response::Attributes(attributes) => Ok(attributes.as_slice().into()),
+            response => Err(unexpected_reply(response)),
+        }
+    }
+
+    pub(super) async fn status_of(&self, user: &str) -> Result<Box<RawValue>, ApiError> {
+        let (inbox, _) = self.inbox(user)?;
+        let options = self.channels.status.options();
+        match &*self.read(inbox.to_status_channel(), options, Query::User).await? {
+            // The same JSON that clients get when they watch this user's status.
+            Response::User(UserState::Status(status)) => RawValue::from_string(status.to_json())
+                .map_err(|_| ApiError::Refused(ErrorCode::Internal)),
+            response => Err(unexpected_reply(response)),
+        }
+    }
+}
+
+/// Parses the recipients and the payload of `send`.
+pub(super) fn parse_send_params(
+    mut fields: Params<'_>,
+) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {
+    let users: Vec<String> = fields.required("users")?;
+    let data = fields.payload("data").ok_or_else(|| missing_field("data"))?;
+    fields.reject_unknown()?;
+    check_user_count(&users)?;
+    Ok((users, PublishFields::from_data(data)))
+}
+
+fn check_user_count(users: &[String]) -> Result<(), ApiError> {
+    match users.len() {
+        0 => Err(ApiError::BadRequest("`users` is empty".to_owned())),
+        count if count > USERS_MAX => {
+            Err(ApiError::LimitExceeded(format!("{count} users; at most {USERS_MAX} are allowed")))
+        }
+        _ => Ok(()),
+    }
+}

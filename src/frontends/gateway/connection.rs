@@ -1,0 +1,171 @@
+//! The state of one connection in its shard: session, socket, queued input and output, and deadlines. Its methods use
+//! only the connection and their arguments.
+use std::rc::Rc;
+
+use tokio::task::AbortHandle;
+
+use super::backlog::Backlog;
+use super::deferred::DeferredCommands;
+use super::large_reads::LargeReads;
+use super::permits::ConnectionPermit;
+use super::rules::Rules;
+use super::session::Session;
+use super::shard::{ClientSetup, QueueFlags};
+use super::socket::Socket;
+use super::timer_wheel::ticks;
+use super::wire::WireFormat;
+use super::ws::Decoder;
+use orbweb_protocol::ids::ClientId;
+
+mod commands;
+mod deadlines;
+mod writing;
+
+use commands::TokenBucket;
+pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
+pub(super) use deadlines::Deadlines;
+pub(super) use writing::WriteOutcome;
+
+/// Identifies a connection within a shard. A later connection that reuses the index has a different generation.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct ConnectionKey {
+    pub(super) index: usize,
+    pub(super) generation: u32,
+}
+
+/// A client connection.
+#[derive(Debug)]
+pub(super) struct Connection<S> {
+    pub(super) key: ConnectionKey,
+    pub(super) wire: WireFormat,
+    pub(super) socket: Rc<S>,
+    pub(super) session: Session,
+    pub(super) decoder: Decoder,
+    pub(super) backlog: Backlog,
+    /// Its requests that have large replies; `None` before the first.
+    pub(super) large_reads: Option<Box<LargeReads>>,
+    /// Commands and deliveries that wait for the connect reply.
+    pub(super) pre_connect: Option<Box<PreConnectBuffer>>,
+    /// Commands that wait for the replies to earlier ones.
+    pub(super) deferred: DeferredCommands,
+    bucket: TokenBucket,
+    pub(super) queue_flags: QueueFlags,
+    pub(super) closing: bool,
+    /// Set when a draining node has selected the connection for closing. It may stay open briefly for outstanding
+    /// replies.
+    pub(super) draining: Option<Box<DrainDeadlines>>,
+    /// Whether the shard discards input from this socket, because the client violated the framing or uses a streaming
+    /// response. The shard still reads it: closing a socket with unread bytes resets the connection, and the last frame
+    /// would be lost.
+    pub(super) discard_input: bool,
+    /// The task that reads from the socket. `None` while reading is paused for backpressure; see
+    /// [`Connection::must_pause`].
+    pub(super) reader: Option<AbortHandle>,
+    /// The task that writes to the socket. Set while the socket is full.
+    pub(super) writer: Option<AbortHandle>,
+    /// Whether the socket was full at the last ping and has accepted no bytes since.
+    pub(super) stalled: bool,
+    pub(super) deadlines: Deadlines,
+    _permit: ConnectionPermit,
+}
+
+/// The deadlines, in ticks, of a connection that a draining node is closing.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DrainDeadlines {
+    /// From this tick on, the shard accepts no commands. Otherwise a client that always has one in flight would never
+    /// be closed.
+    pub(super) stop_commands_at: u64,
+    /// At this tick, the connection is closed even if replies are outstanding.
+    pub(super) close_at: u64,
+}
+
+/// Commands and deliveries that arrived before the connect reply.
+#[derive(Debug, Default)]
+pub(super) struct PreConnectBuffer {
+    pub(super) commands: Vec<u8>,
+    pub(super) frames: Backlog,
+}
+
+impl<S: Socket> Connection<S> {
+    pub(super) fn new(
+        key: ConnectionKey,
+        setup: ClientSetup,
+        socket: S,
+        rules: &Rules,
+        now: u64,
+    ) -> Self {
+        let wire = setup.wire;
+        if !wire.sends_pongs() {
+            // Without pongs, missing TCP acknowledgements reveal a dead client.
+            socket.set_user_timeout(rules.timeouts.ping_interval + rules.timeouts.pong_timeout);
+        }
+        let mut session = Session::new(ClientId(rand::random()), setup.query_user);
+        session.quota = setup.quota;
+        session.hooks.set_headers(setup.headers, &rules.memory);
+        session.frame_pings = setup.frame_pings;
+        session.sse_cursor = setup.sse_cursor;
+        Self {
+            key,
+            wire,
+            socket: Rc::new(socket),
+            session,
+            decoder: match wire == wire.uncompressed() {
+                true => Decoder::default(),
+                false => Decoder::with_compression(),
+            },
+            backlog: Backlog::new(rules.bounds.unread_bytes()),
+            large_reads: None,
+            pre_connect: None,
+            deferred: DeferredCommands::default(),
+            bucket: TokenBucket::new(now, &rules.bounds),
+            queue_flags: QueueFlags::default(),
+            closing: false,
+            draining: None,
+            discard_input: wire.is_streaming_response(),
+            reader: None,
+            writer: None,
+            stalled: false,
+            deadlines: Deadlines {
+                close: now + ticks(rules.timeouts.connect_timeout),
+                ..Deadlines::default()
+            },
+            _permit: setup.permit,
+        }
+    }
+}
+
+impl<S> Connection<S> {
+    /// Whether output or input is backed up. The client's pongs may then be late.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.writer.is_some() || self.reader.is_none() || !self.deferred.is_empty()
+    }
+
+    /// Whether the client has no outstanding command.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.session.has_pending_requests() && self.deferred.is_empty()
+    }
+
+    /// Whether the client is connected, has nothing outstanding, and has sent nothing since this tick.
+    pub(super) fn is_inactive_since(&self, tick: u64) -> bool {
+        let is_busy = self.closing || self.session.has_pending_requests() || self.is_backlogged();
+        self.session.is_connected() && !is_busy && self.bucket.last_used_at < tick
+    }
+
+    /// Whether requests for large replies are delayed until the client has read earlier ones.
+    pub(super) fn has_delayed_reads(&self) -> bool {
+        self.large_reads.as_ref().is_some_and(|reads| reads.has_queued())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every idle client costs this many bytes. A field that is empty for most connections should be boxed.
+    #[test]
+    fn a_connection_stays_small() {
+        let (session, total) =
+            (size_of::<Session>(), size_of::<Connection<tokio::net::TcpStream>>());
+        assert!(session <= 432 && total <= 768, "{session} bytes of {total} are the session");
+    }
+}

@@ -1,0 +1,169 @@
+//! Dialects: adapters for the client protocols of other servers, such as Pusher. The gateway manages connections,
+//! subscriptions and limits as it does for native clients. A [`Dialect`] only translates messages: it has no connection
+//! state, and never blocks.
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Uri;
+use bytes::Bytes;
+
+use super::refusals::Cause;
+use super::rules::Origins;
+use super::token::Grant;
+use orbweb_centrifuge::Push;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::ClientId;
+use orbweb_protocol::message::{ClientInfo, Message, Publication};
+
+/// Accepts the clients that use a dialect.
+pub trait DialectAcceptor: fmt::Debug + Send + Sync {
+    /// The path to which they connect, in route syntax.
+    fn path(&self) -> &'static str;
+
+    /// Identifies a client by the URI of its handshake.
+    fn accept(&self, uri: &Uri) -> DialectHandshake;
+
+    /// The dialect with this [`Dialect::id`], if it still exists. Its settings may have been reloaded.
+    fn dialect(&self, id: &str) -> Option<Arc<dyn Dialect>>;
+}
+
+/// The result of a dialect client's handshake.
+#[derive(Debug)]
+pub struct DialectHandshake {
+    /// Translates between the client's protocol and the session.
+    pub dialect: Arc<dyn Dialect>,
+    /// The name that the client library reports.
+    pub app_name: Box<str>,
+    /// The version that the client library reports.
+    pub app_version: Box<str>,
+    /// The allowed origins.
+    pub origins: Origins,
+    /// Maximum connections on this node for clients with this [`Dialect::id`]; 0 = no limit.
+    pub connections_max: u32,
+    /// Set if the client is rejected. The rejection is sent over the WebSocket, because after an HTTP error the client
+    /// would reconnect.
+    pub rejection: Option<Rejection>,
+}
+
+/// The closing of a connection because of a client error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejection {
+    /// The cause under which it is logged and counted.
+    pub cause: Cause,
+    /// The close code and reason. The reason is also logged.
+    pub close: CloseReason,
+}
+
+/// Why a connection is closed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CloseReason {
+    /// The close code.
+    pub code: u16,
+    /// The reason for the client.
+    pub reason: String,
+}
+
+/// Encodes and decodes another server's client protocol. Each message is one line of JSON, sent in a text frame. All
+/// dialects of a gateway encode a push identically, so that its frame is built only once.
+pub trait Dialect: fmt::Debug + Send + Sync {
+    /// The protocol's name.
+    fn name(&self) -> &'static str;
+
+    /// The id by which a [`DialectAcceptor`] looks it up.
+    fn id(&self) -> &str;
+
+    /// Encodes the confirmation of a connection.
+    fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
+
+    /// Decodes a client message.
+    fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction;
+
+    /// Encodes the confirmation of a subscription. `last` has the publications that follow immediately, or is `None` if
+    /// the client was already subscribed. An empty result means that the confirmation is sent with the channel's
+    /// [members](Self::encode_members).
+    fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8>;
+
+    /// Encodes an error. `channel` is set if the client tried to subscribe to it.
+    fn encode_error(&self, channel: Option<&Channel>, code: ErrorCode, detail: &str) -> Vec<u8>;
+
+    /// Encodes a push. An empty result means that clients don't receive it.
+    fn encode_push(&self, push: &Push<'_>) -> Vec<u8>;
+
+    /// Called for each publication of a client, once it is authorized.
+    fn on_publish(&self, channel: &Channel, message: &Message);
+
+    /// The connection that is excluded from a publication.
+    fn excluded_client(&self, message: &Message) -> Option<ClientId>;
+
+    /// Whether new subscribers of a channel receive its member list, and then an event for each user who joins or
+    /// leaves.
+    fn has_members(&self, channel: &Channel) -> bool;
+
+    /// Encodes the member list for a new subscriber. `users` yields one client per user.
+    fn encode_members(
+        &self,
+        channel: &Channel,
+        users: &mut dyn Iterator<Item = &ClientInfo>,
+    ) -> Vec<u8>;
+
+    /// Encodes the last message of a connection, which may be empty, and returns it with the close code.
+    fn encode_close(&self, close: &CloseReason) -> (Vec<u8>, u16);
+}
+
+/// The action that a client message requests.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ClientAction {
+    /// Only send this reply.
+    Reply(Vec<u8>),
+    /// Subscribe the client.
+    Subscribe(GrantedChannel),
+    /// Unsubscribe the client.
+    Unsubscribe(Channel),
+    /// Publish to the other subscribers of a channel. Nothing is stored.
+    Publish(ClientPublication),
+    /// The client has authenticated as a user, and gets this reply.
+    SignIn {
+        /// The user.
+        user: Arc<str>,
+        /// The reply.
+        reply: Vec<u8>,
+    },
+    /// Refuse the request with this reply. The cause and the detail are for the operator.
+    Refuse {
+        /// The cause.
+        cause: Cause,
+        /// The detail for the log.
+        detail: String,
+        /// The reply.
+        reply: Vec<u8>,
+    },
+    /// Close the connection.
+    Close(Rejection),
+}
+
+/// A channel to which a client may subscribe.
+#[derive(Debug, PartialEq, Eq)]
+pub struct GrantedChannel {
+    /// The channel.
+    pub channel: Channel,
+    /// What the client is granted in the channel, besides the subscription.
+    pub grant: Grant,
+    /// Whether the client wants the last publication from before it subscribed.
+    pub wants_last_publication: bool,
+    /// Whether its application has signed the subscription. If so, no backend is called.
+    pub is_signed: bool,
+}
+
+/// A publication from a client.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ClientPublication {
+    /// The channel.
+    pub channel: Channel,
+    /// The payload, in JSON.
+    pub data: Bytes,
+    /// Its tags.
+    pub tags: BTreeMap<String, String>,
+}

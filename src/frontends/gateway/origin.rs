@@ -1,0 +1,130 @@
+//! Checks the `Origin` header of a request, and adds CORS headers to responses. Clients other than browsers send no
+//! origin, and are allowed.
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+
+use super::frontend::{RefusedRequest, header_str};
+use super::hosts::is_loopback;
+use super::refusals::Cause;
+use super::rules::Origins;
+use orbweb_config::web_origin::{matches_host, normalize};
+
+/// Checks the origin of a handshake. In development mode, all loopback origins are allowed, because a browser treats
+/// each local node's port as a different origin.
+pub(super) fn check_origin(
+    origins: &Origins,
+    dev: bool,
+    headers: &HeaderMap,
+) -> Result<(), RefusedRequest> {
+    let Some(raw_origin) = headers.get(header::ORIGIN) else { return Ok(()) };
+    let raw_origin = String::from_utf8_lossy(raw_origin.as_bytes());
+    let host = header_str(headers, header::HOST);
+    let is_allowed = |origin: String| {
+        let listed = match origins {
+            Origins::Any => true,
+            Origins::SameHost => false,
+            Origins::Listed(listed) => listed.iter().any(|pattern| pattern.matches(&origin)),
+        };
+        listed || matches_host(&origin, host) || (dev && is_loopback_origin(&origin))
+    };
+    if *origins == Origins::Any || normalize(&raw_origin).is_some_and(is_allowed) {
+        return Ok(());
+    }
+    let message = format!(
+        "origin {raw_origin:?} may not connect to {host:?}: it is a different host, and \
+        `client.allowed_origins` doesn't list it"
+    );
+    Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
+}
+
+/// Adds the CORS headers that let the requesting page read the response. Credentials are allowed, because reverse
+/// proxies may need cookies. Call this only for allowed origins.
+pub(super) fn with_cors(request: &HeaderMap, mut response: Response) -> Response {
+    if let Some(origin) = request.get(header::ORIGIN) {
+        let headers = response.headers_mut();
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        let allow = HeaderValue::from_static("true");
+        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, allow);
+        // For requests with credentials, browsers treat `*` as a literal header name.
+        if let Some(requested) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
+        }
+        headers.insert(header::VARY, HeaderValue::from_static("origin"));
+    }
+    response
+}
+
+/// Whether an origin's host is this machine, whatever the port.
+fn is_loopback_origin(origin: &str) -> bool {
+    let authority = origin.split_once("://").map(|(_, authority)| authority.parse::<Authority>());
+    let Some(Ok(authority)) = authority else { return false };
+    is_loopback(authority.host().trim_matches(['[', ']']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use orbweb_config::web_origin::OriginPattern;
+
+    fn request_headers(host: &str, origin: &str) -> HeaderMap {
+        let value = |text: &str| text.parse().expect("a header value");
+        [(header::HOST, value(host)), (header::ORIGIN, value(origin))].into_iter().collect()
+    }
+
+    fn listed(entries: &[&str]) -> Origins {
+        let parse = |entry: &&str| OriginPattern::parse(entry).expect("a valid pattern");
+        Origins::Listed(entries.iter().map(parse).collect())
+    }
+
+    #[test]
+    fn other_origins_are_refused_unless_they_are_listed() {
+        let same = &Origins::SameHost;
+        let b = &listed(&["https://B.org:443"]);
+        let check =
+            |origins, origin| check_origin(origins, false, &request_headers("a.org:8000", origin));
+        assert!(check(same, "http://a.org:8000").is_ok());
+        assert!(check(b, "https://b.org").is_ok());
+        assert!(check(&Origins::Any, "https://evil.org").is_ok());
+        assert!(check(&Origins::Any, "nonsense").is_ok());
+        assert!(check_origin(same, false, &HeaderMap::new()).is_ok(), "not a browser");
+        for origin in [
+            "https://evil.org",
+            "http://a.org",
+            "null",
+            "http://a.org:8000.evil.org",
+            "nonsense",
+            "",
+        ] {
+            for origins in [same, b] {
+                check(origins, origin).expect_err(origin);
+            }
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_origin_the_host_and_the_setting() {
+        let refused =
+            check_origin(&Origins::SameHost, false, &request_headers("a.org", "https://b.org"));
+        let message = format!("{:?}", refused.expect_err("another host"));
+        for expected in ["https://b.org", "a.org", "client.allowed_origins"] {
+            assert!(message.contains(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn loopback_origins_are_allowed_in_development() {
+        let is_allowed = |dev, origin| {
+            check_origin(&Origins::SameHost, dev, &request_headers("127.0.0.1:8001", origin))
+                .is_ok()
+        };
+        for origin in ["http://127.0.0.1:8000", "http://localhost:3000", "http://[::1]:80"] {
+            assert!(is_allowed(true, origin) && !is_allowed(false, origin), "{origin}");
+        }
+        for origin in
+            ["http://localhost.evil.org", "http://127.0.0.1.evil.org:80", "null", "http://"]
+        {
+            assert!(!is_allowed(true, origin), "{origin}");
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Handles the connect command: starts the server-side subscriptions and builds the connect reply. `identity.rs`
+//! authenticates the client.
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use orbweb_centrifuge::command::ConnectRequest;
+use orbweb_centrifuge::{ClientReply, ConnectResult, Content, Push, SubscribeResult};
+use orbweb_delivery::event::Recover;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+
+use super::control::ConnectionMetadata;
+use super::frames::FRAME_BYTES;
+use super::one_way::{last_publication_mode, start_position};
+use super::server_side::ServerSideResult;
+use super::subscribe::{position_before, recovery_position, split_for_frame};
+use super::{
+    CommandRefusal, Context, Effects, Phase, RefusalCode, Session, SubscriptionState, limit_refusal,
+};
+use crate::refusals::Cause;
+use crate::rules::VERSION;
+use crate::token::hook_results::ConnectHookResult;
+use crate::token::{ConnectClaims, Grant};
+
+/// A connect command that is waiting for its server-side subscriptions.
+#[derive(Debug)]
+pub(super) struct Connecting {
+    id: u32,
+    /// Data from the connect hook for the client; empty = none.
+    data: Bytes,
+    pub(super) pending: usize,
+    pub(super) ready: Vec<ServerSideResult>,
+    /// Channels that a one-way client requested but may not subscribe to.
+    pub(super) refused: Vec<(Channel, CommandRefusal)>,
+    /// Whether the client requested the last publication of any channel.
+    pub(super) wants_last: bool,
+}
+
+impl Connecting {
+    /// Removes a subscription from the reply.
+    pub(super) fn omit(&mut self, channel: &Channel) {
+        self.ready.retain(|ready| ready.channel != *channel);
+    }
+}
+
+impl Session {
+    pub(super) fn connect(
+        &mut self,
+        id: u32,
+        request: &ConnectRequest<'_>,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), CommandRefusal> {
+        self.phase = Phase::Failed;
+        let identified = self.identify(id, request, ctx, effects);
+        if self.hooks.has_pending() {
+            self.phase = Phase::New;
+        }
+        let Some(ConnectHookResult { claims, data }) = identified? else { return Ok(()) };
+        let by_backend = claims.lifetime.by_backend;
+        let channels = server_side_channels(&claims, ctx).map_err(|reason| {
+            // A retry may succeed with another token or another backend response.
+            let code = if by_backend { ErrorCode::Internal } else { ErrorCode::TokenExpired };
+            CommandRefusal::with_cause(code, reason, Cause::TokenClaim)
+        })?;
+        // A client without an inbox has no record that could list more channels.
+        if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
+            self.assignments.set_client_positions(client_positions(request, &channels, ctx));
+        }
+        self.info.user = claims.user.into();
+        let signed_in = self.quota.sign_in(&self.info.user);
+        signed_in.map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
+        self.info.conn_info = claims.info;
+        self.auth.lifetime = claims.lifetime;
+        self.auth.credentials = claims.credentials;
+        self.metadata = ConnectionMetadata::new(request, ctx);
+        if let Some(address) = &self.address {
+            self.metadata.session = address.session;
+        }
+        let (pending, ready, refused) = (0, Vec::new(), Vec::new());
+        let connecting = Connecting { id, data, pending, ready, refused, wants_last: false };
+        self.phase = Phase::Connecting(Box::new(connecting));
+        for (channel, grant) in channels {
+            let grant = grant.into_non_default();
+            if channel.inbox_user().is_none() {
+                self.assignments.add_from_token(channel.clone(), grant.clone());
+            }
+            let subscribe_request = request.subs.get(channel.as_str());
+            let from = start_position(self.sse_cursor.as_deref(), &channel, subscribe_request);
+            let last_publication = last_publication_mode(
+                subscribe_request.filter(|_| effects.wire.is_unidirectional()),
+                from,
+            );
+            self.start_server_side(&channel, grant, from, last_publication, ctx, effects);
+        }
+        // A connect hook has already seen the requested channels and selected among them.
+        if effects.wire.is_unidirectional() && !by_backend {
+            self.subscribe_requested(request, ctx, effects)?;
+        }
+        self.finish_connect_if_ready(ctx, effects);
+        Ok(())
+    }
+
+    pub(super) fn finish_connect_if_ready(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        if matches!(&self.phase, Phase::Connecting(connecting) if connecting.pending == 0) {
+            self.finish_connect(ctx, effects);
+        }
+    }
+
+    /// Sends the connect reply with the subscriptions that are ready. SDKs forget omitted subscriptions and their
+    /// positions, so the reply reports pending ones as recovered with nothing missed. The session pushes the missed
+    /// publications later. A pending subscription without a position is reported as started.
+    pub(crate) fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        let Phase::Connecting(connecting) = std::mem::replace(&mut self.phase, Phase::Connected)
+        else {
+            return;
+        };
+        // A one-way client may receive its missed publications as ordinary pushes.
+        let is_reconnect =
+            self.sse_cursor.as_ref().is_some_and(|sse_cursor| sse_cursor.is_reconnect());
+        let mut capacity = if connecting.wants_last || is_reconnect { 0 } else { FRAME_BYTES };
+        let mut subs: Vec<(&str, SubscribeResult<'_>)> = Vec::new();
+        let mut remaining = Vec::new();
+        for ready in &connecting.ready {
+            let (in_reply, rest) = split_for_frame(&ready.publications, &mut capacity);
+            remaining.push((&ready.channel, rest));
+            let result = SubscribeResult {
+                position: position_before(ready.position, &ready.publications),
+                was_recovering: ready.was_recovering,
+                recovered: ready.recovered,
+                publications: in_reply,
+                data: &ready.data,
+                ..SubscribeResult::default()
+            };
+            subs.push((ready.channel.as_str(), result));
+        }
+        for (channel, subscription) in self.subscriptions.all.iter() {
+            let from = match &subscription.state {
+                SubscriptionState::NotReady { params }
+                | SubscriptionState::Pending { params, .. } => params.from,
+                _ => continue,
+            };
+            // Python SDKs before 0.7 ignore a subscription that is announced later.
+            let started = || (channel.as_str(), SubscribeResult::default());
+            subs.push(provisional_result(channel, from).unwrap_or_else(started));
+        }
+        // The user's record hasn't arrived yet, and may list these channels.
+        let client_positions = self.assignments.client_positions();
+        subs.extend(
+            client_positions
+                .into_iter()
+                .flatten()
+                .filter_map(|(channel, from)| provisional_result(channel, *from)),
+        );
+        let address = self.address.take();
+        let result = ConnectResult {
+            client: self.info.client,
+            version: VERSION,
+            ttl: self.auth.ttl(ctx),
+            data: &connecting.data,
+            subs,
+            ping: if self.frame_pings { 0 } else { ctx.rules.timeouts.ping_interval.as_secs() },
+            pong: !self.frame_pings && !effects.wire.is_unidirectional(),
+            session: self.metadata.session,
+            node: address.as_ref().map_or(ctx.rules.node.as_str(), |it| &it.node),
+            time_ms: ctx.unix_ms,
+        };
+        effects.wire.format().reply(
+            &mut effects.replies,
+            connecting.id,
+            &ClientReply::Connect(result),
+        );
+        for (channel, publications) in remaining {
+            effects.push_all(channel, publications, Content::Full);
+        }
+        for (channel, refusal) in &connecting.refused {
+            // The user's record may have subscribed the client to this channel, or may still do so.
+            let may_be_assigned = self.subscriptions.all.get(channel).is_some()
+                || client_positions
+                    .is_some_and(|client_positions| client_positions.contains_key(channel));
+            if let (false, RefusalCode::Error(code)) = (may_be_assigned, refusal.code) {
+                refusal.record(&ctx.rules.refusals, &self.info.user);
+                let (channel, reason) = (channel.as_str(), &*refusal.reason);
+                effects.push(&Push::Refused { channel, code, reason });
+            }
+        }
+        effects.connected = true;
+    }
+}
+
+/// The result for a pending subscription: it reports that the client missed nothing. `None` if the client has no
+/// position in the channel.
+fn provisional_result(
+    channel: &Channel,
+    from: Recover,
+) -> Option<(&str, SubscribeResult<'static>)> {
+    let Recover::From(position) = from else { return None };
+    let result = SubscribeResult {
+        position: Some(position),
+        was_recovering: true,
+        recovered: true,
+        ..SubscribeResult::default()
+    };
+    Some((channel.as_str(), result))
+}
+
+/// The client's positions in all channels except its server-side ones.
+fn client_positions(
+    request: &ConnectRequest<'_>,
+    server_side: &[(Channel, Grant)],
+    ctx: Context<'_>,
+) -> BTreeMap<Channel, Recover> {
+    let channels = request.subs.iter().filter_map(|(name, subscribe)| {
+        let channel = Channel::parse(name).ok()?;
+        let is_server_side = server_side.iter().any(|(server_side, _)| *server_side == channel);
+        (!is_server_side).then(|| (channel, recovery_position(subscribe)))
+    });
+    channels.take(ctx.rules.bounds.channels()).collect()
+}
+
+/// Returns the user's inbox and the channels that a token or a backend lists, deduplicated, with their grants. The
+/// error describes what is invalid in the list.
+pub(super) fn server_side_channels(
+    claims: &ConnectClaims,
+    ctx: Context<'_>,
+) -> Result<Vec<(Channel, Grant)>, String> {
+    // A user whose id is too long for a channel name has no inbox.
+    let inbox = Channel::inbox(&claims.user).ok().filter(|_| !claims.user.is_empty());
+    let mut channels: Vec<_> = inbox.map(|inbox| (inbox, Grant::default())).into_iter().collect();
+    for (name, grant) in &claims.channels {
+        let channel =
+            Channel::parse(name).map_err(|error| format!("server-side subscriptions: {error}"))?;
+        if ctx.rules.namespace(&channel).is_none() {
+            return Err(format!(
+                "the server-side subscription {name:?} is in a namespace that isn't configured"
+            ));
+        }
+        if !channels.iter().any(|(existing, _)| *existing == channel) {
+            channels.push((channel, grant.clone()));
+        }
+        let max = ctx.rules.bounds.channels();
+        if channels.len() > max {
+            return Err(format!("there are more than {} server-side subscriptions", max - 1));
+        }
+    }
+    Ok(channels)
+}

@@ -1,0 +1,170 @@
+//! Handles clients that use a protocol other than Centrifuge. Executes the actions that their dialect parses from their
+//! messages.
+use std::sync::Arc;
+
+use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel};
+use orbweb_centrifuge::command::ConnectRequest;
+use orbweb_delivery::event::Recover;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
+
+use super::control::ConnectionMetadata;
+use super::refusal::hook_unsupported;
+use super::{
+    CommandRefusal, Context, Effects, LastPublication, NewSubscription, Phase, RefusalCode,
+    Session, SubscriptionKind, SubscriptionState, limit_refusal, namespace_of,
+};
+
+impl Session {
+    /// Accepts or rejects a new client, and sends it the result. The client has no user yet.
+    pub(crate) fn connect_dialect(
+        &mut self,
+        handshake: DialectHandshake,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let DialectHandshake {
+            dialect,
+            app_name,
+            app_version,
+            rejection: refused,
+            connections_max,
+            ..
+        } = handshake;
+        if let Some(rejection) = refused {
+            return effects.reject(rejection, "", ctx);
+        }
+        let limiters = &ctx.rules.quota_tracker;
+        if let Err(exceeded) =
+            limiters.acquire_for_app(&mut self.quota, dialect.id(), connections_max)
+        {
+            return effects.refuse(0, limit_refusal(exceeded.disconnect(), exceeded));
+        }
+        let (name, version) = ((&*app_name).into(), (&*app_version).into());
+        self.metadata =
+            ConnectionMetadata::new(&ConnectRequest { name, version, ..Default::default() }, ctx);
+        // There is no token, so revocation by issue time uses the time of the connection.
+        self.auth.credentials.issued_at = Some(ctx.unix_seconds());
+        self.frame_pings = true;
+        self.phase = Phase::Connected;
+        effects.push_raw(
+            &dialect.encode_connected(self.info.client, ctx.rules.timeouts.ping_interval),
+        );
+        effects.connected = true;
+    }
+
+    /// Parses a client message with the dialect and executes the resulting action.
+    pub(crate) fn handle_dialect_message(
+        &mut self,
+        message: &str,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(dialect) = self.dialect.clone() else { return };
+        let mut requested_channel = None;
+        let result = match dialect.decode(message, &self.info) {
+            ClientAction::Reply(response) => return effects.push_raw(&response),
+            ClientAction::Refuse { cause, detail: reason, reply: response } => {
+                ctx.rules.refusals.record_for_user(&self.info.user, cause, &reason);
+                return effects.push_raw(&response);
+            }
+            ClientAction::Close(rejection) => {
+                return effects.reject(rejection, &self.info.user, ctx);
+            }
+            ClientAction::Unsubscribe(channel) => {
+                return self.force_unsubscribe(&channel, ctx, effects);
+            }
+            ClientAction::Subscribe(granted) => {
+                requested_channel = Some(granted.channel.clone());
+                self.subscribe_granted(granted, ctx, effects)
+            }
+            ClientAction::Publish(publication) => {
+                let allowed = self.quota.count_publication(publication.channel.as_str());
+                allowed
+                    .map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))
+                    .and_then(|()| {
+                        self.request_builder(ctx).publish_from_dialect(publication, &*dialect)
+                    })
+                    .and_then(|outbound| self.requests.send(outbound, &ctx.rules.bounds, effects))
+            }
+            ClientAction::SignIn { user, reply: response } => {
+                self.sign_in(user, ctx, effects).map(|()| effects.push_raw(&response))
+            }
+        };
+        let Err(refusal) = result else { return };
+        refusal.record(&ctx.rules.refusals, &self.info.user);
+        match refusal.code {
+            RefusalCode::Error(code) => effects.push_raw(&dialect.encode_error(
+                requested_channel.as_ref(),
+                code,
+                &refusal.reason,
+            )),
+            RefusalCode::Close(_) => effects.refuse(0, refusal),
+        }
+    }
+
+    /// Subscribes the client to an authorized channel. If it is already subscribed, confirms the subscription again.
+    fn subscribe_granted(
+        &mut self,
+        GrantedChannel { channel, grant, wants_last_publication: last_publication, is_signed }: GrantedChannel,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), CommandRefusal> {
+        let allowed = self.quota.count_subscription(channel.as_str());
+        allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
+        if let Some(subscription) = self.subscriptions.all.get(&channel) {
+            if subscription.state == SubscriptionState::Active {
+                effects.confirm_subscription(&channel);
+                effects.subscribed.push(NewSubscription {
+                    channel,
+                    kind: SubscriptionKind::ServerSide,
+                    delivery_options: None,
+                });
+            }
+            return Ok(());
+        }
+        namespace_of(&channel, ctx)?;
+        if !is_signed && ctx.subscribe_backend(&channel).is_some() {
+            return Err(hook_unsupported("subscribe_hook"));
+        }
+        if let Some(user) = &grant.user {
+            ctx.check_user_id_len(user)?;
+            // Most of these clients never sign in. The limits of the first user id that they show to others apply.
+            self.quota
+                .sign_in(user)
+                .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
+        }
+        ctx.check_memory(grant.bytes())?;
+        self.subscriptions.check_can_add(&channel, false, ctx.rules.bounds.channels())?;
+        let grant = grant.tracked(&ctx.rules.memory).into_non_default();
+        let last_publication =
+            if last_publication { LastPublication::Wanted } else { LastPublication::No };
+        self.start_server_side(&channel, grant, Recover::No, last_publication, ctx, effects);
+        Ok(())
+    }
+
+    /// Associates the client with a user. The client then receives the messages sent to that user.
+    fn sign_in(
+        &mut self,
+        user: Arc<str>,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), CommandRefusal> {
+        if self.info.user == user {
+            return Ok(());
+        }
+        if !self.info.user.is_empty() {
+            let reason = "the client is already signed in as another user";
+            return Err(CommandRefusal::new(DisconnectCode::PermissionDenied, reason));
+        }
+        ctx.check_user_id_len(&user)?;
+        self.quota
+            .sign_in(&user)
+            .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
+        self.info.user = user;
+        if let Ok(inbox) = Channel::inbox(&self.info.user) {
+            self.start_server_side(&inbox, None, Recover::No, LastPublication::No, ctx, effects);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,327 @@
+//! All subscriptions of a connection, client-side and server-side, and their pending subscribe attempts.
+use std::collections::{BTreeMap, BTreeSet};
+
+use orbweb_centrifuge::Push;
+use orbweb_delivery::event::{Recover, RequestKind};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::codes::{ErrorCode, UnsubscribeCode};
+use orbweb_protocol::ids::ClientId;
+use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::small_map::SmallMap;
+
+use super::requests::too_many_requests;
+use super::subscribe::PendingSubscribe;
+use super::{
+    ClientSubscription, CommandRefusal, Context, Effects, OutboundRequest, SubscribeParams,
+    SubscriptionKind, SubscriptionState,
+};
+use crate::rules::Rules;
+use crate::token::Lifetime;
+
+/// See [`ClientSubscriptions::presence_infos`].
+type PresenceInfos = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
+
+/// The subscriptions of one connection, by channel.
+#[derive(Debug, Default)]
+pub(crate) struct ClientSubscriptions {
+    pub(super) all: SmallMap<Channel, ClientSubscription>,
+    /// The number of the latest attempt.
+    attempts: u64,
+    racing: Option<Box<RacingAttempts>>,
+}
+
+/// Attempts that raced with other client commands or with control commands. Few connections have any.
+#[derive(Debug, Default)]
+struct RacingAttempts {
+    /// Duplicate subscribe commands that share the reply to an attempt. Some SDK versions treat the first reply for a
+    /// channel as the reply to their last command, so all commands get the same reply.
+    duplicates: Vec<(u64, u32)>,
+    /// Client attempts that the server aborted before their reply arrived.
+    aborted: BTreeSet<u64>,
+}
+
+/// The commands that get the reply to an attempt.
+pub(super) struct WaitingCommands {
+    pub(super) ids: Vec<u32>,
+    /// Whether the client has unsubscribed in the meantime.
+    pub(super) cancelled: bool,
+}
+
+impl ClientSubscriptions {
+    /// Removes a subscription and stops its deliveries.
+    pub(super) fn remove(
+        &mut self,
+        channel: &Channel,
+        client: ClientId,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> Option<ClientSubscription> {
+        let subscription = self.all.remove(channel)?;
+        if subscription.state.is_attached() {
+            effects.detach(channel.clone(), client, ctx);
+        }
+        Some(subscription)
+    }
+
+    /// Removes all subscriptions and stops their deliveries.
+    pub(super) fn remove_all(&mut self, client: ClientId, ctx: Context<'_>, effects: &mut Effects) {
+        for (channel, subscription) in std::mem::take(&mut self.all) {
+            if subscription.state.is_attached() {
+                effects.detach(channel, client, ctx);
+            }
+        }
+    }
+
+    /// Allocates the number of a new attempt.
+    pub(super) fn next_attempt(&mut self) -> u64 {
+        self.attempts += 1;
+        self.attempts
+    }
+
+    /// Whether the client has a subscriber's permissions. Commands execute in order, so a subscription counts as soon
+    /// as the client has requested it.
+    pub(super) fn is_subscriber(&self, channel: &Channel) -> bool {
+        self.all
+            .get(channel)
+            .is_some_and(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
+    }
+
+    /// Refuses a client-side subscription if the client is already subscribed, or has `max` other subscriptions. If
+    /// `is_replaceable`, an existing server-side subscription is no obstacle.
+    pub(super) fn check_can_add(
+        &mut self,
+        channel: &Channel,
+        is_replaceable: bool,
+        max: usize,
+    ) -> Result<(), CommandRefusal> {
+        match self.all.get(channel) {
+            // The owner no longer counts the client as subscribed, so it may subscribe again.
+            Some(subscription) if !subscription.state.is_attached() => {}
+            Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. })
+                if is_replaceable => {}
+            // The client has abandoned its earlier command: otherwise an SDK doesn't subscribe twice.
+            Some(ClientSubscription {
+                kind,
+                state: SubscriptionState::Pending { .. } | SubscriptionState::Cancelled { .. },
+                ..
+            }) if *kind != SubscriptionKind::ServerSide => {}
+            Some(_) => return Err(CommandRefusal::new(ErrorCode::AlreadySubscribed, "")),
+            None if self.count() >= max => {
+                // Evict the entries for which the client never resubscribed.
+                self.all.retain(|_, subscription| {
+                    subscription.state != SubscriptionState::AwaitingResubscribe
+                });
+                if self.count() >= max {
+                    let reason = format!("the client already has {max} channels");
+                    return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
+                }
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// The server-side subscriptions that must be retried.
+    pub(super) fn not_ready(&self) -> impl Iterator<Item = (&Channel, &SubscribeParams)> {
+        self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
+            SubscriptionState::NotReady { params } => Some((channel, &**params)),
+            _ => None,
+        })
+    }
+
+    /// Whether any server-side subscription must be retried.
+    pub(crate) fn needs_retry(&self) -> bool {
+        self.not_ready().next().is_some()
+    }
+
+    /// Counts the channels to which the client is subscribed or is about to be.
+    fn count(&self) -> usize {
+        self.all
+            .values()
+            .filter(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
+            .count()
+    }
+
+    /// Attaches a command to a pending request for the same subscription, so that both share one reply. Returns false
+    /// if there is no such request. At most `max` commands may wait this way.
+    pub(super) fn coalesce(
+        &mut self,
+        id: u32,
+        channel: &Channel,
+        kind: SubscriptionKind,
+        params: &SubscribeParams,
+        max: usize,
+    ) -> Result<bool, CommandRefusal> {
+        let existing = self.all.get_mut(channel).filter(|subscription| subscription.kind == kind);
+        let Some(subscription) = existing else { return Ok(false) };
+        let (SubscriptionState::Pending { attempt, params: previous }
+        | SubscriptionState::Cancelled { attempt, params: previous }) = &subscription.state
+        else {
+            return Ok(false);
+        };
+        // The delivery options may differ, because they only select what the client gets from the reply.
+        if previous.from != params.from {
+            return Ok(false);
+        }
+        let duplicates = &mut self.racing.get_or_insert_default().duplicates;
+        if duplicates.len() >= max {
+            return Err(too_many_requests());
+        }
+        let attempt = *attempt;
+        subscription.state =
+            SubscriptionState::Pending { attempt, params: Box::new(params.clone()) };
+        duplicates.push((attempt, id));
+        Ok(true)
+    }
+
+    /// Finds the commands that wait for the reply to an attempt. `None` = the attempt is obsolete, and its commands
+    /// were refused or moved to a newer attempt.
+    pub(super) fn resolve_attempt(
+        &mut self,
+        subscribe: &PendingSubscribe,
+        effects: &mut Effects,
+    ) -> Option<WaitingCommands> {
+        let duplicates = self.racing.iter_mut().flat_map(|racing| {
+            racing.duplicates.extract_if(.., |(attempt, _)| *attempt == subscribe.attempt)
+        });
+        let ids: Vec<_> =
+            std::iter::once(subscribe.id).chain(duplicates.map(|(_, id)| id)).collect();
+        let (attempt, cancelled) = match self.all.get(&subscribe.channel).map(|it| &it.state) {
+            Some(SubscriptionState::Pending { attempt, .. }) => (*attempt, false),
+            Some(SubscriptionState::Cancelled { attempt, .. }) => (*attempt, true),
+            _ => {
+                // SDKs retry after an internal error, but not after `PermissionDenied`. They ignored the unsubscribe
+                // push, because they weren't subscribed yet.
+                let racing = self.racing.as_mut();
+                let refusal = match racing.is_some_and(|it| it.aborted.remove(&subscribe.attempt)) {
+                    false => CommandRefusal::new(
+                        ErrorCode::Internal,
+                        "the subscription ended while pending",
+                    ),
+                    true => CommandRefusal::new(
+                        ErrorCode::PermissionDenied,
+                        "the server ended the subscription",
+                    ),
+                };
+                ids.iter().for_each(|id| effects.refuse(*id, refusal.clone()));
+                return None;
+            }
+        };
+        if attempt == subscribe.attempt {
+            return Some(WaitingCommands { ids, cancelled });
+        }
+        // The client has made a different request since. All its commands get the reply to that one.
+        self.racing
+            .get_or_insert_default()
+            .duplicates
+            .extend(ids.into_iter().map(|id| (attempt, id)));
+        None
+    }
+
+    /// Records that the server aborted a client's attempt.
+    pub(super) fn abort_attempt(&mut self, attempt: u64) {
+        self.racing.get_or_insert_default().aborted.insert(attempt);
+    }
+
+    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`] later makes
+    /// the client resubscribe.
+    pub(crate) fn invalidate(
+        &mut self,
+        channel: &Channel,
+        client: ClientId,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(subscription) = self.all.get_mut(channel) else { return };
+        subscription.state = SubscriptionState::Invalidated;
+        effects.detach(channel.clone(), client, ctx);
+    }
+
+    /// Makes the client resubscribe, unless it has already unsubscribed or resubscribed.
+    pub(crate) fn send_resubscribe(&mut self, channel: &Channel, effects: &mut Effects) {
+        let invalidated =
+            self.all.get_mut(channel).filter(|it| it.state == SubscriptionState::Invalidated);
+        if let Some(subscription) = invalidated {
+            subscription.state = SubscriptionState::AwaitingResubscribe;
+            let reason = UnsubscribeCode::InsufficientState;
+            effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
+        }
+    }
+
+    /// The lifetime of the subscription to a channel, if a token or a backend set one.
+    pub(super) fn lifetime_mut(&mut self, channel: &Channel) -> Option<&mut Lifetime> {
+        Some(&mut self.all.get_mut(channel)?.grant.as_mut()?.lifetime)
+    }
+
+    /// The expiry time of each subscription that has one, in seconds since the Unix epoch.
+    pub(crate) fn expiries(&self, rules: &Rules) -> impl Iterator<Item = (&Channel, u64)> {
+        self.all.iter().filter_map(|(channel, subscription)| {
+            let lifetime = subscription.grant.as_ref()?.lifetime;
+            lifetime.expires_at?;
+            let renewable = rules.has_sub_refresh_hook(channel);
+            Some((
+                channel,
+                lifetime.closes_at(renewable, rules.timeouts.subscription_expiry_grace)?,
+            ))
+        })
+    }
+
+    /// The client's info in a channel, whether or not it is subscribed.
+    pub(crate) fn info_in(&self, channel: &Channel, client: &ClientInfo) -> ClientInfo {
+        self.all.get(channel).map_or_else(|| client.clone(), |it| it.info(client))
+    }
+
+    /// The client's presence info in each channel with an active subscription, with the channel's options.
+    pub(super) fn presence_infos(&self, client: &ClientInfo, ctx: Context<'_>) -> PresenceInfos {
+        let active = self.all.iter().filter(|(_, it)| it.state == SubscriptionState::Active);
+        let infos = active.filter_map(|(channel, subscription)| {
+            let namespace = ctx.rules.namespace(channel)?;
+            let info = subscription.presence_info(client, &namespace)?;
+            Some((channel.clone(), (info, namespace.options())))
+        });
+        infos.collect()
+    }
+
+    /// Sends the owners the presence info that differs from `previous`. An owner that knows the client replaces the entry
+    /// and emits no join event.
+    pub(super) fn update_presence(
+        &self,
+        before: &PresenceInfos,
+        client: &ClientInfo,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let current = self.presence_infos(client, ctx).into_iter();
+        for (channel, (info, options)) in
+            current.filter(|(it, entry)| before.get(it) != Some(entry))
+        {
+            let (client, recover) = (client.client, Recover::No);
+            let request_kind = RequestKind::Subscribe { client, info: Some(info), recover };
+            effects.requests.push(OutboundRequest {
+                channel,
+                options,
+                kind: request_kind,
+                expected_reply: None,
+            });
+        }
+    }
+}
+
+impl Effects {
+    /// Stops deliveries, both in this shard and from the owner.
+    pub(super) fn detach(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
+        self.unsubscribed.push(channel.clone());
+        if without(Rule::ReportUnsubscribe) {
+            return;
+        }
+        // The namespace may have been removed since the client subscribed. Unsubscribing doesn't need its options.
+        let options = ctx.rules.namespace(&channel).map(|n| n.options()).unwrap_or_default();
+        self.requests.push(OutboundRequest {
+            channel,
+            options,
+            kind: RequestKind::Unsubscribe { client },
+            expected_reply: None,
+        });
+    }
+}

@@ -1,0 +1,65 @@
+//! Activates subscriptions that wait for a channel's member list, and notifies subscribers when users join or leave.
+use super::Shard;
+use super::deliver::publication_push;
+use super::members::{MemberChange, PendingMember, PendingMembers, SyncedList};
+use super::outgoing::OutgoingPush;
+use super::subscriptions::HubSubscriber;
+use crate::backlog::DropPolicy;
+use crate::socket::Socket;
+use crate::wire::WireFormat;
+use crate::ws;
+use orbweb_centrifuge::Push;
+use orbweb_delivery::event::Reply;
+use orbweb_protocol::channel::Channel;
+
+impl<S: Socket> Shard<S> {
+    /// Handles the reply to a presence query for a member list.
+    pub(super) fn handle_member_reply(&mut self, request_number: u64, reply: &Reply) {
+        let refreshed = self.members.handle_reply(request_number, reply, self.wheel.now());
+        self.members.request_lists(&mut self.requests, &self.rules);
+        if let Some(SyncedList { channel, missed }) = refreshed {
+            self.activate_members(&channel, missed);
+        }
+    }
+
+    /// Activates the pending members of a channel. Existing subscribers are notified of `changes` and of the new users.
+    /// The new subscribers get the full list.
+    pub(super) fn activate_members(&mut self, channel: &Channel, mut changes: Vec<MemberChange>) {
+        let PendingMembers { waiting, last_event } = self.members.activate_pending(channel);
+        for pending_member in &waiting {
+            let Some(connection) = self.connections.get_open(pending_member.key) else { continue };
+            let info = connection.session.subscriptions.info_in(channel, &connection.session.info);
+            if self.members.apply_change(channel, &info, true) {
+                changes.push(MemberChange { info, is_join: true });
+            }
+        }
+        for MemberChange { info, is_join } in &changes {
+            let push = match is_join {
+                true => Push::Join { channel: channel.as_str(), info },
+                false => Push::Leave { channel: channel.as_str(), info },
+            };
+            let push = OutgoingPush::new(push, 0);
+            self.fan_out(channel, None, |it: &HubSubscriber| {
+                (it.wire == WireFormat::Dialect).then_some((&push, DropPolicy::KEEP))
+            });
+        }
+        let last_event =
+            last_event.as_ref().map(|message| publication_push(channel, message, None, false));
+        let mut list = None;
+        for PendingMember { key, subscription, trailing } in waiting {
+            let Some(connection) = self.connections.get_open(key) else { continue };
+            let (wire, session) = (connection.wire, &connection.session);
+            let Some(dialect) = &session.dialect else { continue };
+            let encode =
+                || ws::text(&dialect.encode_members(channel, &mut self.members.users(channel)));
+            let list = list.get_or_insert_with(encode).clone();
+            let trailing = match &last_event {
+                _ if trailing.is_empty() => None,
+                None => Some(wire.frames(&trailing)),
+                Some(last_event) => last_event.translated(session).cloned(),
+            };
+            self.subscriptions.insert(key.index, wire, subscription);
+            std::iter::once(list).chain(trailing).for_each(|frame| self.push_reply(key, frame));
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The subscriptions of a shard's clients: who receives a channel's publications, in which encoding, and which queued
+//! publications may be dropped for a slow consumer.
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::filters::{FilterId, FilteredSubscribers};
+use crate::backlog::DropPolicy;
+use crate::hub::Hub;
+use crate::rules::Rules;
+use crate::session::{NewSubscription, SubscriptionKind};
+use crate::sse_cursor::POSITION_BYTES;
+use crate::wire::WireFormat;
+use orbweb_config::channels::{Channels, SlowConsumerPolicy};
+use orbweb_protocol::channel::Channel;
+use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
+
+/// The memory of one subscription in its session, the hub and the state machines, without the channel name.
+const SUBSCRIPTION_BYTES: usize = 512;
+
+/// The subscriptions of one shard. A subscriber is identified by the slab index of its connection.
+#[derive(Debug)]
+pub(super) struct ShardSubscriptions {
+    pub(super) hub: Hub<Channel, usize, HubSubscriber>,
+    pub(super) filters: FilteredSubscribers,
+    /// Accounts for the memory of the subscriptions.
+    memory_tracker: MemoryTracker,
+    /// Whether any namespace drops publications for slow consumers.
+    may_drop: bool,
+}
+
+/// Determines which frame of a delivery a subscriber gets.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HubSubscriber {
+    pub(super) kind: SubscriptionKind,
+    pub(super) wire: WireFormat,
+    /// Set if the subscriber uses a tags filter or delta compression.
+    pub(super) filter_id: Option<FilterId>,
+}
+
+impl ShardSubscriptions {
+    pub(super) fn new(rules: &Rules) -> Self {
+        Self {
+            hub: Hub::default(),
+            filters: FilteredSubscribers::new(&rules.memory),
+            memory_tracker: rules.memory.tracker(MemoryCategory::Clients),
+            may_drop: any_namespace_drops(&rules.channels),
+        }
+    }
+
+    /// Applies a reloaded channel configuration.
+    pub(super) fn apply_config(&mut self, channels: &Channels) {
+        self.may_drop = any_namespace_drops(channels);
+    }
+
+    /// Adds or replaces a subscription.
+    pub(super) fn insert(&mut self, index: usize, wire: WireFormat, subscription: NewSubscription) {
+        let NewSubscription { channel, kind, delivery_options } = subscription;
+        let filter_id =
+            delivery_options.map(|delivery_options| self.filters.add(&channel, *delivery_options));
+        let subscriber = HubSubscriber { kind, wire, filter_id };
+        let previous = self.hub.subscribe(channel.clone(), index, subscriber);
+        if previous.is_none() {
+            self.memory_tracker.add(subscription_bytes(&channel, wire));
+        }
+        self.filters.remove(&channel, previous);
+    }
+
+    pub(super) fn remove(&mut self, index: usize, channel: &Channel) {
+        let previous = self.hub.unsubscribe(channel, index);
+        if let Some(subscriber) = previous {
+            self.memory_tracker.sub(subscription_bytes(channel, subscriber.wire));
+        }
+        self.filters.remove(channel, previous);
+    }
+
+    /// Whether and how a queued publication of this channel may be dropped.
+    pub(super) fn drop_policy(&self, channel: &Channel, rules: &Rules) -> DropPolicy {
+        if !self.may_drop {
+            return DropPolicy::KEEP;
+        }
+        match rules.channels.of(channel).map(|namespace| namespace.slow_reader) {
+            Some(SlowConsumerPolicy::DropOldest) => DropPolicy::DROP_OLDEST,
+            Some(SlowConsumerPolicy::Latest) => {
+                DropPolicy::keep_latest(xxh3_64(channel.as_str().as_bytes()))
+            }
+            Some(SlowConsumerPolicy::Disconnect) | None => DropPolicy::KEEP,
+        }
+    }
+}
+
+/// The memory of a subscription to this channel, in bytes.
+fn subscription_bytes(channel: &Channel, wire: WireFormat) -> usize {
+    let position_bytes = if wire == WireFormat::UniSse { POSITION_BYTES } else { 0 };
+    SUBSCRIPTION_BYTES + channel.as_str().len() + position_bytes
+}
+
+/// Whether any namespace drops publications for slow consumers.
+fn any_namespace_drops(channels: &Channels) -> bool {
+    let Channels { without_namespace: plain, inbox, status, namespaces, .. } = channels;
+    let mut all = [plain, inbox, status].into_iter().chain(namespaces.values());
+    all.any(|namespace| namespace.slow_reader != SlowConsumerPolicy::Disconnect)
+}

@@ -1,0 +1,436 @@
+//! A minimal fake of one node's state machines: it keeps streams in a map and replies immediately.
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery};
+use orbweb_delivery::event::{
+    Delivery, DeliveryBody, Event, HistoryQuery, Recover, Reply, Request, RequestKind, ShardId,
+};
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, StreamEpoch};
+use orbweb_protocol::message::{ClientInfo, Message, Publication};
+use orbweb_protocol::peer::{
+    Attribute, ConnectionAction, ConnectionSelector, OperationBody, Query, Response, Subscribed,
+};
+use orbweb_protocol::user::{Status, TokenRevocation, UserChange, UserState};
+
+/// The size in bytes of the connection info of a client on another node.
+pub(crate) const PRESENCE_INFO_BYTES: usize = 4_000;
+
+/// A handle to the fake state machines.
+#[derive(Clone)]
+pub(crate) struct FakeCore(Arc<Mutex<State>>);
+
+struct State {
+    shards: Vec<ShardSender>,
+    channels: HashMap<Channel, ChannelState>,
+    subscribe_error: Option<ErrorCode>,
+    /// Requests for this channel get no reply until [`FakeCore::resume`] is called.
+    stalled_channel: Option<Channel>,
+    stalled_requests: Vec<Request>,
+    /// The subscriptions in each user's record, by inbox.
+    subscriptions: HashMap<Channel, Vec<Channel>>,
+    /// Each user's revoked tokens, by inbox.
+    revoked: HashMap<Channel, Vec<TokenRevocation>>,
+    /// Receives the shards' responses to a control command.
+    control_tx: Option<mpsc::UnboundedSender<Vec<Bytes>>>,
+    attributes: BTreeMap<Arc<str>, Bytes>,
+}
+
+struct ChannelState {
+    epoch: StreamEpoch,
+    epoch_changed: bool,
+    announce_epoch: bool,
+    publications: Vec<Publication>,
+    subscribers: BTreeMap<ClientId, (ShardId, Option<ClientInfo>)>,
+}
+
+impl Default for ChannelState {
+    fn default() -> Self {
+        let epoch = Epoch { term: 1, owner: Incarnation(7) };
+        Self {
+            epoch: StreamEpoch { epoch, index: 1 },
+            epoch_changed: false,
+            announce_epoch: false,
+            publications: Vec::new(),
+            subscribers: BTreeMap::new(),
+        }
+    }
+}
+
+impl ChannelState {
+    fn top(&self) -> Position {
+        Position { epoch: self.epoch, offset: self.publications.len() as u64 }
+    }
+}
+
+impl FakeCore {
+    pub(crate) fn spawn(shards: Vec<ShardSender>, mut events: mpsc::Receiver<Event>) -> Self {
+        let state = State {
+            shards,
+            channels: HashMap::new(),
+            subscribe_error: None,
+            stalled_channel: None,
+            stalled_requests: Vec::new(),
+            subscriptions: HashMap::new(),
+            revoked: HashMap::new(),
+            control_tx: None,
+            attributes: BTreeMap::new(),
+        };
+        let core = Self(Arc::new(Mutex::new(state)));
+        let handle = core.clone();
+        tokio::spawn(async move {
+            while let Some(event) = events.recv().await {
+                if let Event::Request(request) = event {
+                    core.state().handle(request);
+                }
+            }
+        });
+        handle
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no test panics with the lock held")
+    }
+
+    /// Publishes as the server API would. `stream` says whether the channel keeps a history.
+    pub(crate) fn publish(&self, channel: &str, data: &'static str, stream: bool) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let message = Message { data: data.as_bytes().into(), ..Message::default() };
+        self.state().publish(&channel, Arc::new(message), stream);
+    }
+
+    /// Publishes to a channel with a history, with one tag.
+    pub(crate) fn publish_tagged(&self, channel: &str, data: &'static str, tag: (&str, &str)) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let tags = [(tag.0.to_owned(), tag.1.to_owned())].into();
+        let message = Message { data: data.as_bytes().into(), tags, ..Message::default() };
+        self.state().publish(&channel, Arc::new(message), true);
+    }
+
+    /// Adds a client of another node to a channel's presence. If `notify` is set, subscribers get a join event.
+    pub(crate) fn add_presence(&self, channel: &str, user: &str, client: u128, notify: bool) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let conn_info = format!("\"{}\"", "x".repeat(PRESENCE_INFO_BYTES)).into();
+        let (user, client) = (user.into(), ClientId(client));
+        let info = ClientInfo { user, client, conn_info, chan_info: Bytes::new() };
+        let mut state = self.state();
+        let channel_state = state.channels.entry(channel.clone()).or_default();
+        channel_state.subscribers.insert(client, (ShardId(0), Some(info.clone())));
+        if notify {
+            state.deliver(&channel, DeliveryBody::Join(info));
+        }
+    }
+
+    /// Removes such a client without a leave event, as happens when it dies together with the channel's previous owner.
+    pub(crate) fn remove_presence_silently(&self, channel: &str, client: u128) {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state().channels.entry(channel).or_default().subscribers.remove(&ClientId(client));
+    }
+
+    /// Sets the subscriptions in a user's record.
+    pub(crate) fn set_subscriptions(&self, user: &str, channels: &[&str]) {
+        let channels = channels.iter().map(|name| Channel::parse(name).expect("a channel"));
+        let channels: Vec<Channel> = channels.collect();
+        let inbox = Channel::inbox(user).expect("a user");
+        let mut state = self.state();
+        state.subscriptions.insert(inbox.clone(), channels.clone());
+        state.deliver(&inbox, DeliveryBody::Subscriptions(channels));
+    }
+
+    /// Sets a user's revoked tokens.
+    pub(crate) fn revoke(&self, user: &str, revoked: Vec<TokenRevocation>) {
+        let inbox = Channel::inbox(user).expect("a user");
+        let mut state = self.state();
+        state.revoked.insert(inbox.clone(), revoked.clone());
+        state.deliver(&inbox, DeliveryBody::Revoked(revoked));
+    }
+
+    /// Executes a control command on a user's connections, and returns the responses of all shards.
+    pub(crate) async fn control(
+        &self,
+        user: &str,
+        selection: ConnectionSelector,
+        action: ConnectionAction,
+    ) -> Vec<Bytes> {
+        let inbox = Channel::inbox(user).expect("a user");
+        let (control_tx, mut control_rx) = mpsc::unbounded_channel();
+        let shards = {
+            let mut state = self.state();
+            state.control_tx = Some(control_tx);
+            let id = (Incarnation(1), 1);
+            state.deliver(&inbox, DeliveryBody::Control { remote_id: id, selection, action });
+            state.shards.len()
+        };
+        let mut connections = Vec::new();
+        for _ in 0..shards {
+            connections.extend(control_rx.recv().await.expect("each shard responds"));
+        }
+        connections
+    }
+
+    /// Gives the next publication a new epoch.
+    pub(crate) fn bump_epoch(&self, channel: &str) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let mut state = self.state();
+        let channel_state = state.channels.entry(channel).or_default();
+        channel_state.epoch.epoch.term += 1;
+        channel_state.epoch_changed = true;
+    }
+
+    /// Gives a channel a new owner that has none of its stream.
+    pub(crate) fn replace_owner(&self, channel: &str) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let mut channel_state = ChannelState::default();
+        channel_state.epoch.epoch.owner = Incarnation(8);
+        self.state().channels.insert(channel, channel_state);
+    }
+
+    /// Notifies all subscribers that they have reached this offset, without a publication.
+    pub(crate) fn advance_to(&self, channel: &str, offset: u64) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let mut state = self.state();
+        let channel_state = state.channels.entry(channel.clone()).or_default();
+        channel_state.announce_epoch = true;
+        let epoch = channel_state.epoch;
+        state.deliver(&channel, DeliveryBody::PositionAdvanced(Position { epoch, offset }));
+    }
+
+    pub(crate) fn lose_stream(&self, channel: &str) {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state().deliver(&channel, DeliveryBody::StreamLost);
+    }
+
+    /// Makes all further subscribe requests fail with this error.
+    pub(crate) fn refuse_subscribes(&self, code: Option<ErrorCode>) {
+        self.state().subscribe_error = code;
+    }
+
+    pub(crate) fn stall(&self, channel: &str) {
+        self.state().stalled_channel = Channel::parse(channel).ok();
+    }
+
+    pub(crate) fn resume(&self) {
+        let mut state = self.state();
+        state.stalled_channel = None;
+        for request in std::mem::take(&mut state.stalled_requests) {
+            state.handle(request);
+        }
+    }
+
+    /// How many requests wait for [`FakeCore::resume`].
+    pub(crate) fn stalled_count(&self) -> usize {
+        self.state().stalled_requests.len()
+    }
+
+    pub(crate) fn published(&self, channel: &str) -> usize {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state()
+            .channels
+            .get(&channel)
+            .map_or(0, |channel_state| channel_state.publications.len())
+    }
+
+    pub(crate) fn subscribers(&self, channel: &str) -> usize {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state()
+            .channels
+            .get(&channel)
+            .map_or(0, |channel_state| channel_state.subscribers.len())
+    }
+}
+
+impl State {
+    fn handle(&mut self, request: Request) {
+        if self.stalled_channel.as_ref() == Some(&request.channel) {
+            return self.stalled_requests.push(request);
+        }
+        let reply = self.reply_to(&request);
+        if let Some(reply) = reply {
+            let message = ShardMessage::Reply { number: request.id.number, reply };
+            self.shards[usize::from(request.id.shard.0)].push(message);
+        }
+        // The join follows the reply, so that the new subscriber sees its own join.
+        if let RequestKind::Subscribe { info: Some(info), .. } = request.kind
+            && request.options.join_leave
+        {
+            self.deliver(&request.channel, DeliveryBody::Join(info));
+        }
+    }
+
+    fn reply_to(&mut self, request: &Request) -> Option<Reply> {
+        let Request { id, channel, options, kind } = request;
+        let stream = options.is_stream();
+        let subscribe_error = self.subscribe_error;
+        let channel_state = self.channels.entry(channel.clone()).or_default();
+        match kind {
+            RequestKind::Subscribe { .. } if subscribe_error.is_some() => {
+                subscribe_error.map(Reply::Failed)
+            }
+            RequestKind::Subscribe { client, info, recover } => {
+                channel_state.subscribers.insert(*client, (id.shard, info.clone()));
+                let subscriptions = self.subscriptions.get(channel).cloned().unwrap_or_default();
+                let user = match channel.status_user() {
+                    Some(_) => UserState::Status(Status::Offline(5_000)),
+                    None => match self.revoked.get(channel).cloned() {
+                        Some(revoked) => {
+                            UserState::WithRevocations { channels: subscriptions, revoked }
+                        }
+                        None => UserState::Subscriptions(subscriptions),
+                    },
+                };
+                Some(subscribe_reply(channel_state, *recover, stream, user))
+            }
+            RequestKind::Unsubscribe { client } => {
+                let info = channel_state.subscribers.remove(client).and_then(|(_, info)| info);
+                if let Some(info) = info.filter(|_| options.join_leave) {
+                    self.deliver(channel, DeliveryBody::Leave(info));
+                }
+                None
+            }
+            RequestKind::Operation(OperationBody::Publish { message, .. }) => {
+                let position = self.publish(channel, message.clone(), stream);
+                Some(Reply::Published { position, copies: u8::from(position.is_some()) })
+            }
+            RequestKind::Fanout(message) => {
+                self.publish(channel, message.clone(), false);
+                Some(Reply::Published { position: None, copies: 0 })
+            }
+            RequestKind::Read(Query::History(history)) => {
+                Some(history_reply(channel_state, history, options))
+            }
+            RequestKind::Read(Query::Presence) => {
+                let infos = channel_state.subscribers.values().filter_map(|(_, info)| info.clone());
+                Some(Reply::Read(Response::Presence(infos.collect()).into()))
+            }
+            RequestKind::Read(Query::PresenceStats) => {
+                let clients = channel_state.subscribers.len() as u64;
+                Some(Reply::Read(Response::PresenceStats { clients, users: clients }.into()))
+            }
+            RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })) => {
+                self.attributes.insert(key.clone(), value.clone());
+                Some(Reply::Changed { copies: 2 })
+            }
+            RequestKind::Operation(OperationBody::User(UserChange::Delete { key })) => {
+                self.attributes.remove(key);
+                Some(Reply::Changed { copies: 2 })
+            }
+            RequestKind::Operation(OperationBody::User(other)) => {
+                panic!("clients never request {other:?}")
+            }
+            RequestKind::Echo { .. } => None,
+            RequestKind::ControlDone { connections, .. } => {
+                let control_tx = self.control_tx.as_ref().expect("a control command");
+                control_tx.send(connections.clone()).expect("a test that waits");
+                None
+            }
+            RequestKind::Read(Query::Attributes(key)) => {
+                let all = self.attributes.iter();
+                let matching =
+                    all.filter(|(other, _)| key.as_ref().is_none_or(|key| key == *other));
+                let matching =
+                    matching.map(|(k, v)| Attribute { key: k.clone(), value: v.clone() });
+                Some(Reply::Read(Response::Attributes(matching.collect()).into()))
+            }
+            RequestKind::Read(_)
+            | RequestKind::Operation(
+                OperationBody::PublishTransient { .. }
+                | OperationBody::RemoveHistory
+                | OperationBody::Values(_),
+            )
+            | RequestKind::AwaitApplied(_)
+            | RequestKind::Control(_) => {
+                panic!("only the server API sends this request")
+            }
+        }
+    }
+
+    fn publish(
+        &mut self,
+        channel: &Channel,
+        message: Arc<Message>,
+        stream: bool,
+    ) -> Option<Position> {
+        let channel_state = self.channels.entry(channel.clone()).or_default();
+        let mut new_epoch_after = None;
+        let mut position = None;
+        if stream {
+            let epoch_changed = std::mem::take(&mut channel_state.epoch_changed);
+            let mut old = channel_state.top();
+            if epoch_changed {
+                old.epoch.epoch.term -= 1;
+                // The abandoned branch had more publications.
+                old.offset += 5;
+            }
+            new_epoch_after = epoch_changed.then_some(old);
+            let (epoch, offset) =
+                (channel_state.epoch, channel_state.publications.len() as u64 + 1);
+            channel_state.publications.push(Publication {
+                epoch,
+                offset,
+                message: message.clone(),
+            });
+            position = Some(Position { epoch, offset });
+        }
+        let announce_epoch = std::mem::take(&mut channel_state.announce_epoch);
+        let body = DeliveryBody::Publication {
+            message,
+            position,
+            new_epoch_after,
+            include_epoch: announce_epoch,
+        };
+        self.deliver(channel, body);
+        position
+    }
+
+    fn deliver(&mut self, channel: &Channel, body: DeliveryBody) {
+        let delivery = Arc::new(Delivery { channel: channel.clone(), body });
+        let shared = SharedDelivery::new(delivery, self.shards.len());
+        for shard in &self.shards {
+            shard.push(ShardMessage::Deliver(shared.clone()));
+        }
+    }
+}
+
+fn subscribe_reply(
+    channel_state: &ChannelState,
+    recover: Recover,
+    stream: bool,
+    user: UserState,
+) -> Reply {
+    let position = stream.then(|| channel_state.top());
+    let (recovered, publications) = match recover {
+        Recover::From(from) if from.epoch.epoch.owner == channel_state.epoch.epoch.owner => {
+            (true, channel_state.publications.iter().skip(from.offset as usize).cloned().collect())
+        }
+        _ => (false, Vec::new()),
+    };
+    Reply::Subscribed(Subscribed { position, recovered, publications, user })
+}
+
+fn history_reply(
+    channel_state: &ChannelState,
+    history: &HistoryQuery,
+    options: &ChannelOptions,
+) -> Reply {
+    assert!(options.is_stream(), "history requested for a channel without a stream");
+    let since = history.since.map_or(0, |since| since.offset);
+    let mut publications = channel_state.publications.clone();
+    if history.reverse {
+        publications.reverse();
+        publications.retain(|publication| since == 0 || publication.offset < since);
+    } else {
+        publications.retain(|publication| publication.offset > since);
+    }
+    publications.truncate(history.limit as usize);
+    let mut bytes = 0;
+    publications.retain(|publication| {
+        bytes += publication.size_bytes();
+        bytes <= history.bytes as usize
+    });
+    Reply::Read(Response::History { publications, position: channel_state.top() }.into())
+}

@@ -1,0 +1,225 @@
+//! The backup node's side: it stores the clients of other nodes. When one of these nodes dies, it requests approval
+//! from all other live nodes before it sends `onClose`, because two nodes may briefly have backups of the same clients.
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{BackupReport, ClientBackup, Cluster};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, without};
+
+/// A node that is missing for this long counts as dead. If its process is known to have exited, it counts as dead at
+/// once.
+pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
+/// code in `onClose` may query all gateways, which fails if one of them is dead.
+const CLOSE_EVENT_DELAY: Duration = Duration::from_secs(1);
+/// A gap this long between two polls means that this node was stalled, so its knowledge of other nodes is stale.
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+/// Maximum number of handled dead nodes to remember. Their last reports are only moments late.
+const HANDLED_MAX: usize = 1_000;
+
+/// Stores the client backups of other nodes, and decides when to send `onClose` for them.
+#[derive(Debug, Default)]
+pub struct BackupStore {
+    nodes: BTreeMap<Incarnation, NodeBackup>,
+    last_poll: Option<Instant>,
+    dead_nodes: BTreeMap<Incarnation, DeadNode>,
+    /// The most recent dead nodes for whose clients this node has sent `onClose`, or doesn't need to.
+    handled: VecDeque<Incarnation>,
+}
+
+/// The backup of one node's clients.
+#[derive(Debug)]
+struct NodeBackup {
+    address: SocketAddrV4,
+    /// See [`BackupReport::generation`].
+    generation: u64,
+    complete: bool,
+    clients: BTreeMap<u32, ClientBackup>,
+    /// The memory that the clients use.
+    bytes: usize,
+    /// Whether the node was draining when it was last seen.
+    is_draining: bool,
+    missing_since: Option<Instant>,
+}
+
+/// A dead node for whose clients `onClose` is still to be sent.
+#[derive(Debug)]
+struct DeadNode {
+    backup: NodeBackup,
+    since: Instant,
+    /// The nodes that have approved that this node sends `onClose`.
+    approved_by: BTreeSet<Incarnation>,
+}
+
+/// The next action for a dead node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupAction {
+    /// Nothing yet.
+    Wait,
+    /// Request approval from these nodes. The number is the generation of this node's backup.
+    RequestApproval(Vec<Incarnation>, u64),
+    /// Send workers `onClose` for these clients. The address is where workers reached the dead node.
+    SendCloseEvents(SocketAddrV4, Vec<ClientBackup>),
+}
+
+impl BackupStore {
+    /// Applies a node's report. Returns false if the node must start a full sync.
+    pub fn handle_report(&mut self, from: Incarnation, report: BackupReport) -> bool {
+        let BackupReport { node_address: node, generation, reset, complete, removed, updated } =
+            report;
+        // The report arrived after its sender was declared dead.
+        if self.dead_nodes.contains_key(&from) || self.handled.contains(&from) {
+            return false;
+        }
+        if reset {
+            let fresh = NodeBackup {
+                address: node,
+                generation,
+                complete: false,
+                clients: BTreeMap::new(),
+                bytes: 0,
+                is_draining: false,
+                missing_since: None,
+            };
+            self.nodes.insert(from, fresh);
+        }
+        let Some(backup) = self.nodes.get_mut(&from) else { return false };
+        backup.complete |= complete;
+        for client in removed {
+            backup.bytes -=
+                backup.clients.remove(&client).map_or(0, |client_backup| client_backup.bytes());
+        }
+        for client_backup in updated {
+            backup.bytes += client_backup.bytes();
+            backup.bytes -=
+                backup.clients.insert(client_backup.id, client_backup).map_or(0, |it| it.bytes());
+        }
+        true
+    }
+
+    /// The memory that all backups use.
+    pub fn bytes(&self) -> usize {
+        let dead_node = self.dead_nodes.values().map(|dead_node| &dead_node.backup);
+        self.nodes.values().chain(dead_node).map(|backup| backup.bytes).sum()
+    }
+
+    /// Detects dead nodes, and returns the next action for each. Call it several times a second.
+    pub fn poll(
+        &mut self,
+        cluster: &Cluster,
+        local_node: Incarnation,
+        now: Instant,
+    ) -> Vec<(Incarnation, BackupAction)> {
+        let last_poll = self.last_poll.replace(now);
+        if last_poll.is_some_and(|last_poll| now.duration_since(last_poll) >= STALL_THRESHOLD) {
+            self.nodes.values_mut().for_each(|backup| backup.missing_since = None);
+            for dead_node in self.dead_nodes.values_mut() {
+                dead_node.since = now;
+                dead_node.approved_by.clear();
+            }
+        }
+        // Nodes that were only unreachable for a long time are back, or this node was the unreachable one.
+        self.handled.retain(|node| !cluster.nodes.contains_key(node));
+        let recovered = self.dead_nodes.extract_if(.., |node, _| cluster.nodes.contains_key(node));
+        self.nodes.extend(recovered.map(|(node, DeadNode { backup, .. })| (node, backup)));
+        let dead: Vec<Incarnation> = self
+            .nodes
+            .iter_mut()
+            .filter_map(|(node, backup)| backup.check_dead(*node, cluster, now))
+            .collect();
+        for node in dead {
+            // If this backup is incomplete, another node has a complete one.
+            let Some(backup) = self.nodes.remove(&node).filter(|backup| backup.complete) else {
+                continue;
+            };
+            if backup.is_draining && backup.clients.is_empty() {
+                // The node has closed its clients itself, and reported that.
+                self.mark_handled(node);
+            } else {
+                self.dead_nodes
+                    .insert(node, DeadNode { backup, since: now, approved_by: BTreeSet::new() });
+            }
+        }
+        let nodes: Vec<Incarnation> = self.dead_nodes.keys().copied().collect();
+        nodes
+            .into_iter()
+            .filter_map(|node| Some((node, self.next_action(node, cluster, local_node, now)?)))
+            .collect()
+    }
+
+    fn next_action(
+        &mut self,
+        dead: Incarnation,
+        cluster: &Cluster,
+        local_node: Incarnation,
+        now: Instant,
+    ) -> Option<BackupAction> {
+        let dead_node = self.dead_nodes.get_mut(&dead)?;
+        if now.duration_since(dead_node.since) < CLOSE_EVENT_DELAY {
+            return Some(BackupAction::Wait);
+        }
+        let others = cluster.nodes.keys().filter(|node| **node != local_node);
+        let pending = others
+            .filter(|node| !dead_node.approved_by.contains(node))
+            .copied()
+            .collect::<Vec<_>>();
+        if !pending.is_empty() && !without(Rule::OneNodeReportsLostClients) {
+            return Some(BackupAction::RequestApproval(pending, dead_node.backup.generation));
+        }
+        let DeadNode { backup, .. } = self.dead_nodes.remove(&dead)?;
+        self.mark_handled(dead);
+        Some(BackupAction::SendCloseEvents(backup.address, backup.clients.into_values().collect()))
+    }
+
+    fn mark_handled(&mut self, dead: Incarnation) {
+        self.handled.push_back(dead);
+        if self.handled.len() > HANDLED_MAX {
+            self.handled.pop_front();
+        }
+    }
+
+    /// Returns whether another node may send `onClose` for the clients of a dead node. If two nodes have a backup, the
+    /// newer one wins. `generation` is that of the requester's backup.
+    pub fn handle_approval_request(&mut self, dead: Incarnation, generation: u64) -> bool {
+        let backup =
+            self.nodes.get(&dead).or(self.dead_nodes.get(&dead).map(|dead_node| &dead_node.backup));
+        let has_newer_backup =
+            backup.is_some_and(|backup| backup.complete && backup.generation > generation);
+        if self.handled.contains(&dead) || has_newer_backup {
+            return false;
+        }
+        self.nodes.remove(&dead);
+        self.dead_nodes.remove(&dead);
+        true
+    }
+
+    /// Records the response to an approval request. A node that refuses has sent `onClose` itself, or will do so.
+    pub fn handle_approval(&mut self, node: Incarnation, dead: Incarnation, approved: bool) {
+        match self.dead_nodes.get_mut(&dead) {
+            Some(dead_node) if approved => _ = dead_node.approved_by.insert(node),
+            _ => _ = self.dead_nodes.remove(&dead),
+        }
+    }
+}
+
+impl NodeBackup {
+    /// Returns the node if it has died.
+    fn check_dead(
+        &mut self,
+        node: Incarnation,
+        cluster: &Cluster,
+        now: Instant,
+    ) -> Option<Incarnation> {
+        if let Some(seen) = cluster.nodes.get(&node) {
+            (self.is_draining, self.missing_since) = (seen.is_draining, None);
+            return None;
+        }
+        let since = *self.missing_since.get_or_insert(now);
+        let timed_out = now.duration_since(since) >= DEAD_NODE_TIMEOUT;
+        (timed_out || cluster.dead.contains(&node)).then_some(node)
+    }
+}

@@ -1,0 +1,130 @@
+//! Publishes messages from PHP to channels, for all other clients.
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::text::to_data;
+use super::{Bridge, ORIGIN_TAG, inbox};
+use crate::frame::BodyFormat;
+use crate::php::json::to_json;
+use crate::request::{PhpMessage, Recipients};
+use orbweb_client::mailbox::Busy;
+use orbweb_delivery::event::RequestKind;
+use orbweb_gateway::Cause;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::message::Message;
+use orbweb_protocol::payload::PayloadError;
+use orbweb_protocol::peer::OperationBody;
+
+/// Why a message from PHP wasn't published.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PublishError {
+    #[error("the name isn't a valid channel name")]
+    InvalidName,
+    #[error("the namespace `{0}` isn't configured any more")]
+    UnknownNamespace(String),
+    #[error("it has {0} bytes, and `message_max` allows {1}")]
+    TooLarge(usize, usize),
+    #[error("it is neither a string nor an array that can be encoded as JSON")]
+    UnsupportedFormat,
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
+    #[error(transparent)]
+    Busy(#[from] Busy),
+    /// The state machines rejected it.
+    #[error("{0}")]
+    Rejected(&'static str),
+}
+
+impl PublishError {
+    /// The cause under which the log and the metrics count it.
+    fn cause(&self) -> Cause {
+        match self {
+            Self::InvalidName | Self::UnknownNamespace(_) => Cause::UnknownChannel,
+            Self::TooLarge(..) | Self::UnsupportedFormat | Self::Payload(_) => Cause::Framing,
+            Self::Busy(_) | Self::Rejected(_) => Cause::Busy,
+        }
+    }
+}
+
+impl Bridge {
+    /// Publishes a message that PHP sent to users or groups. PHP sends it to all nodes, and only one of them publishes
+    /// it.
+    pub(crate) fn publish(&mut self, subscribers: &Recipients, message: PhpMessage<'_>) {
+        let mut channels: Vec<Option<Channel>> = match subscribers {
+            Recipients::Users(users) => users.iter().map(|user| inbox(user.as_ref())).collect(),
+            Recipients::Groups { groups, .. } => {
+                groups.iter().map(|group| self.group_channel(group.as_ref())).collect()
+            }
+            Recipients::One(_) | Recipients::All { .. } | Recipients::Listed(_) => return,
+        };
+        channels.retain(|channel| channel.as_ref().is_none_or(|it| self.is_publisher(it)));
+        if channels.is_empty() {
+            return;
+        }
+        match publication_data(message, self.config.message_bytes_max) {
+            Ok(data) => {
+                for channel in channels {
+                    if let Err(error) = self.publish_to(channel, &data) {
+                        self.log_error(&error);
+                    }
+                }
+            }
+            Err(error) => self.log_error(&error),
+        }
+    }
+
+    pub(crate) fn log_error(&self, error: &PublishError) {
+        self.admission.record_refusal(error.cause(), || {
+            format!("a message to a user or group reaches only GatewayWorker clients: {error}")
+        });
+    }
+
+    /// Publishes JSON to a channel.
+    pub(super) fn publish_to(
+        &mut self,
+        channel: Option<Channel>,
+        data: &Bytes,
+    ) -> Result<(), PublishError> {
+        let channel = channel.ok_or(PublishError::InvalidName)?;
+        let namespace = self.config.channels.of(&channel);
+        let missing = || PublishError::UnknownNamespace(self.config.namespace.clone());
+        let options = namespace.ok_or_else(missing)?.options();
+        let message = Message {
+            data: data.clone(),
+            info: None,
+            tags: [(ORIGIN_TAG.0.to_owned(), ORIGIN_TAG.1.to_owned())].into(),
+            time_ms: u64::try_from((self.wall_clock)().as_millis()).unwrap_or(u64::MAX),
+        };
+        let kind = RequestKind::Operation(OperationBody::Publish {
+            message: Arc::new(message),
+            key: None,
+        });
+        let request_number = self.last_request + 1;
+        self.try_send(request_number, &channel, options, kind)?;
+        self.last_request = request_number;
+        Ok(())
+    }
+}
+
+/// Converts a message from PHP into the data of a publication.
+fn publication_data(
+    PhpMessage { format, body }: PhpMessage<'_>,
+    bytes_max: usize,
+) -> Result<Bytes, PublishError> {
+    let text = match format {
+        BodyFormat::Raw => Cow::Borrowed(body),
+        BodyFormat::Serialized => Cow::Owned(to_json(body).ok_or(PublishError::UnsupportedFormat)?),
+        BodyFormat::Framed => return Err(PublishError::UnsupportedFormat),
+    };
+    // JSON escaping can make a message up to six times as large, so the size is checked before and after.
+    if text.len() > bytes_max {
+        return Err(PublishError::TooLarge(text.len(), bytes_max));
+    }
+    let data = to_data(&text)?;
+    match data.len() {
+        size if size > bytes_max => Err(PublishError::TooLarge(size, bytes_max)),
+        _ => Ok(data),
+    }
+}

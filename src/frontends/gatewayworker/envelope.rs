@@ -1,0 +1,61 @@
+//! The messages between nodes that serve GatewayWorker applications, encoded as MessagePack.
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::backup::BackupReport;
+use super::peer_gateways::PeerPacket;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::msgpack;
+
+/// A message to another node. The sender of a request chooses `request_id`, and the response repeats it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Envelope {
+    /// A packet of the reliable channel between peer gateways.
+    #[serde(rename = "Words")]
+    Packet(PeerPacket),
+    /// A node's report to its backup node. The response says whether it was stored.
+    Report { request_id: u64, report: BackupReport },
+    /// Requests approval to send `onClose` for the clients of a dead node. `generation` is that of the node's last
+    /// report to the sender.
+    Died { request_id: u64, node: Incarnation, generation: u64 },
+    #[serde(rename = "Answer")]
+    Response { request_id: u64, accepted: bool },
+}
+
+impl Envelope {
+    pub(super) fn encode(&self) -> Bytes {
+        rmp_serde::to_vec(self).expect("numbers, addresses and bytes always serialize").into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let describe = |error| format!("can't decode a message from another node: {error}");
+        msgpack::decode(bytes).map_err(describe)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn envelopes_round_trip() {
+        let node = "10.0.0.1:1236".parse().expect("an address");
+        let (removed, updated) = (vec![7], Vec::new());
+        let report = BackupReport {
+            node_address: node,
+            generation: 1,
+            reset: true,
+            complete: false,
+            removed,
+            updated,
+        };
+        for envelope in [
+            Envelope::Report { request_id: 1, report },
+            Envelope::Died { request_id: 2, node: Incarnation(9), generation: 7 },
+            Envelope::Response { request_id: 2, accepted: true },
+        ] {
+            assert_eq!(Envelope::decode(&envelope.encode()).expect("an envelope"), envelope);
+        }
+        assert!(Envelope::decode(b"noise").is_err());
+    }
+}

@@ -1,0 +1,262 @@
+//! The event loop: owns all sockets of clients and PHP processes, on one thread. It reads input, passes it to the
+//! I/O-free modules, and writes their output. It never blocks.
+//!
+//! Work happens in turns: a turn handles the input from one socket. After all ready tasks have had their turns, the
+//! loop answers queries and writes to each socket once.
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::bridge::Bridge;
+use super::directory::Directory;
+use super::peer_gateways::PeerGateways;
+use super::register::GatewayAddresses;
+use super::{GatewayWorkerSettings, NodeTransport};
+use orbweb_gateway::AdmissionControl;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::tasks;
+
+mod backup;
+mod bridge;
+mod client_events;
+mod clients;
+mod commands;
+mod direct_links;
+mod handshake;
+mod peer_gateways;
+mod php_connection;
+mod php_connections;
+mod pings;
+mod queries;
+mod readiness;
+mod rpc;
+mod worker_outage;
+mod writes;
+
+use backup::{BackupReports, Backups};
+pub(super) use backup::{backup_synced, report_to_backup, watch_for_dead_nodes};
+pub(super) use bridge::receive_from_state_machines;
+pub(super) use client_events::{all_clients_closed, serve as serve_client};
+pub use clients::CLIENT_BACKLOG_MAX;
+use clients::Clients;
+pub(super) use commands::serve as serve_link;
+use direct_links::DirectLinks;
+pub(super) use direct_links::serve as serve_shortcut;
+pub(super) use peer_gateways::peers_synced;
+pub use php_connections::PHP_CONNECTIONS_MAX;
+use php_connections::PhpConnections;
+pub use pings::Pings;
+use queries::PendingQueries;
+use rpc::NodeRpc;
+use worker_outage::WorkerOutage;
+use writes::PendingWrites;
+
+/// Size of the read buffer.
+const READ_BYTES: usize = 64 * 1024;
+/// With more bytes pending, a turn flushes them itself. Otherwise they could exceed the backlog limit of a client that
+/// reads fast enough.
+const FLUSH_THRESHOLD_BYTES: usize = 256 * 1024;
+/// Idle time after which TCP keep-alive probes start.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+
+/// The state that all tasks of the thread share.
+pub(super) struct EventLoop {
+    settings: GatewayWorkerSettings,
+    admission: AdmissionControl,
+    directory: Directory,
+    clients: Clients,
+    php_connections: PhpConnections,
+    /// The peer gateways: the other nodes that share this node's address.
+    peers: PeerGateways,
+    /// The direct links to some of the peer gateways.
+    direct_links: DirectLinks,
+    /// Sends envelopes to any other node.
+    rpc: NodeRpc,
+    /// Local queries that wait for peer gateways, and deferred queries from peer gateways.
+    queries: PendingQueries,
+    /// Reports the local clients to this node's backup node.
+    backup_reports: BackupReports,
+    backups: Backups,
+    /// Tracks periods without workers, and buffers `onClose` events during them.
+    outage: WorkerOutage,
+    /// Notified when a worker connects or catches up with its backlog, when another node sends something, and when the
+    /// last client disconnects.
+    state_changed: Rc<Notify>,
+    /// Whether this node has joined the cluster.
+    joined: bool,
+    /// Whether this node is draining. Peer gateways then prefer workers at other nodes.
+    is_draining: bool,
+    /// Connects these clients with all other clients, if configured.
+    pub(super) bridge: Option<Bridge>,
+    writes: PendingWrites,
+    read_buffer: Vec<u8>,
+    /// The size of the backlogs for peer gateways, as last accounted.
+    peer_backlog_bytes: usize,
+}
+
+pub(super) type EventLoopRef = Rc<RefCell<EventLoop>>;
+
+/// The remote endpoint of a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    Client(u32),
+    Php(u64),
+    Peer(Incarnation),
+}
+
+impl EventLoop {
+    pub(super) fn new(
+        settings: GatewayWorkerSettings,
+        addresses: GatewayAddresses,
+        admission: AdmissionControl,
+        memory: MemoryBudget,
+        bridge: Option<Bridge>,
+        (local_node, transport): (Incarnation, Arc<dyn NodeTransport>),
+    ) -> EventLoopRef {
+        let mut directory = Directory::default();
+        if bridge.is_some() {
+            directory.track_members();
+        }
+        let state_changed = Rc::<Notify>::default();
+        Rc::new(RefCell::new(Self {
+            php_connections: PhpConnections::new(
+                settings.secret.clone(),
+                addresses,
+                state_changed.clone(),
+            ),
+            settings,
+            writes: PendingWrites::new(memory, admission.clone()),
+            admission,
+            directory,
+            clients: Clients::default(),
+            peers: PeerGateways::new(local_node),
+            direct_links: DirectLinks::default(),
+            rpc: NodeRpc::new(transport),
+            queries: PendingQueries::default(),
+            backup_reports: BackupReports::default(),
+            backups: Backups::default(),
+            outage: WorkerOutage::default(),
+            state_changed,
+            joined: false,
+            is_draining: false,
+            bridge,
+            read_buffer: vec![0; READ_BYTES],
+            peer_backlog_bytes: 0,
+        }))
+    }
+
+    /// Writes the pending output of one socket.
+    fn flush(&mut self, endpoint: Endpoint) {
+        match endpoint {
+            Endpoint::Client(client) => {
+                let session = self.directory.session(client);
+                if self.clients.flush(client, session, &mut self.writes) {
+                    self.drop_client(client);
+                }
+            }
+            Endpoint::Php(connection) => self.php_connections.flush(connection, &mut self.writes),
+            Endpoint::Peer(node) => self.direct_links.flush(node, &mut self.writes),
+        }
+    }
+
+    /// Closes the connections that didn't authenticate or finish their handshake in time. Call it periodically.
+    pub(super) fn expire_unauthenticated(&mut self) {
+        let now = Instant::now();
+        if self.is_waiting_for_workers() {
+            // Clients aren't read while they wait for a worker, so their timeouts restart.
+            self.clients.unauthenticated.restart_timeouts(now);
+        }
+        while let Some(expired) = self.clients.unauthenticated.next_expired(now) {
+            self.drop_client(expired);
+        }
+        self.php_connections.expire_unauthenticated(now, &mut self.writes);
+        self.php_connections.errors.flush();
+    }
+}
+
+/// Runs `work` as one turn of the event loop, and schedules a flush.
+pub(super) fn run_turn<T>(event_loop: &EventLoopRef, work: impl FnOnce(&mut EventLoop) -> T) -> T {
+    let (result, pending_bytes) = {
+        let mut event_loop = event_loop.borrow_mut();
+        let result = work(&mut event_loop);
+        event_loop.sync_subscriptions();
+        event_loop.writes.flush_needed.notify_one();
+        (result, event_loop.writes.scheduled_bytes)
+    };
+    if pending_bytes > FLUSH_THRESHOLD_BYTES {
+        flush_all(event_loop);
+    }
+    result
+}
+
+/// Flushes after all ready tasks have had their turns: the first turn wakes this task, which is then queued behind
+/// them.
+pub(super) async fn flush_after_turns(event_loop: EventLoopRef) {
+    let flush_needed = event_loop.borrow().writes.flush_needed.clone();
+    loop {
+        flush_needed.notified().await;
+        flush_all(&event_loop);
+    }
+}
+
+/// Answers the pending queries, and writes all output of the turns so far.
+pub(super) fn flush_all(shared: &EventLoopRef) {
+    let event_loop = &mut *shared.borrow_mut();
+    event_loop.writes.scheduled_bytes = 0;
+    loop {
+        event_loop.process_queries();
+        event_loop.send_to_peers();
+        if event_loop.writes.scheduled.is_empty() {
+            break;
+        }
+        // The list is popped from the end, so peer gateways are written first. They learn of a change before a client
+        // can notify one of their clients.
+        event_loop.writes.scheduled.sort_by_key(|endpoint| matches!(endpoint, Endpoint::Peer(_)));
+        while let Some(endpoint) = event_loop.writes.scheduled.pop() {
+            event_loop.flush(endpoint);
+        }
+    }
+    event_loop.sync_subscriptions();
+    for (endpoint, socket) in event_loop.writes.blocked.drain(..) {
+        tasks::local::spawn_isolated(resume_when_writable(shared.clone(), endpoint, socket));
+    }
+}
+
+/// Resumes writing when the socket becomes writable.
+async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, socket: Rc<TcpStream>) {
+    // An error means that the connection is closed, which the next write detects.
+    let _closed = socket.writable().await;
+    drop(socket);
+    run_turn(&event_loop, |event_loop| {
+        let buffer = match endpoint {
+            Endpoint::Client(client) => {
+                event_loop.clients.by_id.get_mut(&client).map(|it| &mut it.output)
+            }
+            Endpoint::Php(connection) => {
+                event_loop.php_connections.by_id.get_mut(&connection).map(|it| &mut it.output)
+            }
+            Endpoint::Peer(node) => {
+                event_loop.direct_links.by_node.get_mut(&node).map(|it| &mut it.output)
+            }
+        };
+        if let Some(buffer) = buffer {
+            buffer.unblock();
+            event_loop.writes.schedule(endpoint, buffer);
+        }
+    });
+}
+
+/// Sets `TCP_NODELAY`, and enables keep-alive to detect a failed host on an idle connection.
+fn configure_socket(socket: &TcpStream) {
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME / 4);
+    // An error means that the connection is closed, which the next read detects.
+    let _result = SockRef::from(socket).set_tcp_keepalive(&keepalive);
+    let _result = socket.set_nodelay(true);
+}

@@ -1,0 +1,252 @@
+//! Reports the local clients to the backup node, and sends workers `onClose` for the clients of dead nodes; see
+//! [`crate::backup`].
+use std::net::SocketAddrV4;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::writes::PendingWrites;
+use super::{EventLoop, EventLoopRef, run_turn};
+use crate::backup::{
+    BackupAction, BackupReport, BackupReporter, BackupStore, ClientBackup, Cluster,
+};
+use crate::envelope::Envelope;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::tasks;
+
+/// How long another node may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Changes within this time are batched into one report.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Initial backoff before a report that wasn't accepted is retried; it doubles each time. A node that has just joined
+/// may not know this one yet.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Interval between checks for dead nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of `onClose` events sent in one turn.
+const CLOSE_BATCH_LEN: usize = 64;
+
+/// The reports to this node's backup node, and the signals that tasks wait on.
+#[derive(Default)]
+pub(super) struct BackupReports {
+    reporter: BackupReporter,
+    /// Notified when there is something to report.
+    changed: Rc<Notify>,
+    /// Notified when a report was answered or has timed out.
+    responded: Rc<Notify>,
+}
+
+impl BackupReports {
+    /// Schedules a report about this client.
+    pub(super) fn mark_dirty(&mut self, client: u32) {
+        if self.reporter.mark_dirty(client) {
+            self.changed.notify_one();
+        }
+    }
+}
+
+/// The clients of the nodes that this node backs up.
+#[derive(Default)]
+pub(super) struct Backups {
+    store: BackupStore,
+    /// Their memory use, as last accounted.
+    accounted_bytes: usize,
+}
+
+impl Backups {
+    /// Applies a node's report. Returns false if the node must start a full sync.
+    fn handle_report(
+        &mut self,
+        from: Incarnation,
+        report: BackupReport,
+        writes: &mut PendingWrites,
+    ) -> bool {
+        let sessions: usize = report.updated.iter().map(|backup| backup.session.len()).sum();
+        let clients = report.updated.len();
+        // A report that only removes clients frees memory.
+        let has_capacity = report.updated.is_empty() || writes.has_capacity(0);
+        let stored = has_capacity && self.store.handle_report(from, report);
+        if stored {
+            tracing::debug!(%from, clients, sessions, "gatewayworker.kept");
+        } else {
+            tracing::debug!(%from, clients, sessions, "gatewayworker.not_kept");
+        }
+        writes.account(&mut self.accounted_bytes, self.store.bytes());
+        stored
+    }
+}
+
+/// Keeps the backup node up to date.
+pub(crate) async fn report_to_backup(
+    event_loop: EventLoopRef,
+    local_node: Incarnation,
+    mut cluster: watch::Receiver<Cluster>,
+) {
+    let changed = event_loop.borrow().backup_reports.changed.clone();
+    let mut backoff = RETRY_BACKOFF;
+    loop {
+        let next = event_loop.borrow_mut().next_report(&cluster.borrow_and_update(), local_node);
+        if let Some((to, report)) = next {
+            let envelope = |request_id| Envelope::Report { request_id, report };
+            let accepted = request(&event_loop, to, envelope).await == Some(true);
+            event_loop.borrow_mut().handle_report_response(to, accepted);
+            if accepted {
+                backoff = RETRY_BACKOFF;
+            } else {
+                // That node may have failed, which membership will soon report.
+                sleep(backoff).await;
+                backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
+            }
+            continue;
+        }
+        // Both arms are cancel-safe.
+        tokio::select! {
+            () = changed.notified() => sleep(BATCH_DELAY).await,
+            // On a standalone node the membership never changes, and the sender is dropped.
+            Ok(()) = cluster.changed() => {}
+        }
+    }
+}
+
+/// Waits until the backup node knows of all changes to clients.
+pub(crate) async fn backup_synced(event_loop: &EventLoopRef) {
+    let responded = event_loop.borrow().backup_reports.responded.clone();
+    while !event_loop.borrow().backup_reports.reporter.is_synced() {
+        responded.notified().await;
+    }
+}
+
+/// Sends a request to another node, and returns its response; `None` on timeout or if it can't be sent.
+async fn request(
+    event_loop: &EventLoopRef,
+    to: Incarnation,
+    envelope: impl FnOnce(u64) -> Envelope,
+) -> Option<bool> {
+    let response = event_loop.borrow_mut().rpc.request(to, envelope);
+    timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()
+}
+
+/// Detects dead nodes, and sends workers `onClose` for their clients.
+pub(crate) async fn watch_for_dead_nodes(
+    event_loop: EventLoopRef,
+    local_node: Incarnation,
+    cluster: watch::Receiver<Cluster>,
+) {
+    loop {
+        let actions = {
+            let EventLoop { backups, writes, .. } = &mut *event_loop.borrow_mut();
+            let actions = backups.store.poll(&cluster.borrow(), local_node, Instant::now());
+            writes.account(&mut backups.accounted_bytes, backups.store.bytes());
+            actions
+        };
+        for (dead, action) in actions {
+            match action {
+                BackupAction::Wait => {}
+                BackupAction::RequestApproval(nodes, generation) => {
+                    nodes.into_iter().for_each(|node| {
+                        tasks::local::spawn_background(
+                            "GatewayWorker close approval",
+                            request_approval(event_loop.clone(), node, dead, generation),
+                        );
+                    })
+                }
+                BackupAction::SendCloseEvents(address, clients) => {
+                    tracing::info!(node = %address, clients = clients.len(), "gatewayworker.node_died");
+                    let task = send_close_events(event_loop.clone(), address, clients);
+                    tasks::local::spawn_background("GatewayWorker close events", task);
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn request_approval(
+    event_loop: EventLoopRef,
+    node: Incarnation,
+    dead: Incarnation,
+    generation: u64,
+) {
+    let envelope = |request_id| Envelope::Died { request_id, node: dead, generation };
+    if let Some(approved) = request(&event_loop, node, envelope).await {
+        event_loop.borrow_mut().backups.store.handle_approval(node, dead, approved);
+    }
+}
+
+async fn send_close_events(
+    event_loop: EventLoopRef,
+    node: SocketAddrV4,
+    clients: Vec<ClientBackup>,
+) {
+    let mut sent = 0;
+    while sent < clients.len() {
+        let batch = clients[sent..].iter().take(CLOSE_BATCH_LEN);
+        let count = run_turn(&event_loop, |event_loop| {
+            let try_send = |client: &&ClientBackup| {
+                let rotation = client.id as usize;
+                let route = event_loop.php_connections.idle_route(rotation, &event_loop.peers);
+                let event = || client.close_event(node);
+                route.map(|route| event_loop.send_event_via(route, client.id, event())).is_some()
+            };
+            batch.take_while(try_send).count()
+        });
+        sent += count;
+        if count == 0 {
+            sleep(BATCH_DELAY).await;
+        } else {
+            yield_now().await;
+        }
+    }
+}
+
+impl EventLoop {
+    fn next_report(
+        &mut self,
+        cluster: &Cluster,
+        local_node: Incarnation,
+    ) -> Option<(Incarnation, BackupReport)> {
+        let Self { backup_reports, clients, directory, settings, outage, .. } = self;
+        let ids = clients.by_id.keys().chain(outage.closed_clients.keys()).copied();
+        backup_reports.reporter.set_cluster(cluster, local_node, ids);
+        backup_reports.reporter.next_report(settings.node_address, |id| {
+            let Some(client) = clients.by_id.get(&id).filter(|client| client.announced) else {
+                return outage.closed_clients.get(&id).cloned();
+            };
+            let session = Bytes::copy_from_slice(directory.session(id));
+            Some(ClientBackup { id: id, port: settings.port, from: client.from, session })
+        })
+    }
+
+    fn handle_report_response(&mut self, from: Incarnation, accepted: bool) {
+        let ids = self.clients.by_id.keys().chain(self.outage.closed_clients.keys()).copied();
+        self.backup_reports.reporter.handle_response(from, accepted, ids);
+        self.backup_reports.responded.notify_one();
+    }
+
+    /// Handles an envelope from another node, and responds if it is a request.
+    pub(crate) fn handle_envelope(&mut self, from: Incarnation, envelope: &[u8]) {
+        self.writes.batching.record_input();
+        let (request_id, accepted) = match Envelope::decode(envelope) {
+            Ok(Envelope::Packet(packet)) => return self.handle_peer_packet(from, packet),
+            Ok(Envelope::Report { request_id, report }) => {
+                (request_id, self.backups.handle_report(from, report, &mut self.writes))
+            }
+            Ok(Envelope::Died { request_id, node, generation }) => {
+                (request_id, self.backups.store.handle_approval_request(node, generation))
+            }
+            Ok(Envelope::Response { request_id, accepted }) => {
+                return self.rpc.handle_response(from, request_id, accepted);
+            }
+            Err(error) => {
+                return tracing::info!(%from, %error, "gatewayworker.letter_refused");
+            }
+        };
+        // If the response is lost, the other node retries.
+        let _sent = self.rpc.send(from, Envelope::Response { request_id, accepted }.encode());
+    }
+}

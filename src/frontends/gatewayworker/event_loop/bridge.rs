@@ -1,0 +1,146 @@
+//! Connects GatewayWorker clients with all other clients; see [`crate::bridge`].
+use bytes::Bytes;
+
+use super::{EventLoop, EventLoopRef, run_turn};
+use crate::backup::Cluster;
+use crate::bridge::text::to_message;
+use crate::bridge::{PublishError, is_from_php};
+use orbweb_client::mailbox::{ShardMessage, ShardReceiver};
+use orbweb_delivery::event::{Delivery, DeliveryBody, RequestKind};
+use orbweb_gateway::ws;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
+
+/// Maximum number of messages from the state machines that are handled in one turn.
+const BATCH_LEN: usize = 256;
+
+/// Handles the replies and deliveries of the state machines.
+pub(crate) async fn receive_from_state_machines(
+    event_loop: EventLoopRef,
+    mut mailbox: ShardReceiver,
+) {
+    let mut batch = Vec::with_capacity(BATCH_LEN);
+    while mailbox.recv_many(&mut batch, BATCH_LEN).await > 0 {
+        let overflowed = mailbox.take_overflowed();
+        run_turn(&event_loop, |event_loop| {
+            batch.drain(..).for_each(|message| event_loop.handle_shard_message(message));
+            if overflowed && let Some(bridge) = &mut event_loop.bridge {
+                bridge.resubscribe_all();
+            }
+        });
+    }
+}
+
+impl EventLoop {
+    /// Applies a change of cluster membership.
+    pub(crate) fn set_cluster(&mut self, cluster: Cluster, local_node: Incarnation) {
+        let address = self.settings.node_address;
+        self.joined |= cluster.joined;
+        self.is_draining = cluster.nodes.get(&local_node).is_some_and(|node| node.is_draining);
+        let mut nodes = cluster.addresses(address);
+        nodes.insert(address);
+        if self.php_connections.addresses.set_nodes(nodes) {
+            self.php_connections.broadcast_addresses(&mut self.writes);
+        }
+        for removed in self.peers.set_nodes(&cluster.nodes_at(address), &mut self.directory) {
+            self.direct_links.close(removed, &mut self.writes);
+            self.forget_peer(removed);
+        }
+        if let Some(bridge) = &mut self.bridge {
+            bridge.set_cluster(cluster);
+        }
+        self.state_changed.notify_waiters();
+    }
+
+    /// Sends the state machines the changes of users and groups.
+    pub(super) fn sync_subscriptions(&mut self) {
+        if let Some(bridge) = &mut self.bridge {
+            bridge.apply_changes(&mut self.directory);
+        }
+    }
+
+    /// Retries the subscriptions that the state machines have rejected.
+    pub(crate) fn retry_subscriptions(&mut self) {
+        if let Some(bridge) = &mut self.bridge {
+            bridge.retry_rejected(&self.directory);
+        }
+    }
+
+    fn handle_shard_message(&mut self, message: ShardMessage) {
+        let Some(bridge) = &mut self.bridge else { return };
+        match message {
+            ShardMessage::Reply { number: id, reply } => {
+                if let Some(code) = bridge.handle_reply(id, &reply) {
+                    bridge.log_error(&PublishError::Rejected(code.message()));
+                }
+            }
+            ShardMessage::Deliver(delivery) => self.deliver(&delivery),
+            ShardMessage::Echo { channel, remote_id: echo_id } => {
+                bridge.send_reply(channel, RequestKind::Echo { remote_id: echo_id })
+            }
+        }
+    }
+
+    fn deliver(&mut self, Delivery { channel, body }: &Delivery) {
+        let Some(bridge) = &mut self.bridge else { return };
+        match body {
+            DeliveryBody::Publication { message, .. } if !is_from_php(message) => {
+                let frame = self.settings.encode_frame(&to_message(&message.data));
+                for client in bridge.subscribers(channel) {
+                    self.clients.send(client, frame.clone(), &mut self.writes);
+                }
+            }
+            DeliveryBody::Control { remote_id: command_id, selection, action } => {
+                self.execute_control_command(channel, *command_id, selection, action)
+            }
+            DeliveryBody::StreamLost => bridge.resubscribe(channel),
+            // These clients have no positions, tokens or presence events, and no channels other than their groups.
+            DeliveryBody::Publication { .. }
+            | DeliveryBody::PositionAdvanced(_)
+            | DeliveryBody::Join(_)
+            | DeliveryBody::Leave(_)
+            | DeliveryBody::Subscriptions(_)
+            | DeliveryBody::Revoked(_) => {}
+        }
+    }
+
+    /// Executes a control command of the server API on the clients of a user.
+    fn execute_control_command(
+        &mut self,
+        inbox: &Channel,
+        command_id: (Incarnation, u64),
+        selection: &ConnectionSelector,
+        action: &ConnectionAction,
+    ) {
+        let Some(bridge) = &mut self.bridge else { return };
+        let mut clients = bridge.subscribers(inbox);
+        clients.retain(|client| bridge.is_selected(*client, selection));
+        let connections = match action {
+            ConnectionAction::Count | ConnectionAction::Close { .. } => {
+                vec![Bytes::new(); clients.len()]
+            }
+            ConnectionAction::Describe => {
+                let describe = |id: &u32| {
+                    let connected_for = self.clients.by_id.get(id)?.connected_at.elapsed();
+                    Some(bridge.describe(*id, connected_for, &self.directory))
+                };
+                clients.iter().filter_map(describe).collect()
+            }
+            // These clients have no token, and only PHP manages their groups.
+            ConnectionAction::Unsubscribe(_)
+            | ConnectionAction::Subscribe(_)
+            | ConnectionAction::Refresh(_)
+            | ConnectionAction::Renew { .. } => Vec::new(),
+        };
+        bridge.send_reply(
+            inbox.clone(),
+            RequestKind::ControlDone { remote_id: command_id, connections },
+        );
+        if let ConnectionAction::Close { code, reason } = action {
+            for client in clients {
+                self.close_client(client, Some(ws::close(*code, reason)));
+            }
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Reads from PHP processes, and executes their commands.
+use std::borrow::Cow;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio::task::yield_now;
+
+use super::php_connection::PhpConnection;
+use super::{EventLoop, EventLoopRef, configure_socket, run_turn};
+use crate::error_log::PhpErrorKind;
+use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
+use crate::php::json::to_json;
+use crate::request::ClientChange::{SetSession, UpdateSession};
+use crate::request::{PhpMessage, PhpRequest};
+use orbweb_runtime::tasks;
+
+/// Maximum number of bytes read from one connection before other tasks get a turn.
+pub(super) const READ_BUDGET_BYTES: usize = 256 * 1024;
+/// More than a socket's receive buffer holds.
+const READ_ALL_BYTES: usize = 2 * FRAME_BYTES_MAX;
+
+/// Serves a newly connected PHP process.
+pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) {
+    configure_socket(&socket);
+    let socket = Rc::new(socket);
+    let id = run_turn(event_loop, |event_loop| {
+        event_loop.php_connections.add(&socket, from, &mut event_loop.writes)
+    });
+    let reader =
+        tasks::local::spawn_isolated(read_loop(event_loop.clone(), socket, id)).abort_handle();
+    if let Some(connection) = event_loop.borrow_mut().php_connections.by_id.get_mut(&id) {
+        connection.reader = Some(reader);
+    }
+}
+
+/// Reads from a connection until EOF.
+async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
+    while event_loop
+        .borrow()
+        .php_connections
+        .by_id
+        .get(&id)
+        .is_some_and(|connection| !connection.eof)
+    {
+        let pending_query = |connection: &PhpConnection| {
+            connection.pending_query.is_some().then(|| connection.query_done.clone())
+        };
+        let pending = event_loop.borrow().php_connections.by_id.get(&id).and_then(pending_query);
+        if let Some(query_done) = pending {
+            query_done.notified().await;
+            continue;
+        }
+        // An error means that the connection is closed, which the read detects.
+        let _closed = socket.readable().await;
+        let drained = run_turn(&event_loop, |event_loop| event_loop.read_in_order(id));
+        if !drained {
+            yield_now().await;
+            continue;
+        }
+        // Clears the readiness flag, so that the next wait is for new bytes.
+        let _would_block = socket
+            .try_io(Interest::READABLE, || io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
+    }
+}
+
+impl EventLoop {
+    /// Reads from a connection. A GatewayClient opens a connection for each command, so earlier connections from the
+    /// same host are read first.
+    fn read_in_order(&mut self, id: u64) -> bool {
+        let Some(connection) = self.php_connections.by_id.get(&id) else { return true };
+        let from = connection.from;
+        if connection.worker.is_none() {
+            for earlier in self.php_connections.readable_from_host(from, 0..id) {
+                self.read_connection(earlier, READ_ALL_BYTES);
+            }
+        }
+        self.read_connection(id, READ_BUDGET_BYTES)
+    }
+
+    /// Reads and executes the input of a connection, up to a query or about `limit` bytes. Returns whether the socket
+    /// is drained.
+    pub(super) fn read_connection(&mut self, id: u64, limit: usize) -> bool {
+        let (mut budget, mut is_empty) = (limit, false);
+        loop {
+            self.process_input(id);
+            let Some(connection) = self.php_connections.by_id.get_mut(&id) else { return true };
+            if connection.eof || connection.pending_query.is_some() || budget == 0 {
+                return false;
+            }
+            if is_empty {
+                return true;
+            }
+            match connection.read(&mut self.read_buffer) {
+                Ok(length @ 1..) => {
+                    budget = budget.saturating_sub(length);
+                    // A read that doesn't fill the buffer has drained the socket.
+                    is_empty = length < self.read_buffer.len();
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(_) | Err(_) => {
+                    connection.eof = true;
+                    self.php_connections.handle_eof(id, &mut self.writes);
+                }
+            }
+        }
+    }
+
+    /// Executes the buffered input of a connection, up to a query.
+    pub(super) fn process_input(&mut self, id: u64) {
+        while let Some(connection) = self.php_connections.by_id.get_mut(&id)
+            && connection.pending_query.is_none()
+        {
+            match connection.next_frame() {
+                Ok(None) => return,
+                Ok(Some(line)) if line.starts_with(b"{") => {
+                    self.php_connections.handle_register_line(id, &line, &mut self.writes);
+                }
+                Ok(Some(frame)) => self.handle_frame(id, frame),
+                Err(reason) => {
+                    self.php_connections.refuse(
+                        id,
+                        PhpErrorKind::Malformed,
+                        || reason,
+                        &mut self.writes,
+                    );
+                }
+            }
+        }
+    }
+
+    /// Answers the pending queries. A query must see the commands that its sender wrote earlier on other connections,
+    /// so those are read first.
+    pub(super) fn process_queries(&mut self) {
+        while !self.php_connections.with_query.is_empty() {
+            let ids = std::mem::take(&mut self.php_connections.with_query);
+            let from = |id: &u64| Some(self.php_connections.by_id.get(id)?.from);
+            let mut hosts: Vec<SocketAddr> = ids.iter().filter_map(from).collect();
+            hosts.sort_unstable_by_key(|from| from.ip());
+            hosts.dedup_by_key(|from| from.ip());
+            for host in hosts {
+                for other in self.php_connections.readable_from_host(host, ..) {
+                    self.read_connection(other, READ_ALL_BYTES);
+                }
+            }
+            for id in ids {
+                self.start_query(id);
+                self.read_connection(id, READ_BUDGET_BYTES);
+            }
+        }
+    }
+
+    /// Executes a frame. A query is deferred until [`EventLoop::process_queries`].
+    fn handle_frame(&mut self, id: u64, bytes: Bytes) {
+        let Self { php_connections: connections, writes, .. } = self;
+        writes.batching.record_input();
+        let request = match Frame::parse(&bytes) {
+            Ok(frame) => PhpRequest::parse(&frame),
+            Err(error) => {
+                return connections.refuse(
+                    id,
+                    PhpErrorKind::Malformed,
+                    || error.to_string(),
+                    writes,
+                );
+            }
+        };
+        let Some(connection) = connections.by_id.get_mut(&id) else { return };
+        let is_hello =
+            matches!(request, Ok(PhpRequest::WorkerHello(_) | PhpRequest::GatewayClientHello(_)));
+        if !connection.authenticated && !is_hello {
+            let reason = || "received a command before the secret key".to_owned();
+            return connections.refuse(id, PhpErrorKind::WrongSecret, reason, writes);
+        }
+        if connection.authenticated && request.is_ok() && !connections.admit(id, writes) {
+            return;
+        }
+        match request {
+            Ok(PhpRequest::WorkerHello(hello)) => {
+                connections.handle_hello(id, &hello, true, writes)
+            }
+            Ok(PhpRequest::GatewayClientHello(hello)) => {
+                connections.handle_hello(id, &hello, false, writes)
+            }
+            Ok(PhpRequest::Query(_)) => {
+                if let Some(connection) = connections.by_id.get_mut(&id) {
+                    connection.pending_query = Some(bytes);
+                }
+                writes.batching.record_query();
+                connections.with_query.push(id);
+            }
+            Ok(command) => {
+                for peer in self.peers.command_targets(&command) {
+                    self.peers.forward_command(peer, &command, bytes.clone());
+                }
+                if let PhpRequest::Send(subscribers, message) = &command
+                    && let Some(bridge) = &mut self.bridge
+                {
+                    bridge.publish(subscribers, *message);
+                }
+                self.execute(&command);
+            }
+            // The connection stays open.
+            Err(error) => {
+                let from = connections.by_id.get(&id).map(|connection| connection.from.ip());
+                connections.errors.record(PhpErrorKind::InvalidCommand, from, || error.to_string());
+                if error.expects_response() {
+                    connections.reply(id, b"a:0:{}", writes);
+                }
+            }
+        }
+    }
+
+    /// Executes a command on the local clients.
+    pub(super) fn execute(&mut self, command: &PhpRequest<'_>) {
+        match command {
+            PhpRequest::Send(subscribers, message) => {
+                let clients = self.directory.recipients(subscribers);
+                if !clients.is_empty()
+                    && let Some(frame) = self.encode_for_clients(*message)
+                {
+                    for client in clients {
+                        self.clients.send(client, frame.clone(), &mut self.writes);
+                    }
+                }
+            }
+            PhpRequest::Kick(client, last_message) => {
+                let last_message =
+                    last_message.and_then(|last_message| self.encode_for_clients(last_message));
+                self.close_client(*client, last_message);
+            }
+            PhpRequest::Destroy(client) => self.drop_client(*client),
+            PhpRequest::Change(client, change) => match self.directory.change(*client, *change) {
+                Err(error) => {
+                    self.php_connections
+                        .errors
+                        .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
+                }
+                Ok(()) if matches!(change, SetSession(_) | UpdateSession(_)) => {
+                    self.backup_reports.mark_dirty(*client);
+                }
+                Ok(()) => {}
+            },
+            PhpRequest::Ungroup(group) => self.directory.ungroup(group),
+            PhpRequest::WorkerHello(_)
+            | PhpRequest::GatewayClientHello(_)
+            | PhpRequest::Query(_) => {}
+        }
+    }
+
+    /// Encodes a message from PHP as a WebSocket frame.
+    fn encode_for_clients(&mut self, PhpMessage { format, body }: PhpMessage<'_>) -> Option<Bytes> {
+        let body = match format {
+            BodyFormat::Framed => return Some(Bytes::copy_from_slice(body)),
+            BodyFormat::Raw => Cow::Borrowed(body),
+            BodyFormat::Serialized => match to_json(body) {
+                Some(json) => Cow::Owned(json),
+                None => {
+                    let reason =
+                        "a message is neither a string nor an array that can be encoded as JSON";
+                    self.php_connections
+                        .errors
+                        .record(PhpErrorKind::InvalidMessage, None, || reason.to_owned());
+                    return None;
+                }
+            },
+        };
+        Some(self.settings.encode_frame(&body))
+    }
+
+    /// Sends each worker a heartbeat, so that no firewall or proxy drops the idle connection.
+    pub(crate) fn ping_workers(&mut self) {
+        let unspecified = "0.0.0.0:0".parse().expect("an address");
+        let origin = ClientOrigin {
+            node_address: self.settings.node_address,
+            port: 0,
+            from: unspecified,
+            client: 0,
+        };
+        let ping = origin.encode_event(PING, BodyFormat::Raw, b"", b"");
+        self.php_connections.send_to_matching(
+            |connection| connection.worker.is_some(),
+            &ping,
+            &mut self.writes,
+        );
+    }
+}

@@ -1,0 +1,415 @@
+//! Serves applications built on GatewayWorker, a PHP framework, and replaces its Register and Gateway processes.
+//! Clients connect over WebSocket; workers and GatewayClients connect to a second address.
+//!
+//! - Without I/O: [`frame`] and `request` (the protocol that PHP speaks), [`directory`] (users, groups, and the
+//!   recipients of a message), `router` (which worker gets a client's events), `register` (the addresses of all
+//!   gateways), `handshake` and `query_string` (what workers learn about an HTTP request), `connect_hook` (whether the
+//!   backend admits a client), `php` (serialized PHP values), [`backup`] (`onClose` for the clients of a dead node),
+//!   `peer_gateways` (the nodes that PHP sees as one gateway), `unauthenticated` (limits for new connections),
+//!   `error_log` (rate-limited logging of errors of PHP processes).
+//! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
+//! - [`event_loop`] owns the sockets. `write_buffer` holds pending writes, and `batching` decides when to wait for more
+//!   input. `announce` registers this node with PHP Registers.
+//!
+//! Everything runs on one thread, so commands take effect in arrival order. It uses the WebSocket codec and the limits
+//! of [`orbweb_gateway`].
+#![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod announce;
+pub mod backup;
+mod batching;
+pub mod bridge;
+mod connect_hook;
+pub mod directory;
+mod envelope;
+mod error_log;
+pub mod event_loop;
+pub mod frame;
+mod handshake;
+mod json_arrays;
+mod peer_gateways;
+mod php;
+mod query_string;
+mod register;
+mod request;
+mod router;
+#[cfg(test)]
+mod tests;
+mod unauthenticated;
+mod write_buffer;
+
+use std::io;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::LocalRuntime;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use announce::announce;
+use bridge::{Bridge, BridgeConfig, BridgeContext};
+use event_loop::{
+    EventLoop, EventLoopRef, all_clients_closed, backup_synced, flush_after_turns, flush_all,
+    peers_synced, receive_from_state_machines, report_to_backup, run_turn, serve_client,
+    serve_link, serve_shortcut, watch_for_dead_nodes,
+};
+use orbweb_gateway::{AdmissionControl, ws};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::linger;
+use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::tasks;
+use orbweb_transport::DirectLink;
+
+use register::GatewayAddresses;
+
+pub use backup::{Cluster, ServingNode};
+pub use event_loop::Pings;
+pub use register::GATEWAYS_MAX;
+pub use unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX};
+
+/// Capacity of the queue of commands from the node.
+const COMMANDS_MAX: usize = 64;
+/// Capacity of the queue of envelopes from other nodes. If it is full, envelopes are dropped and their senders
+/// retransmit.
+const ENVELOPES_MAX: usize = 4096;
+/// Maximum number of envelopes handled in one turn.
+const ENVELOPE_BATCH_LEN: usize = 64;
+/// Interval between checks of worker availability, handshake timeouts, and unacknowledged messages to peer gateways.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between heartbeats to workers.
+const WORKER_PING_INTERVAL: Duration = Duration::from_secs(25);
+/// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
+/// descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Interval between the batches of clients that a draining node closes.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a draining node waits for clients that don't read.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a draining node waits for its backup node to learn that the clients are gone. It allows for one retry.
+const BACKUP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long PHP processes wait at most if they connect before this node has joined the cluster.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between retries of subscriptions that the state machines have rejected.
+const SUBSCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Settings of the GatewayWorker frontend.
+#[derive(Debug, Clone)]
+pub struct GatewayWorkerSettings {
+    /// The address at which PHP processes reach this node. It is part of each `client_id`.
+    pub node_address: SocketAddrV4,
+    /// The port for clients.
+    pub port: u16,
+    /// The secret key that PHP processes must present; empty = none.
+    pub secret: String,
+    /// Whether clients get messages in binary frames.
+    pub binary: bool,
+    /// Pings and timeouts for idle clients.
+    pub pings: Pings,
+    /// PHP Registers with which this node also registers.
+    pub registers: Vec<SocketAddr>,
+    /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.
+    pub linger: Duration,
+}
+
+impl GatewayWorkerSettings {
+    /// Encodes a message as a WebSocket frame for clients.
+    fn encode_frame(&self, message: &[u8]) -> Bytes {
+        if self.binary { ws::binary(message) } else { ws::text(message) }
+    }
+}
+
+/// The sockets that a node listens on.
+#[derive(Debug)]
+pub struct Sockets {
+    /// For clients.
+    pub clients: std::net::TcpListener,
+    /// For PHP processes.
+    pub workers: std::net::TcpListener,
+}
+
+/// The components of the node that this frontend uses.
+pub struct Dependencies {
+    /// This node.
+    pub local_node: Incarnation,
+    /// Admission control for clients.
+    pub admission: AdmissionControl,
+    /// The node's memory budget.
+    pub memory: MemoryBudget,
+    /// Sends envelopes to other nodes.
+    pub transport: Arc<dyn NodeTransport>,
+    /// The nodes that serve GatewayWorker applications.
+    pub cluster: watch::Receiver<Cluster>,
+    /// Advertises to the other nodes which PHP gateways are registered here.
+    pub gateways: watch::Sender<Vec<SocketAddrV4>>,
+    /// New direct links to the nodes that share this node's address.
+    pub direct_links: mpsc::Receiver<DirectLink>,
+    /// Access to the state machines, if groups are bridged to channels.
+    pub bridge_context: Option<BridgeContext>,
+}
+
+/// The handle of the frontend's thread. The thread runs until this is dropped.
+#[derive(Debug)]
+pub struct GatewayWorker {
+    commands: mpsc::Sender<ThreadCommand>,
+    envelopes: mpsc::Sender<(Incarnation, Bytes)>,
+}
+
+/// A command from the node to the thread.
+enum ThreadCommand {
+    /// Closes all clients within the given time, and signals when that is done.
+    Drain(Duration, oneshot::Sender<()>),
+    /// Applies new bridge settings.
+    Reconfigure(Box<BridgeConfig>),
+}
+
+/// Sends envelopes to other nodes. They may be lost.
+pub trait NodeTransport: Send + Sync {
+    /// Never blocks. Returns whether the envelope was sent.
+    fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
+}
+
+/// Receives the envelopes that other nodes send through [`NodeTransport`].
+pub type EnvelopeHandler = Arc<dyn Fn(Incarnation, Bytes) + Send + Sync>;
+
+impl GatewayWorker {
+    /// Starts the thread.
+    pub fn start(
+        settings: GatewayWorkerSettings,
+        sockets: Sockets,
+        dependencies: Dependencies,
+    ) -> io::Result<Self> {
+        let (commands, command_rx) = mpsc::channel(COMMANDS_MAX);
+        let (envelopes, envelope_rx) = mpsc::channel(ENVELOPES_MAX);
+        let (started_tx, started) = sync_channel(1);
+        tasks::spawn_critical_thread("gatewayworker".to_owned(), move || {
+            let (started, error) = match build_runtime(sockets, settings.linger) {
+                Ok(started) => (Some(started), Ok(())),
+                Err(error) => (None, Err(error)),
+            };
+            let _sent = started_tx.send(error);
+            if let Some((runtime, listeners)) = started {
+                runtime.block_on(serve(
+                    settings,
+                    listeners,
+                    dependencies,
+                    (command_rx, envelope_rx),
+                ));
+            }
+        })?;
+        started
+            .recv()
+            .map_err(|_| io::Error::other("the GatewayWorker thread exited during startup"))??;
+        Ok(Self { commands, envelopes })
+    }
+
+    /// Stops accepting clients, closes all connections, spread evenly over `period`, and returns when all are closed.
+    pub async fn drain(&self, period: Duration) {
+        let (done, drained) = oneshot::channel();
+        // An error means that the thread has exited, which closed all connections.
+        let _closed = self.commands.send(ThreadCommand::Drain(period, done)).await;
+        let _closed = drained.await;
+    }
+
+    /// Applies new settings for the channels that groups map to. Has no effect if the bridge was off at startup.
+    pub async fn reconfigure(&self, config: BridgeConfig) {
+        // An error means that the thread has exited.
+        let _closed = self.commands.send(ThreadCommand::Reconfigure(Box::new(config))).await;
+    }
+
+    /// Returns the callback for envelopes from other nodes.
+    pub fn envelope_handler(&self) -> EnvelopeHandler {
+        // A weak sender, because the thread exits when all senders are dropped.
+        let envelopes = self.envelopes.downgrade();
+        Arc::new(move |from, envelope| {
+            if let Some(envelopes) = envelopes.upgrade() {
+                // If the queue is full, the envelope is dropped and the other node retransmits.
+                let _lost = envelopes.try_send((from, envelope));
+            }
+        })
+    }
+}
+
+/// Builds the thread's runtime, and registers the listeners for clients and PHP processes with it.
+fn build_runtime(
+    sockets: Sockets,
+    linger: Duration,
+) -> io::Result<(LocalRuntime, [TcpListener; 2])> {
+    let runtime = linger::runtime(linger.max(batching::LINGER))?;
+    let runtime_guard = runtime.enter();
+    let listen = |socket: std::net::TcpListener| {
+        socket.set_nonblocking(true)?;
+        TcpListener::from_std(socket)
+    };
+    let listeners = [listen(sockets.clients)?, listen(sockets.workers)?];
+    drop(runtime_guard);
+    Ok((runtime, listeners))
+}
+
+async fn serve(
+    settings: GatewayWorkerSettings,
+    [clients, workers]: [TcpListener; 2],
+    Dependencies {
+        local_node,
+        admission,
+        memory,
+        transport,
+        mut cluster,
+        gateways,
+        mut direct_links,
+        bridge_context,
+    }: Dependencies,
+    (mut commands, mut envelope_rx): (
+        mpsc::Receiver<ThreadCommand>,
+        mpsc::Receiver<(Incarnation, Bytes)>,
+    ),
+) {
+    let ping_check_interval = settings.pings.check_interval();
+    for register in &settings.registers {
+        let announcer = announce(*register, settings.node_address, settings.secret.clone());
+        tasks::local::spawn_critical("GatewayWorker registration", announcer);
+    }
+    let (bridge, mailbox) = bridge_context
+        .map(|bridge_context| Bridge::new(bridge_context, settings.node_address, admission.clone()))
+        .unzip();
+    let addresses = GatewayAddresses::new(settings.node_address, gateways);
+    let event_loop =
+        EventLoop::new(settings, addresses, admission, memory, bridge, (local_node, transport));
+    let spawn_periodic = |name, period, work| {
+        tasks::local::spawn_critical(
+            name,
+            run_periodically(Some(period), event_loop.clone(), work),
+        );
+    };
+    tasks::local::spawn_critical("GatewayWorker flush", flush_after_turns(event_loop.clone()));
+    if let Some(mailbox) = mailbox {
+        tasks::local::spawn_critical(
+            "GatewayWorker bridge",
+            receive_from_state_machines(event_loop.clone(), mailbox),
+        );
+        spawn_periodic(
+            "GatewayWorker subscription retries",
+            SUBSCRIBE_RETRY_INTERVAL,
+            EventLoop::retry_subscriptions,
+        );
+    }
+    let accept_task = tasks::local::spawn_background(
+        "GatewayWorker client listener",
+        accept(clients, event_loop.clone(), serve_client),
+    );
+    tasks::local::spawn_critical(
+        "GatewayWorker worker listener",
+        accept_workers(workers, event_loop.clone()),
+    );
+    // This task finishes at once if pings are off.
+    tasks::local::spawn_background(
+        "GatewayWorker client pings",
+        run_periodically(ping_check_interval, event_loop.clone(), EventLoop::check_idle_clients),
+    );
+    spawn_periodic("GatewayWorker worker pings", WORKER_PING_INTERVAL, EventLoop::ping_workers);
+    // Each turn also sends the envelopes that are due.
+    spawn_periodic("GatewayWorker maintenance", MAINTENANCE_INTERVAL, EventLoop::check_workers);
+    spawn_periodic(
+        "GatewayWorker handshake timeouts",
+        MAINTENANCE_INTERVAL,
+        EventLoop::expire_unauthenticated,
+    );
+    tasks::local::spawn_critical(
+        "GatewayWorker backup reports",
+        report_to_backup(event_loop.clone(), local_node, cluster.clone()),
+    );
+    tasks::local::spawn_critical(
+        "GatewayWorker dead node detection",
+        watch_for_dead_nodes(event_loop.clone(), local_node, cluster.clone()),
+    );
+    cluster.mark_changed();
+    let mut envelopes = Vec::with_capacity(ENVELOPE_BATCH_LEN);
+    // Every arm is cancel-safe: nothing is taken from a source whose arm isn't chosen.
+    loop {
+        tokio::select! {
+            Ok(()) = cluster.changed() => {
+                let current = cluster.borrow_and_update().clone();
+                run_turn(&event_loop, |event_loop| event_loop.set_cluster(current, local_node));
+            }
+            1.. = envelope_rx.recv_many(&mut envelopes, ENVELOPE_BATCH_LEN) => run_turn(&event_loop, |event_loop| {
+                envelopes.drain(..).for_each(|(from, envelope)| event_loop.handle_envelope(from, &envelope));
+            }),
+            Some(direct_link) = direct_links.recv() => serve_shortcut(&event_loop, direct_link),
+            command = commands.recv() => match command {
+                Some(ThreadCommand::Reconfigure(config)) => {
+                    if let Some(bridge) = &mut event_loop.borrow_mut().bridge {
+                        bridge.set_config(*config);
+                    }
+                }
+                Some(ThreadCommand::Drain(period, done)) => {
+                    accept_task.abort();
+                    tasks::local::spawn_background("GatewayWorker drain", close_all(event_loop.clone(), period, done));
+                }
+                None => return,
+            },
+        }
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    event_loop: EventLoopRef,
+    serve: fn(&EventLoopRef, TcpStream, SocketAddr),
+) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, from)) => serve(&event_loop, socket, from),
+            Err(error) => {
+                tracing::debug!(%error, "gatewayworker.accept_failed");
+                sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+}
+
+/// Runs `work` once every `period`. Returns at once if there is no period.
+async fn run_periodically(
+    period: Option<Duration>,
+    event_loop: EventLoopRef,
+    work: fn(&mut EventLoop),
+) {
+    let Some(period) = period else { return };
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The first tick completes immediately.
+    ticks.tick().await;
+    loop {
+        ticks.tick().await;
+        run_turn(&event_loop, work);
+    }
+}
+
+/// Accepts PHP processes once this node knows its peers. Before that, their commands would reach only local clients.
+async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
+    let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
+    accept(listener, event_loop, serve_link).await;
+}
+
+/// Closes the connections of all clients.
+async fn close_all(event_loop: EventLoopRef, period: Duration, done: oneshot::Sender<()>) {
+    let steps = (period.as_millis() / CLOSE_INTERVAL.as_millis()).max(1) as usize;
+    let count =
+        run_turn(&event_loop, |event_loop| event_loop.close_batch(0)).div_ceil(steps).max(1);
+    while run_turn(&event_loop, |event_loop| event_loop.close_batch(count)) > 0 {
+        sleep(CLOSE_INTERVAL).await;
+    }
+    let _timed_out = timeout(CLOSE_TIMEOUT, all_clients_closed(&event_loop)).await;
+    run_turn(&event_loop, |event_loop| {
+        event_loop.drop_all_clients();
+        event_loop.send_buffered_close_events();
+    });
+    // Workers and the backup node must learn of the last closed clients before this node exits. Otherwise the backup
+    // node would send `onClose` a second time.
+    flush_all(&event_loop);
+    let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, backup_synced(&event_loop)).await;
+    let _sent = done.send(());
+}

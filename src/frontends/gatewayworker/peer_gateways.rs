@@ -1,0 +1,441 @@
+//! Peer gateways: the other nodes that workers reach at the same address, each next to its own PHP processes. PHP sees
+//! all of them as one gateway. So a node executes a command on its own clients, and forwards it to the peers whose
+//! clients it affects. For that, each node advertises the IDs, users and groups of its clients to its peers.
+//!
+//! This module holds the routing tables and the outgoing queues. It does no I/O; see `event_loop/peer_gateways.rs`.
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::directory::{Directory, NameChange};
+use super::request::{ClientChange, PhpRequest};
+use orbweb_client::reliable_channel::{ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel};
+use orbweb_protocol::ids::Incarnation;
+
+mod client_ids;
+mod message;
+mod pending_tags;
+mod routing;
+#[cfg(test)]
+mod tests;
+
+use client_ids::IdAllocator;
+pub(super) use client_ids::block_of;
+pub(super) use message::{PeerMessage, WorkerStatus};
+use pending_tags::PendingTags;
+
+/// With a larger backlog for a peer, the backlog is dropped and a full sync starts.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// On a reliable transport, a peer should acknowledge something within this time, however busy it is.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of tags in one message.
+const TAGS_PER_MESSAGE: usize = 16 * 1024;
+
+/// The hash of a user or group name. On a collision, a peer gets a command that it doesn't need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct Tag(u64);
+
+impl Tag {
+    fn user(name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, 1))
+    }
+
+    fn group(name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, 2))
+    }
+}
+
+/// A packet of the reliable channel to a peer gateway.
+pub(super) type PeerPacket = Packet<PeerMessage>;
+
+/// A list of peers. Most commands affect a single client.
+pub(super) type NodeList = SmallVec<[Incarnation; 2]>;
+
+/// The routing state and the channels for all peer gateways.
+#[derive(Debug)]
+pub(super) struct PeerGateways {
+    local_node: Incarnation,
+    /// The last generation given to any channel.
+    last_generation: u64,
+    peers: BTreeMap<Incarnation, PeerGateway>,
+    ids: IdAllocator,
+    /// The peer that owns each block of client IDs.
+    block_owners: BTreeMap<u16, Incarnation>,
+    /// The peers that have clients with a user or group.
+    peers_by_tag: HashMap<Tag, NodeList>,
+    /// For each tag, how many users and groups of local clients have it.
+    local_tags: HashMap<Tag, u32>,
+    /// The status of the local workers, as last advertised.
+    workers: WorkerStatus,
+}
+
+#[derive(Debug)]
+struct PeerGateway {
+    channel: ReliableChannel<PeerMessage>,
+    workers: WorkerStatus,
+    pending_tags: PendingTags,
+}
+
+/// The result of handling a packet from a peer.
+#[derive(Debug, Default)]
+pub(super) struct PeerEvent {
+    /// The messages for the caller to handle. Those that describe the peer itself are already applied.
+    pub(super) messages: Vec<PeerMessage>,
+    /// Blocks of client IDs that this node must release, because the peer uses them, too.
+    pub(super) lost_blocks: Vec<u16>,
+    /// Whether either side of the channel was reset, so that pending queries to the peer won't be answered.
+    pub(super) was_reset: bool,
+}
+
+impl PeerGateways {
+    pub(super) fn new(local_node: Incarnation) -> Self {
+        Self {
+            local_node,
+            last_generation: 0,
+            peers: BTreeMap::new(),
+            ids: IdAllocator::default(),
+            block_owners: BTreeMap::new(),
+            peers_by_tag: HashMap::new(),
+            local_tags: HashMap::new(),
+            workers: WorkerStatus::default(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.peers.is_empty()
+    }
+
+    pub(super) fn contains(&self, node: Incarnation) -> bool {
+        self.peers.contains_key(&node)
+    }
+
+    /// Whether the initial state of every peer has arrived.
+    pub(super) fn are_synced(&self) -> bool {
+        self.peers.values().all(|peer| peer.channel.is_synced())
+    }
+
+    /// Sets the peers, and returns those that were removed.
+    pub(super) fn set_nodes(
+        &mut self,
+        nodes: &BTreeSet<Incarnation>,
+        directory: &mut Directory,
+    ) -> Vec<Incarnation> {
+        let nodes: BTreeSet<Incarnation> =
+            nodes.iter().copied().filter(|node| *node != self.local_node).collect();
+        let was_alone = self.peers.is_empty();
+        let removed: Vec<Incarnation> =
+            self.peers.keys().filter(|node| !nodes.contains(node)).copied().collect();
+        for node in &removed {
+            self.peers.remove(node);
+            self.forget(*node);
+        }
+        if was_alone != nodes.is_empty() {
+            directory.track_names(!nodes.is_empty());
+            self.local_tags.clear();
+        }
+        self.reserve_id_block();
+        for node in &nodes {
+            if !self.peers.contains_key(node) {
+                let (workers, pending_tags) = (WorkerStatus::default(), PendingTags::default());
+                let peer = PeerGateway { channel: ReliableChannel::new(0), workers, pending_tags };
+                self.peers.insert(*node, peer);
+                self.start_full_sync(*node);
+            }
+        }
+        removed
+    }
+
+    /// Removes a peer's entries from the routing tables.
+    fn forget(&mut self, node: Incarnation) {
+        self.block_owners.retain(|_, owner| *owner != node);
+        self.peers_by_tag.retain(|_, nodes| {
+            nodes.retain(|it| *it != node);
+            !nodes.is_empty()
+        });
+    }
+
+    /// Resets the channel to a peer, and sends it the full state.
+    fn start_full_sync(&mut self, node: Incarnation) {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        self.last_generation += 1;
+        peer.channel.reset(self.last_generation);
+        peer.pending_tags = PendingTags::default();
+        let (acquired, released) = (self.ids.blocks(), Vec::new());
+        peer.channel.push(PeerMessage::Blocks { acquired, released });
+        peer.channel.push(PeerMessage::Workers(self.workers));
+        let tags: Vec<Tag> = self.local_tags.keys().copied().collect();
+        for chunk in tags.chunks(TAGS_PER_MESSAGE) {
+            peer.channel.push(PeerMessage::Names { added: chunk.to_vec(), removed: Vec::new() });
+        }
+    }
+
+    /// Allocates the ID of a new client.
+    pub(super) fn allocate_id(&mut self) -> u32 {
+        let id = self.ids.allocate(|block| self.block_owners.contains_key(&block));
+        self.reserve_id_block();
+        id
+    }
+
+    fn reserve_id_block(&mut self) {
+        if let Some(block) = self.ids.reserve_block(|block| self.block_owners.contains_key(&block))
+        {
+            self.broadcast(&PeerMessage::Blocks { acquired: vec![block], released: Vec::new() });
+        }
+    }
+
+    /// Releases the ID of a disconnected client.
+    pub(super) fn release_id(&mut self, id: u32) {
+        if self.ids.release(id) {
+            self.broadcast(&PeerMessage::Blocks {
+                acquired: Vec::new(),
+                released: vec![block_of(id)],
+            });
+        }
+    }
+
+    /// Advertises the changes of the users and groups that have local clients.
+    pub(super) fn sync_names(&mut self, directory: &mut Directory) {
+        if self.peers.is_empty() {
+            return;
+        }
+        let [users, groups] = directory.take_name_changes();
+        let users = users.into_iter().map(|NameChange { name, added }| (Tag::user(&name), added));
+        let groups =
+            groups.into_iter().map(|NameChange { name, added }| (Tag::group(&name), added));
+        let mut changed = BTreeSet::new();
+        for (tag, added) in users.chain(groups) {
+            let names = self.local_tags.entry(tag).or_default();
+            match added {
+                true => *names += 1,
+                false => *names -= 1,
+            }
+            if *names == 0 {
+                self.local_tags.remove(&tag);
+            }
+            changed.insert(tag);
+        }
+        let changed: Vec<Tag> = changed.into_iter().collect();
+        for chunk in changed.chunks(TAGS_PER_MESSAGE) {
+            let (added, removed) = chunk.iter().partition(|tag| self.local_tags.contains_key(tag));
+            self.broadcast(&PeerMessage::Names { added, removed });
+        }
+    }
+
+    /// Advertises the status of the local workers, if it has changed.
+    pub(super) fn set_workers(&mut self, workers: WorkerStatus) {
+        if self.workers != workers {
+            self.workers = workers;
+            self.broadcast(&PeerMessage::Workers(workers));
+        }
+    }
+
+    fn broadcast(&mut self, message: &PeerMessage) {
+        for peer in self.peers.values_mut() {
+            peer.channel.push(message.clone());
+        }
+    }
+
+    /// Queues a message for a peer.
+    pub(super) fn send(&mut self, to: Incarnation, message: PeerMessage) {
+        if let Some(peer) = self.peers.get_mut(&to) {
+            peer.channel.push(message);
+        }
+    }
+
+    /// Forwards a command to a peer.
+    pub(super) fn forward_command(
+        &mut self,
+        to: Incarnation,
+        request: &PhpRequest<'_>,
+        frame: Bytes,
+    ) {
+        let Some(peer) = self.peers.get_mut(&to) else { return };
+        let seq = peer.channel.push(PeerMessage::Command(frame));
+        match request {
+            PhpRequest::Change(_, ClientChange::BindUser(user)) => {
+                peer.pending_tags.add(seq, Tag::user(user));
+            }
+            PhpRequest::Change(_, ClientChange::Join(group)) => {
+                peer.pending_tags.add(seq, Tag::group(group));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether messages are in flight and the peer has acknowledged none for some seconds.
+    pub(super) fn is_stalled(&self, node: Incarnation, now: Instant) -> bool {
+        self.peers.get(&node).is_some_and(|it| it.channel.is_stalled(now, STALL_TIMEOUT))
+    }
+
+    /// The packets that are due. `is_reliable` says whether the transport to a peer never loses packets.
+    pub(super) fn due_packets(
+        &mut self,
+        now: Instant,
+        is_reliable: impl Fn(Incarnation) -> bool,
+    ) -> Vec<(Incarnation, PeerPacket)> {
+        let mut packets = Vec::new();
+        for (node, peer) in &mut self.peers {
+            if peer.channel.is_stalled(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
+                peer.channel.retransmit();
+            }
+            packets.extend(std::iter::from_fn(|| Some((*node, peer.channel.next_packet(now)?))));
+        }
+        packets
+    }
+
+    /// Retransmits at once what a peer hasn't acknowledged.
+    pub(super) fn retransmit(&mut self, node: Incarnation) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.channel.retransmit();
+        }
+    }
+
+    /// Handles a packet from a peer.
+    pub(super) fn handle_packet(
+        &mut self,
+        from: Incarnation,
+        packet: PeerPacket,
+        now: Instant,
+    ) -> PeerEvent {
+        let Some(peer) = self.peers.get_mut(&from) else { return PeerEvent::default() };
+        let ChannelEvent { messages, peer_reset, peer_lost_state } =
+            peer.channel.handle_packet(packet, now);
+        let processed = peer.channel.processed();
+        let mut event =
+            PeerEvent { was_reset: peer_reset || peer_lost_state, ..PeerEvent::default() };
+        if peer_reset {
+            peer.workers = WorkerStatus::default();
+            self.forget(from);
+        }
+        for message in messages {
+            match message {
+                PeerMessage::Blocks { acquired, released } => {
+                    event.lost_blocks.extend(self.apply_blocks(from, &acquired, &released));
+                }
+                PeerMessage::Names { added, removed } => self.apply_names(from, &added, &removed),
+                PeerMessage::Workers(workers) => {
+                    if let Some(peer) = self.peers.get_mut(&from) {
+                        peer.workers = workers;
+                    }
+                }
+                message => event.messages.push(message),
+            }
+        }
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.pending_tags.remove_before(processed);
+        }
+        if peer_lost_state {
+            self.start_full_sync(from);
+        }
+        event
+    }
+
+    /// Applies a peer's block changes. Returns the blocks that this node must release; in a conflict, both nodes agree
+    /// on which one does so.
+    fn apply_blocks(&mut self, from: Incarnation, acquired: &[u16], released: &[u16]) -> Vec<u16> {
+        for block in released {
+            if self.block_owners.get(block) == Some(&from) {
+                self.block_owners.remove(block);
+            }
+        }
+        let mut lost = Vec::new();
+        for block in acquired {
+            // The node with the lowest incarnation keeps the block. The others release it.
+            let owner = if self.ids.owns(*block) {
+                Some(&self.local_node)
+            } else {
+                self.block_owners.get(block)
+            };
+            if owner.is_some_and(|owner| *owner < from) {
+                continue;
+            }
+            if self.ids.retire_block(*block) {
+                lost.push(*block);
+            }
+            self.block_owners.insert(*block, from);
+        }
+        lost
+    }
+
+    fn apply_names(&mut self, from: Incarnation, added: &[Tag], removed: &[Tag]) {
+        for tag in added {
+            let nodes = self.peers_by_tag.entry(*tag).or_default();
+            if !nodes.contains(&from) {
+                nodes.push(from);
+            }
+        }
+        for tag in removed {
+            if let Some(nodes) = self.peers_by_tag.get_mut(tag) {
+                nodes.retain(|node| *node != from);
+                if nodes.is_empty() {
+                    self.peers_by_tag.remove(tag);
+                }
+            }
+        }
+    }
+
+    /// The total size of the backlogs for all peers.
+    pub(super) fn bytes(&self) -> usize {
+        self.peers.values().map(|peer| peer.channel.unacked_bytes()).sum()
+    }
+
+    /// The size of the backlog for one peer.
+    pub(super) fn backlog_bytes(&self, node: Incarnation) -> usize {
+        self.peers.get(&node).map_or(0, |peer| peer.channel.unacked_bytes())
+    }
+
+    /// Drops the backlogs that exceed the limit, starts a full sync with those peers, and returns them.
+    pub(super) fn reset_overflowed(&mut self) -> Vec<Incarnation> {
+        let slow =
+            self.peers.iter().filter(|(_, it)| it.channel.unacked_bytes() > BACKLOG_BYTES_MAX);
+        let slow: Vec<Incarnation> = slow.map(|(node, _)| *node).collect();
+        slow.iter().for_each(|node| self.start_full_sync(*node));
+        slow
+    }
+
+    /// A peer whose workers can take events, preferably one that is neither draining nor congested.
+    pub(super) fn with_workers(&self) -> Option<Incarnation> {
+        let candidates = self.peers.iter().filter(|(_, it)| it.workers.available);
+        let load = |it: &PeerGateway| {
+            (it.workers.is_draining, it.workers.congested, it.channel.unacked_bytes())
+        };
+        let least_loaded = candidates.min_by_key(|(_, it)| load(it));
+        least_loaded.map(|(node, _)| *node)
+    }
+
+    /// Whether a peer's workers can continue to serve a client. If the peer is draining, they do so only if there are
+    /// no other workers, either local or at another peer.
+    pub(super) fn can_keep_serving(
+        &self,
+        node: Incarnation,
+        has_local_workers: impl FnOnce() -> bool,
+    ) -> bool {
+        let is_stable = |it: &PeerGateway| it.workers.available && !it.workers.is_draining;
+        match self.peers.get(&node) {
+            Some(peer) if !peer.workers.available => false,
+            Some(peer) => {
+                is_stable(peer) || !(self.peers.values().any(is_stable) || has_local_workers())
+            }
+            None => false,
+        }
+    }
+
+    /// Whether the backlog for a peer or its workers is so large that senders must pause.
+    pub(super) fn is_congested(&self, node: Incarnation, bytes_max: usize) -> bool {
+        let congested =
+            |it: &PeerGateway| it.workers.congested || it.channel.unacked_bytes() >= bytes_max;
+        self.peers.get(&node).is_some_and(congested)
+    }
+}
+
+fn deduplicated(nodes: impl Iterator<Item = Incarnation>) -> NodeList {
+    let mut all: NodeList = nodes.collect();
+    all.sort_unstable();
+    all.dedup();
+    all
+}

@@ -1,0 +1,213 @@
+//! A connection's entry in the connection list: its identity, credentials and statistics.
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::Context;
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{PortProtocol, PortRights, PortSettings, Ports};
+use orbweb_config::ApiKey;
+use orbweb_runtime::memory::MemoryTracker;
+use orbweb_runtime::sanitize::single_line;
+use orbweb_runtime::tasks::lock;
+
+/// Memory used by a connection whose buffers have their default size.
+const CONNECTION_BYTES: usize = 2 * super::socket::BUFFER_BYTES + (4 << 10);
+/// Names are truncated to this length in listings and logs.
+const NAME_BYTES_MAX: usize = 128;
+
+/// A snapshot of one connection, for listings.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConnectionInfo {
+    /// The connection id, unique since the node started.
+    pub id: u64,
+    /// The connection's protocol.
+    pub protocol: PortProtocol,
+    /// The client's address, or `unix`.
+    pub address: String,
+    /// The name that the client has set.
+    pub name: String,
+    /// The client library, as reported by the client.
+    pub library: String,
+    /// The name of the API key that the client authenticated with.
+    pub key_name: String,
+    /// Time since the client connected.
+    pub age: Duration,
+    /// The number of commands received.
+    pub commands: u64,
+    /// Bytes queued for the client.
+    pub unread_bytes: u64,
+}
+
+/// A connection's handle to its entry in the connection list. Dropping it removes the entry.
+#[derive(Debug)]
+pub struct ConnectionEntry {
+    pub(super) ports: Ports,
+    pub(super) state: Arc<ConnectionState>,
+    /// How long the connection waited for the node to become ready.
+    pub ready_wait: Duration,
+    _memory: MemoryTracker,
+}
+
+/// The state of a connection that is shared with other tasks.
+#[derive(Debug)]
+pub(super) struct ConnectionState {
+    id: u64,
+    pub(super) protocol: PortProtocol,
+    address: String,
+    pub(super) connected_at: Instant,
+    identity: Mutex<ClientIdentity>,
+    commands: AtomicU64,
+    pub(super) unread_bytes: AtomicU64,
+    close_requested: AtomicBool,
+    waker: AtomicWaker,
+}
+
+#[derive(Debug, Default)]
+struct ClientIdentity {
+    name: String,
+    library: String,
+    key: Option<ApiKey>,
+}
+
+impl ConnectionEntry {
+    pub(super) fn register(ports: &Ports, protocol: PortProtocol, address: String) -> Self {
+        let state = Arc::new(ConnectionState {
+            id: ports.0.last_id.fetch_add(1, Ordering::Relaxed) + 1,
+            protocol,
+            address,
+            connected_at: Instant::now(),
+            identity: Mutex::default(),
+            commands: AtomicU64::new(0),
+            unread_bytes: AtomicU64::new(0),
+            close_requested: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
+        });
+        lock(&ports.0.connections).insert(state.id, state.clone());
+        ports.metrics(protocol).connections.fetch_add(1, Ordering::Relaxed);
+        if ports.0.closing.is_cancelled() {
+            state.request_close();
+        }
+        let _memory = ports.0.memory.charge_clients(CONNECTION_BYTES);
+        Self { ports: ports.clone(), state, ready_wait: Duration::ZERO, _memory }
+    }
+
+    /// The connection id, starting at 1.
+    pub fn id(&self) -> u64 {
+        self.state.id
+    }
+
+    /// The client's address, or `unix`.
+    pub fn address(&self) -> &str {
+        &self.state.address
+    }
+
+    /// Returns a snapshot of the connection, for listings.
+    pub fn info(&self) -> ConnectionInfo {
+        self.state.info()
+    }
+
+    /// Records the name that the client has set.
+    pub fn set_name(&self, name: &[u8]) {
+        lock(&self.state.identity).name = display_name(name);
+    }
+
+    /// Records the client library.
+    pub fn set_library(&self, library: &[u8]) {
+        lock(&self.state.identity).library = display_name(library);
+    }
+
+    /// Adds to the command counters.
+    pub fn count_commands(&self, count: u64) {
+        self.state.commands.fetch_add(count, Ordering::Relaxed);
+        self.ports.metrics(self.state.protocol).commands.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Counts a refused command without logging it.
+    pub fn count_refusal(&self, reason: &'static str) {
+        self.ports.metrics(self.state.protocol).count_refusal(reason);
+    }
+
+    /// Counts a refused command and logs it, at most once a minute per reason.
+    pub fn record_refusal(&self, reason: &'static str, detail: impl std::fmt::Display) {
+        self.ports.record_refusal(&self.state, reason, &detail);
+    }
+
+    /// Returns a new token that is cancelled when the node announces that it is leaving.
+    pub fn leaving_token(&self) -> CancellationToken {
+        self.ports.0.leaving.child_token()
+    }
+
+    /// Whether the current settings require a password on this port.
+    pub fn needs_password(&self) -> bool {
+        self.ports.0.settings.load().for_protocol(self.state.protocol).passwords.is_some()
+    }
+
+    /// Returns the rights that a password grants. Returns `None` for a wrong password, and keeps any earlier
+    /// authentication.
+    pub fn authenticate(&self, password: &[u8]) -> Option<PortRights> {
+        // The lock ensures that a reload either happens first or sees this authentication.
+        let mut identity = lock(&self.state.identity);
+        let settings = self.ports.0.settings.load();
+        let passwords = settings.for_protocol(self.state.protocol).passwords.as_deref();
+        let Some(key) = ApiKey::find_match(passwords.unwrap_or_default(), [password]) else {
+            drop(identity);
+            self.record_refusal("wrong_password", "the password is not valid for this port");
+            return None;
+        };
+        identity.key = Some(key.clone());
+        Some(PortRights::from_key(key))
+    }
+}
+
+impl Drop for ConnectionEntry {
+    fn drop(&mut self) {
+        lock(&self.ports.0.connections).remove(&self.state.id);
+        self.ports.metrics(self.state.protocol).connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl ConnectionState {
+    pub(super) fn info(&self) -> ConnectionInfo {
+        let ClientIdentity { name, library, key } = &*lock(&self.identity);
+        ConnectionInfo {
+            id: self.id,
+            protocol: self.protocol,
+            address: self.address.clone(),
+            name: name.clone(),
+            library: library.clone(),
+            key_name: key.as_ref().map(|key| key.name.clone()).unwrap_or_default(),
+            age: self.connected_at.elapsed(),
+            commands: self.commands.load(Ordering::Relaxed),
+            unread_bytes: self.unread_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Whether the connection's credentials are valid under these settings, with unchanged rights.
+    pub(super) fn is_allowed_by(&self, settings: &PortSettings) -> bool {
+        let Some(passwords) = &settings.for_protocol(self.protocol).passwords else { return true };
+        let Some(current_key) = &lock(&self.identity).key else { return false };
+        passwords.iter().any(|key| {
+            key.hash == current_key.hash
+                && PortRights::from_key(key) == PortRights::from_key(current_key)
+        })
+    }
+
+    pub(super) fn request_close(&self) {
+        self.close_requested.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Returns whether the connection must close, and registers the task to be woken on such a request.
+    pub(super) fn poll_close_requested(&self, cx: &Context<'_>) -> bool {
+        self.waker.register(cx.waker());
+        self.close_requested.load(Ordering::Acquire)
+    }
+}
+
+fn display_name(name: &[u8]) -> String {
+    single_line(&String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)]))
+}

@@ -1,0 +1,74 @@
+//! The reloadable settings of the ports: limits and passwords.
+use super::PortProtocol;
+use orbweb_config::{ApiKey, ApiRight, Config, PortLimits};
+
+/// The access rights of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PortRights {
+    /// May publish messages.
+    pub publish: bool,
+    /// May subscribe and read values.
+    pub read: bool,
+    /// May write values.
+    pub manage: bool,
+}
+
+impl PortRights {
+    /// All rights.
+    pub const ALL: Self = Self { publish: true, read: true, manage: true };
+
+    pub(super) fn from_key(key: &ApiKey) -> Self {
+        let has = |right| key.rights.contains(&right);
+        Self {
+            publish: has(ApiRight::Publish),
+            read: has(ApiRight::Read),
+            manage: has(ApiRight::Manage),
+        }
+    }
+}
+
+/// The limits and passwords of all ports.
+#[derive(Clone, Debug)]
+pub struct PortSettings {
+    redis: ProtocolSettings,
+    workerman: ProtocolSettings,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ProtocolSettings {
+    pub(super) connections_max: u64,
+    pub(super) unread_bytes_max: usize,
+    /// `None` means that no password is required. An empty list admits no client.
+    pub(super) passwords: Option<Vec<ApiKey>>,
+}
+
+impl PortSettings {
+    /// Extracts the settings from a configuration whose secrets are already loaded.
+    pub fn from_config(config: &Config) -> Self {
+        let redis = &config.ports.redis;
+        let port_password = redis.password.iter().map(ApiKey::unnamed);
+        let api_keys = config.api.keys.all().into_iter().filter(|_| redis.api_keys);
+        let passwords = redis.has_password().then(|| port_password.chain(api_keys).collect());
+        Self {
+            redis: ProtocolSettings::new(redis.limits, passwords),
+            workerman: ProtocolSettings::new(config.ports.workerman.limits, None),
+        }
+    }
+
+    pub(super) fn for_protocol(&self, protocol: PortProtocol) -> &ProtocolSettings {
+        match protocol {
+            PortProtocol::Redis => &self.redis,
+            PortProtocol::Channel | PortProtocol::GlobalData => &self.workerman,
+        }
+    }
+}
+
+impl ProtocolSettings {
+    fn new(limits: PortLimits, passwords: Option<Vec<ApiKey>>) -> Self {
+        Self {
+            connections_max: limits.connections_max.into(),
+            unread_bytes_max: usize::try_from(limits.unread_max.0).unwrap_or(usize::MAX),
+            passwords,
+        }
+    }
+}

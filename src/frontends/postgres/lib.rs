@@ -1,0 +1,130 @@
+//! The transactional outbox: publishes the rows of a PostgreSQL table. An application inserts them in the same
+//! transaction as its own data, so a message is sent if and only if that data is committed.
+//!
+//! - [`batch`]: the order in which rows are executed, and which ones are done, refused or retried.
+//! - [`span`]: the range of the table that is read next.
+//! - [`session`]: the database connection; [`statements`]: its SQL statements.
+//! - [`lease`]: how long a node may execute rows without a response from the database.
+//! - [`settings`]: the location of the table; [`certificate`]: verifies the database's TLS certificate.
+//! - [`logger`]: rate-limited logging.
+//!
+//! One node of the cluster reads a table: the preferred owner of a key derived from the table's name. So another node
+//! takes over when it dies. An advisory lock in the database excludes a second reader while the nodes disagree.
+//!
+//! A row is deleted once its command is done. If the reader dies before that, the next reader executes the command
+//! again, with the same idempotency key.
+#![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod batch;
+pub mod certificate;
+pub mod lease;
+pub mod logger;
+pub mod row_range;
+pub mod session;
+pub mod settings;
+pub mod statements;
+#[cfg(test)]
+mod tests;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::select;
+use tokio::time::{sleep, timeout};
+
+use batch::{BatchOutcome, CommandFailure, OutboxRow, RowId, run_batch};
+use logger::OutboxLogger;
+use row_range::RowRange;
+use session::{DatabaseSession, SessionError};
+pub use settings::{OutboxSettings, SettingsError};
+use statements::ROWS_MAX;
+
+/// The interval at which the node checks whether it is the reader, retries after an error, and polls the table if no
+/// notification arrives.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interface of the node that the outbox reader uses.
+#[async_trait]
+pub trait OutboxNode: Send + Sync + 'static {
+    /// Whether this node should read the table now.
+    async fn is_reader(&self) -> bool;
+
+    /// Calls a method of the server API with the parameters in the row `id`.
+    async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure>;
+}
+
+/// Reads the table whenever this node is the reader, until the task is aborted.
+pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
+    let (mut logger, mut uncommitted) = (OutboxLogger::default(), BatchOutcome::default());
+    loop {
+        if node.is_reader().await {
+            match consume(&settings, &*node, &mut logger, &mut uncommitted).await {
+                Ok(()) => {}
+                Err(SessionError::Locked) => tracing::debug!("outbox.taken"),
+                Err(error) => logger.log_failure(&error.to_string()),
+            }
+        } else {
+            logger.log_stopped(settings.table());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Processes rows until this node is no longer the reader. `uncommitted` holds the outcome of rows that were executed
+/// but not yet deleted or marked in the database.
+async fn consume(
+    settings: &OutboxSettings,
+    node: &dyn OutboxNode,
+    logger: &mut OutboxLogger,
+    uncommitted: &mut BatchOutcome,
+) -> Result<(), SessionError> {
+    let session = DatabaseSession::open(settings).await?;
+    let mut range = RowRange::FULL;
+    while node.is_reader().await {
+        let is_full_scan = range.is_full();
+        let rows = session.begin(&mut range).await?;
+        logger.log_reading(settings.table());
+        if *uncommitted != BatchOutcome::default() {
+            session.commit(uncommitted).await?;
+            // Some of the rows just read were already executed.
+            (*uncommitted, range) = (BatchOutcome::default(), RowRange::FULL);
+            continue;
+        }
+        *uncommitted = run_rows(&session, &rows, node).await;
+        let store_error = session.commit(uncommitted).await?;
+        let outcome = std::mem::take(uncommitted);
+        for (id, reason) in &outcome.refused {
+            logger.log_refused(id.number, reason);
+        }
+        if let Some(error) = store_error {
+            logger.log_retry(&format!("cannot write the `error` column: {error}"));
+            sleep(POLL_INTERVAL).await;
+        }
+        if let Some(reason) = outcome.retry_reason {
+            logger.log_retry(&reason);
+            range = RowRange::FULL;
+            sleep(POLL_INTERVAL).await;
+        } else if is_full_scan && rows.len() < ROWS_MAX {
+            timeout(POLL_INTERVAL, session.notified()).await.unwrap_or(Ok(()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Executes rows, and keeps the lock alive meanwhile.
+async fn run_rows(
+    session: &DatabaseSession,
+    rows: &[OutboxRow],
+    node: &dyn OutboxNode,
+) -> BatchOutcome {
+    let mut batch = pin!(run_batch(rows, node, session.lease()));
+    select! {
+        biased;
+        outcome = &mut batch => outcome,
+        // The lock is lost, but the commands in flight run to completion.
+        () = session.keep_alive() => batch.await,
+    }
+}

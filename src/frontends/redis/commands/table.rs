@@ -1,0 +1,153 @@
+//! The command table.
+use super::CommandKind::{
+    self, ClusterWide, Container, Local, NoAuth, Publish, Read, Script, Subscribe, Transaction,
+    Unsubscribe, Write,
+};
+use super::{KeyPositions, RedisCommand, describe, unknown_subcommand};
+use crate::cluster_wide::ClusterWideCommand;
+use crate::pubsub::PubSubType;
+use crate::transaction::{self, TransactionCommand};
+use crate::values::expiry::{self, EX, EXAT, PX, PXAT};
+use crate::values::{keyspace, strings};
+use crate::{client, connection_commands, info, sentinel};
+use orbweb_client::bus::BusSpace::{Redis, RedisSharded};
+
+const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
+const ONE: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const TWO: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
+const ALL: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
+
+const fn keyed(
+    name: &'static str,
+    arity: i8,
+    keys: KeyPositions,
+    kind: CommandKind,
+) -> RedisCommand {
+    RedisCommand { name, arity, kind, keys }
+}
+
+const fn keyless(name: &'static str, arity: i8, kind: CommandKind) -> RedisCommand {
+    keyed(name, arity, NO_KEY, kind)
+}
+
+pub(super) static COMMANDS: &[RedisCommand] = &[
+    // Strings
+    keyed("get", 2, ONE, Read(strings::get)),
+    keyed("mget", -2, ALL, Read(strings::mget)),
+    keyed("strlen", 2, ONE, Read(strings::strlen)),
+    keyed("getrange", 4, ONE, Read(strings::getrange)),
+    keyed("substr", 4, ONE, Read(strings::getrange)),
+    keyed("set", -3, ONE, Write(strings::set)),
+    keyed("setnx", 3, ONE, Write(strings::setnx)),
+    keyed("setex", 4, ONE, Write(|call| strings::setex(call, EX))),
+    keyed("psetex", 4, ONE, Write(|call| strings::setex(call, PX))),
+    keyed("mset", -3, PAIRS, Write(strings::mset)),
+    keyed("msetnx", -3, PAIRS, Write(strings::msetnx)),
+    keyed("getset", 3, ONE, Write(strings::getset)),
+    keyed("getdel", 2, ONE, Write(strings::getdel)),
+    keyed("getex", -2, ONE, Write(strings::getex)),
+    keyed("incr", 2, ONE, Write(|call| strings::add(call, 1))),
+    keyed("decr", 2, ONE, Write(|call| strings::add(call, -1))),
+    keyed("incrby", 3, ONE, Write(strings::incrby)),
+    keyed("decrby", 3, ONE, Write(strings::decrby)),
+    keyed("incrbyfloat", 3, ONE, Write(strings::incrbyfloat)),
+    keyed("append", 3, ONE, Write(strings::append)),
+    keyed("setrange", 4, ONE, Write(strings::setrange)),
+    // Expiry
+    keyed("ttl", 2, ONE, Read(|call| expiry::ttl(call, EX))),
+    keyed("pttl", 2, ONE, Read(|call| expiry::ttl(call, PX))),
+    keyed("expiretime", 2, ONE, Read(|call| expiry::ttl(call, EXAT))),
+    keyed("pexpiretime", 2, ONE, Read(|call| expiry::ttl(call, PXAT))),
+    keyed("expire", -3, ONE, Write(|call| expiry::expire(call, EX))),
+    keyed("pexpire", -3, ONE, Write(|call| expiry::expire(call, PX))),
+    keyed("expireat", -3, ONE, Write(|call| expiry::expire(call, EXAT))),
+    keyed("pexpireat", -3, ONE, Write(|call| expiry::expire(call, PXAT))),
+    keyed("persist", 2, ONE, Write(expiry::persist)),
+    // Keys
+    keyed("exists", -2, ALL, Read(keyspace::exists)),
+    keyed("touch", -2, ALL, Read(keyspace::exists)),
+    keyed("type", 2, ONE, Read(keyspace::type_of)),
+    keyed("del", -2, ALL, Write(keyspace::del)),
+    keyed("unlink", -2, ALL, Write(keyspace::del)),
+    keyed("rename", 3, TWO, Write(|call| keyspace::rename(call, true))),
+    keyed("renamenx", 3, TWO, Write(|call| keyspace::rename(call, false))),
+    keyed("copy", -3, TWO, Write(keyspace::copy)),
+    keyed("move", 3, ONE, Write(keyspace::move_to)),
+    // Databases
+    keyless("select", 2, Local(connection_commands::select)),
+    keyless("scan", -2, ClusterWide(ClusterWideCommand::Scan)),
+    keyless("keys", 2, ClusterWide(ClusterWideCommand::Keys)),
+    keyless("dbsize", 1, ClusterWide(ClusterWideCommand::DbSize)),
+    keyless("flushdb", -1, ClusterWide(ClusterWideCommand::Flush { all: false })),
+    keyless("flushall", -1, ClusterWide(ClusterWideCommand::Flush { all: true })),
+    // Transactions
+    keyless("multi", 1, Transaction(TransactionCommand::Multi)),
+    keyless("exec", 1, Transaction(TransactionCommand::Exec)),
+    keyless("discard", 1, Transaction(TransactionCommand::Discard)),
+    keyed("watch", -2, ALL, Transaction(TransactionCommand::Watch)),
+    keyless("unwatch", 1, Local(transaction::unwatch)),
+    // Scripts
+    keyless("eval", -3, Script),
+    keyless("evalsha", -3, Script),
+    keyless("eval_ro", -3, Script),
+    keyless("evalsha_ro", -3, Script),
+    keyless("script", -2, Container),
+    keyless("script|load", 3, Script),
+    keyless("script|exists", -3, Script),
+    keyless("script|flush", -2, Script),
+    keyless("script|kill", 2, Script),
+    // Pub/Sub
+    keyless("publish", 3, Publish(Redis)),
+    keyless("spublish", 3, Publish(RedisSharded)),
+    keyless("subscribe", -2, Subscribe(PubSubType::Channels)),
+    keyless("psubscribe", -2, Subscribe(PubSubType::Patterns)),
+    keyless("ssubscribe", -2, Subscribe(PubSubType::Sharded)),
+    keyless("unsubscribe", -1, Unsubscribe(PubSubType::Channels)),
+    keyless("punsubscribe", -1, Unsubscribe(PubSubType::Patterns)),
+    keyless("sunsubscribe", -1, Unsubscribe(PubSubType::Sharded)),
+    keyless("pubsub", -2, Container),
+    keyless("pubsub|channels", -2, ClusterWide(ClusterWideCommand::Channels(Redis))),
+    keyless("pubsub|shardchannels", -2, ClusterWide(ClusterWideCommand::Channels(RedisSharded))),
+    keyless("pubsub|numsub", -2, ClusterWide(ClusterWideCommand::NumSub(Redis))),
+    keyless("pubsub|shardnumsub", -2, ClusterWide(ClusterWideCommand::NumSub(RedisSharded))),
+    keyless("pubsub|numpat", 2, ClusterWide(ClusterWideCommand::NumPat)),
+    // Connection
+    keyless("hello", -1, NoAuth(connection_commands::hello)),
+    keyless("auth", -2, NoAuth(connection_commands::auth)),
+    keyless("quit", -1, NoAuth(connection_commands::quit)),
+    keyless("reset", 1, NoAuth(connection_commands::reset)),
+    keyless("ping", -1, Local(connection_commands::ping)),
+    keyless("echo", 2, Local(connection_commands::echo)),
+    keyless("client", -2, Container),
+    keyless("client|id", 2, Local(client::id)),
+    keyless("client|getname", 2, Local(client::getname)),
+    keyless("client|setname", 3, Local(client::setname)),
+    keyless("client|setinfo", 4, Local(client::setinfo)),
+    keyless("client|info", 2, Local(client::info)),
+    keyless("client|list", -2, Local(client::list)),
+    keyless("client|no-evict", 3, Local(client::ignore_flag)),
+    keyless("client|no-touch", 3, Local(client::ignore_flag)),
+    // Client libraries try this on each connection and expect the error, so it isn't reported as an unknown command.
+    keyless("client|maint_notifications", -2, Local(|_, args| Err(unknown_subcommand(args)))),
+    // Server
+    keyless("info", -1, Local(info::info)),
+    keyless("time", 1, Local(info::time)),
+    keyless("role", 1, Local(info::role)),
+    keyless("wait", 3, Local(info::wait)),
+    keyless("cluster", -2, Local(info::cluster)),
+    keyless("config", -2, Container),
+    keyless("config|get", -3, Local(info::config_get)),
+    keyless("command", -1, Local(describe::info)),
+    keyless("command|info", -2, Local(describe::info)),
+    keyless("command|count", 2, Local(describe::count)),
+    keyless("command|list", 2, Local(describe::list)),
+    keyless("command|docs", -2, Local(describe::docs)),
+    keyless("sentinel", -2, Container),
+    keyless("sentinel|get-master-addr-by-name", 3, Local(sentinel::get_master_addr_by_name)),
+    keyless("sentinel|master", 3, Local(sentinel::master)),
+    keyless("sentinel|masters", 2, Local(sentinel::masters)),
+    keyless("sentinel|sentinels", 3, Local(sentinel::sentinels)),
+    keyless("sentinel|replicas", 3, Local(sentinel::replicas)),
+    keyless("sentinel|slaves", 3, Local(sentinel::replicas)),
+];

@@ -1,0 +1,74 @@
+//! Error replies shared by several commands. Errors that also exist in Redis use its exact text, because client
+//! libraries compare it.
+use super::resp::{Resp, parse_integer};
+use orbweb_client::bus::BusError;
+use orbweb_client::store::StoreError;
+use orbweb_protocol::value::ValueLimitError;
+
+/// Maximum size of the values or keys in one reply.
+pub(super) const REPLY_BYTES_MAX: usize = 30 << 20;
+/// An error quotes at most this many bytes of a client's argument.
+pub(super) const QUOTED_BYTES_MAX: usize = 128;
+
+pub(super) const SYNTAX: Resp = Resp::static_error("ERR syntax error");
+pub(super) const NOT_AN_INTEGER: Resp =
+    Resp::static_error("ERR value is not an integer or out of range");
+pub(super) const OOM: Resp =
+    Resp::static_error("OOM command not allowed when used memory > 'maxmemory'.");
+pub(super) const NOAUTH: Resp = Resp::static_error("NOAUTH Authentication required.");
+
+/// Parses an argument that must be an integer.
+pub(super) fn integer_arg(arg: &[u8]) -> Result<i64, Resp> {
+    parse_integer(arg).ok_or(NOT_AN_INTEGER)
+}
+
+/// Truncates a client's argument for use in an error.
+pub(super) fn quoted(arg: &[u8]) -> String {
+    String::from_utf8_lossy(&arg[..arg.len().min(QUOTED_BYTES_MAX)]).into_owned()
+}
+
+pub(super) fn wrong_arity(command: &str) -> Resp {
+    Resp::error(format!("ERR wrong number of arguments for '{command}' command"))
+}
+
+pub(super) fn reply_too_large() -> Resp {
+    Resp::error(format!("ERR the reply would exceed {REPLY_BYTES_MAX} bytes; request less data"))
+}
+
+/// Whether a reply says that the command didn't run and may be retried.
+pub(super) fn is_try_again(reply: &Resp) -> bool {
+    matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))
+}
+
+impl From<ValueLimitError> for Resp {
+    fn from(limit: ValueLimitError) -> Self {
+        Self::error(format!("ERR {limit}"))
+    }
+}
+
+impl From<StoreError> for Resp {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NoMemory => OOM,
+            StoreError::Busy
+            | StoreError::NoReplica
+            | StoreError::NotServing
+            | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
+            StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
+            // Not `TRYAGAIN`: some client libraries would retry the command automatically.
+            StoreError::OutcomeUnknown => {
+                Self::error(format!("ERR the outcome is unknown: {error}"))
+            }
+            _ => Self::error(format!("ERR {error}")),
+        }
+    }
+}
+
+impl From<BusError> for Resp {
+    fn from(error: BusError) -> Self {
+        match error {
+            BusError::Full => OOM,
+            _ => Self::error(format!("ERR {error}")),
+        }
+    }
+}

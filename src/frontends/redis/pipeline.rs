@@ -1,0 +1,148 @@
+//! Pipelining: the commands of one connection that are in flight together form a *batch*. The store keeps no order
+//! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, or only writes to
+//! one slot. Any other command waits until the batch completes.
+use std::collections::VecDeque;
+
+use super::resp::Resp;
+use super::values::{ReplyKind, outcome_of_read};
+use orbweb_client::bus::Bus;
+use orbweb_client::store::{Store, StoreFuture};
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, ValueStep};
+
+/// The initial batch size limit. It doubles while replies are small.
+const BATCH_LEN_MIN: usize = 16;
+/// The maximum batch size.
+const BATCH_LEN_MAX: usize = 128;
+/// A reply with a value above this size resets the batch size limit, because all replies of a batch are held in memory.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) struct RedisPipeline {
+    /// In request order.
+    in_flight: VecDeque<InFlightCommand>,
+    /// What the in-flight commands have in common.
+    kind: BatchKind,
+    len_max: usize,
+    /// Whether there are subscription changes that other nodes may not know yet.
+    needs_sync: bool,
+}
+
+#[derive(Debug)]
+enum InFlightCommand {
+    Read(StoreFuture<ValueState>, ReplyKind),
+    Write(StoreFuture<StepOutcome>, ReplyKind),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum BatchKind {
+    Reads,
+    Writes {
+        /// The slot of the writes, if it is the same for all.
+        slot: Option<Slot>,
+        /// Whether all writes are unconditional `SET`s.
+        only_plain_sets: bool,
+    },
+}
+
+impl BatchKind {
+    fn of_step(step: &ValueStep, store: &Store) -> Self {
+        if !step.writes() {
+            return Self::Reads;
+        }
+        let is_set = matches!(step.edit, ValueEdit::Set(..));
+        let only_plain_sets =
+            is_set && step.condition == Condition::Always && !step.return_previous;
+        Self::Writes { slot: Some(store.slot(&step.key)), only_plain_sets }
+    }
+
+    /// Returns the kind of the combined batch, or `None` if the two can't share a batch.
+    fn merge(self, next: Self) -> Option<Self> {
+        match (self, next) {
+            (Self::Reads, Self::Reads) => Some(self),
+            (
+                Self::Writes { slot, only_plain_sets },
+                Self::Writes { slot: next_slot, only_plain_sets: next_is_plain_set },
+            ) => {
+                let (slot, only_plain_sets) =
+                    (slot.filter(|_| slot == next_slot), only_plain_sets && next_is_plain_set);
+                (only_plain_sets || slot.is_some())
+                    .then_some(Self::Writes { slot, only_plain_sets })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Default for RedisPipeline {
+    fn default() -> Self {
+        let in_flight = VecDeque::new();
+        Self { in_flight, kind: BatchKind::Reads, len_max: BATCH_LEN_MIN, needs_sync: false }
+    }
+}
+
+impl RedisPipeline {
+    /// Whether all earlier commands have completed.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && !self.needs_sync
+    }
+
+    /// Starts a single-step command. Returns `false` if it must wait until the current batch completes.
+    pub(super) fn try_start(
+        &mut self,
+        store: &Store,
+        step: ValueStep,
+        reply_kind: ReplyKind,
+    ) -> bool {
+        if self.in_flight.len() >= self.len_max {
+            self.len_max = BATCH_LEN_MAX.min(2 * self.len_max);
+            return false;
+        }
+        let step_kind = BatchKind::of_step(&step, store);
+        let kind =
+            if self.in_flight.is_empty() { Some(step_kind) } else { self.kind.merge(step_kind) };
+        let Some(kind) = kind.filter(|_| !self.needs_sync) else { return false };
+        self.kind = kind;
+        let previous_read = match self.in_flight.back() {
+            Some(InFlightCommand::Read(read, _)) => Some(read),
+            _ => None,
+        };
+        let started = match kind {
+            BatchKind::Reads => {
+                InFlightCommand::Read(store.read_after(previous_read, step.key), reply_kind)
+            }
+            BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
+        };
+        self.in_flight.push_back(started);
+        true
+    }
+
+    /// Returns whether subscriptions may change. They may not while key-value commands are in flight.
+    pub(super) fn try_start_subscription_change(&mut self) -> bool {
+        self.needs_sync |= self.in_flight.is_empty();
+        self.needs_sync
+    }
+
+    /// Waits until all nodes know the subscriptions. Confirmations may be sent only after that.
+    pub(super) async fn sync_subscriptions(&mut self, bus: &Bus) {
+        if std::mem::take(&mut self.needs_sync) {
+            Box::pin(bus.sync()).await;
+        }
+    }
+
+    /// Waits for the reply to the oldest in-flight command.
+    pub(super) async fn next_reply(&mut self) -> Option<Resp> {
+        let (outcome, reply_kind) = match self.in_flight.pop_front()? {
+            InFlightCommand::Read(read, reply_kind) => {
+                (read.await.map(outcome_of_read), reply_kind)
+            }
+            InFlightCommand::Write(step, reply_kind) => (step.await, reply_kind),
+        };
+        Some(outcome.map_or_else(Resp::from, |outcome| {
+            if outcome.previous.as_ref().is_some_and(|it| it.bytes.len() > LARGE_VALUE_BYTES) {
+                self.len_max = BATCH_LEN_MIN;
+            }
+            reply_kind.build(std::iter::once(outcome))
+        }))
+    }
+}

@@ -1,0 +1,297 @@
+//! Lua scripting: `EVAL` and related commands. A script runs on its client's node, with optimistic concurrency control:
+//! its writes are committed only if the values that it read are unchanged. Otherwise it runs again. Its messages are
+//! published after the commit.
+//!
+//! - `cache.rs`: the script cache.
+//! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
+//! - `attempt.rs`: one attempt to run a script, and the commands that it calls.
+//! - `sandbox.rs` with `budget.rs`, `pattern.rs` and `json.rs`: the Lua environment and its limits.
+//! - `convert.rs`: converts between replies and Lua values.
+mod attempt;
+mod budget;
+mod cache;
+mod contention;
+mod convert;
+mod json;
+mod pattern;
+mod sandbox;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::errors::OOM;
+use super::resp::{Resp, parse_integer};
+use super::values::{ValueOverlay, WatchedKeys, watched_in_same_slots};
+use attempt::{ScriptAttempt, ScriptCall};
+pub use budget::{SCRIPT_INSTRUCTIONS_MAX, SCRIPT_MEMORY_BYTES_MAX};
+pub use cache::SCRIPT_BYTES_MAX;
+use cache::{Script, ScriptCache};
+use contention::{KeyPermit, KeyQueues};
+use orbweb_client::bus::Bus;
+use orbweb_client::store::{Store, StoreError};
+use orbweb_ports::PortRights;
+use orbweb_protocol::time::WallClock;
+use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
+use orbweb_runtime::tasks::lock;
+
+/// Maximum number of concurrent scripts. Each runs on a dedicated thread.
+const RUNNING_MAX: usize = 2;
+/// Maximum number of keys in `KEYS`.
+pub const SCRIPT_KEYS_MAX: usize = 1000;
+/// How often a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the script
+/// restarts.
+const RESTARTS_MAX: usize = 32;
+/// How long a script is retried. It is longer than the failover of a slot.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A script that holds at most this many bytes always runs, because it may release a lock.
+const UNTRACKED_BYTES_MAX: usize = 16 << 10;
+
+/// The client that sends a script.
+#[derive(Clone, Copy)]
+pub struct ScriptCaller {
+    /// The client's selected database.
+    pub database: u8,
+    /// The client's rights, which apply to each command that the script calls.
+    pub rights: PortRights,
+}
+
+/// The outcome of a scripting command.
+pub struct ScriptOutcome {
+    /// The reply to the client; `None` if the script was discarded because it used a watched key that has changed.
+    pub reply: Option<Resp>,
+    /// The name of an unsupported command that the script called.
+    pub unknown_command: Option<String>,
+}
+
+/// The script cache and script runner of a node.
+#[derive(Debug)]
+pub struct Scripts {
+    store: Store,
+    bus: Bus,
+    wall_clock: WallClock,
+    memory: MemoryBudget,
+    cache: Mutex<ScriptCache>,
+    queues: KeyQueues,
+    thread_permits: Arc<Semaphore>,
+}
+
+impl Scripts {
+    /// Creates a runner for scripts that operate on `store` and publish to `bus`.
+    pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: MemoryBudget) -> Self {
+        let (queues, thread_permits) =
+            (KeyQueues::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
+        Self { store, bus, wall_clock, memory, cache: Mutex::default(), queues, thread_permits }
+    }
+
+    /// Executes `EVAL`, `EVALSHA`, their `_RO` variants, or `SCRIPT`. The caller has checked the arity. Keys that the
+    /// script writes are removed from `watched`.
+    pub async fn run(
+        &self,
+        args: &[&[u8]],
+        caller: ScriptCaller,
+        watched: &mut WatchedKeys,
+    ) -> ScriptOutcome {
+        let name = args[0].to_ascii_lowercase();
+        let outcome = match &name[..] {
+            b"script" => self.script_command(&args[1..]).await.map(ScriptOutcome::from),
+            _ => self.evaluate(&name, &args[1..], caller, watched).await,
+        };
+        outcome.unwrap_or_else(ScriptOutcome::from)
+    }
+
+    async fn script_command(&self, args: &[&[u8]]) -> Result<Resp, Resp> {
+        match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
+            (b"load", [source]) => Ok(Resp::Bulk(self.load(source).await?.hash.clone().into())),
+            (b"exists", hashes) => {
+                let mut cache = lock(&self.cache);
+                let has = |hash: &&[u8]| Resp::Integer(cache.get(hash).is_some().into());
+                Ok(Resp::Array(hashes.iter().map(has).collect()))
+            }
+            (b"flush", mode) if is_flush_mode(mode) => {
+                *lock(&self.cache) = ScriptCache::default();
+                Ok(Resp::OK)
+            }
+            (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+            // No script runs long enough to be killed.
+            (b"kill", _) => Err(Resp::error("NOTBUSY No scripts in execution right now.")),
+            _ => Err(Resp::error("ERR syntax error")),
+        }
+    }
+
+    async fn evaluate(
+        &self,
+        name: &[u8],
+        args: &[&[u8]],
+        caller: ScriptCaller,
+        watched: &mut WatchedKeys,
+    ) -> Result<ScriptOutcome, Resp> {
+        let (keys, argv) = args[2..].split_at(key_count(args[1], args.len() - 2)?);
+        let script = if name.starts_with(b"evalsha") {
+            let cached = lock(&self.cache).get(args[0]);
+            cached.ok_or_else(|| Resp::error("NOSCRIPT No matching script. Please use EVAL."))?
+        } else {
+            self.load(args[0]).await?
+        };
+        let key = |name: &&[u8]| ValueKey::new(KeySpace::Database(caller.database), name);
+        let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
+        let argv = argv.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        let may_write = !name.ends_with(b"_ro");
+        self.execute(ScriptCall { script, keys, argv, caller, may_write }.into(), watched).await
+    }
+
+    /// Caches a script if it compiles.
+    async fn load(&self, script: &[u8]) -> Result<Arc<Script>, Resp> {
+        let script = Script::new(script)?;
+        if let Some(cached) = lock(&self.cache).get(script.hash.as_bytes()) {
+            return Ok(cached);
+        }
+        let script = self
+            .run_blocking(move || sandbox::check_syntax(&script).map(|()| Arc::new(script)))
+            .await??;
+        lock(&self.cache).insert(script.clone());
+        Ok(script)
+    }
+
+    async fn execute(
+        &self,
+        call: Arc<ScriptCall>,
+        watched: &mut WatchedKeys,
+    ) -> Result<ScriptOutcome, Resp> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut permit = self.queues.acquire(call.keys.first(), deadline).await?;
+        let result = self.run_until_committed(&call, watched, &mut permit, deadline).await;
+        permit.release().await;
+        let Some((attempt, reply)) = result? else {
+            return Ok(ScriptOutcome { reply: None, unknown_command: None });
+        };
+        for message in &attempt.messages {
+            self.bus.wait_for_capacity().await;
+            self.bus.publish(message.space, &message.name, &message.payload)?;
+        }
+        Ok(ScriptOutcome { reply: Some(reply), unknown_command: attempt.unknown_command })
+    }
+
+    async fn run_until_committed(
+        &self,
+        call: &Arc<ScriptCall>,
+        watched: &mut WatchedKeys,
+        permit: &mut KeyPermit<'_>,
+        deadline: Instant,
+    ) -> Result<Option<(ScriptAttempt, Resp)>, Resp> {
+        while Instant::now() < deadline {
+            let mut values = ValueOverlay::default();
+            let (loaded, is_free) =
+                tokio::join!(values.load(&self.store, &call.keys), permit.is_uncontended());
+            loaded?;
+            if is_free {
+                let (mut attempt, reply) = self.run_attempt(call, values).await?;
+                // Watched keys in the slots that the script writes to must guard its commit.
+                let guards = watched_in_same_slots(watched, attempt.values.written(), &self.store);
+                let guards = guards.into_iter().map(|(key, _)| key);
+                attempt.values.load_versions(&self.store, guards).await?;
+                if attempt.values.conflicts_with(watched) {
+                    return Ok(None);
+                }
+                attempt.memory_tracker = reserve_memory(&self.memory, attempt.size_bytes())?;
+                let values = std::mem::take(&mut attempt.values);
+                let written: Vec<_> =
+                    values.written().filter(|key| watched.contains_key(key)).cloned().collect();
+                if values.commit(&self.store).await? {
+                    written.iter().for_each(|key| _ = watched.remove(key));
+                    return Ok(Some((attempt, reply)));
+                }
+            }
+            permit.acquire_lease(deadline).await;
+        }
+        Err(contention::contention_error())
+    }
+
+    /// Runs a script to completion, and restarts it after loading any undeclared keys that it needs.
+    async fn run_attempt(
+        &self,
+        call: &Arc<ScriptCall>,
+        mut values: ValueOverlay,
+    ) -> Result<(ScriptAttempt, Resp), Resp> {
+        for _ in 0..=RESTARTS_MAX {
+            let _memory = reserve_memory(&self.memory, values.size_bytes())?;
+            let mut attempt =
+                ScriptAttempt::new(call.clone(), values.clone(), self.bus.clone(), self.wall_clock);
+            let (attempt, reply) = self
+                .run_blocking(move || {
+                    let reply = sandbox::run(&mut attempt);
+                    (attempt, reply)
+                })
+                .await?;
+            if attempt.missing_keys.is_empty() {
+                return Ok((attempt, reply?));
+            }
+            values.load(&self.store, &attempt.missing_keys).await?;
+        }
+        Err(Resp::error(format!(
+            "ERR the script uses more than {RESTARTS_MAX} keys that aren't declared; pass them in KEYS"
+        )))
+    }
+
+    /// Runs Lua on a blocking thread, so that it delays neither clients nor the state machines.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Resp> {
+        let permit = self.thread_permits.clone().acquire_owned().await;
+        let task = spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        task.await.map_err(|_| Resp::error("ERR the node couldn't run the script; see its log"))
+    }
+}
+
+impl From<Resp> for ScriptOutcome {
+    fn from(reply: Resp) -> Self {
+        Self { reply: Some(reply), unknown_command: None }
+    }
+}
+
+/// Accounts for the memory that a script holds while it waits. Fails only if others have used up the budget, so that a
+/// script can process the largest value on a small node, too.
+fn reserve_memory(memory: &MemoryBudget, bytes: usize) -> Result<Option<MemoryTracker>, Resp> {
+    if bytes <= UNTRACKED_BYTES_MAX {
+        return Ok(None);
+    }
+    let mut memory_tracker = memory.tracker(MemoryCategory::Messages);
+    if !memory_tracker.try_add(UNTRACKED_BYTES_MAX) {
+        return Err(OOM);
+    }
+    memory_tracker.add(bytes - UNTRACKED_BYTES_MAX);
+    Ok(Some(memory_tracker))
+}
+
+fn is_flush_mode(args: &[&[u8]]) -> bool {
+    let is_mode =
+        |it: &&[u8]| it.eq_ignore_ascii_case(b"sync") || it.eq_ignore_ascii_case(b"async");
+    args.len() <= 1 && args.iter().all(is_mode)
+}
+
+/// Parses the `numkeys` argument and checks it against the number of remaining arguments.
+fn key_count(arg: &[u8], remaining_args: usize) -> Result<usize, Resp> {
+    let count = parse_integer(arg)
+        .ok_or_else(|| Resp::error("ERR value is not an integer or out of range"))?;
+    match usize::try_from(count) {
+        Err(_) => Err(Resp::error("ERR Number of keys can't be negative")),
+        Ok(count) if count > remaining_args => {
+            Err(Resp::error("ERR Number of keys can't be greater than number of args"))
+        }
+        Ok(count) if count > SCRIPT_KEYS_MAX => Err(Resp::error(format!(
+            "ERR the script has {count} keys; at most {SCRIPT_KEYS_MAX} are allowed"
+        ))),
+        Ok(count) => Ok(count),
+    }
+}

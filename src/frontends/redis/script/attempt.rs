@@ -1,0 +1,168 @@
+//! One attempt to run a script: executes its commands and buffers their writes and messages. An attempt has no external
+//! effects.
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::ScriptCaller;
+use super::cache::Script;
+use crate::commands::{self, CommandKind, LookupError};
+use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
+use crate::resp::Resp;
+use crate::values::{ValueCall, ValueOverlay, ValuePlan};
+use orbweb_client::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use orbweb_protocol::time::WallClock;
+use orbweb_protocol::value::ValueKey;
+use orbweb_runtime::memory::MemoryTracker;
+
+/// Maximum size of the values and messages that one script buffers until it finishes. Every write counts.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
+/// Memory overhead per message, in addition to its name and payload.
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
+
+/// A script with the keys and arguments from its client.
+pub(super) struct ScriptCall {
+    pub(super) script: Arc<Script>,
+    pub(super) keys: Vec<ValueKey>,
+    pub(super) argv: Vec<Bytes>,
+    pub(super) caller: ScriptCaller,
+    pub(super) may_write: bool,
+}
+
+/// A message that is published once the script commits.
+pub(super) struct BufferedMessage {
+    pub(super) space: BusSpace,
+    pub(super) name: Bytes,
+    pub(super) payload: Bytes,
+}
+
+/// The state of one attempt to run a script.
+pub(super) struct ScriptAttempt {
+    pub(super) call: Arc<ScriptCall>,
+    pub(super) values: ValueOverlay,
+    pub(super) messages: Vec<BufferedMessage>,
+    buffered_bytes: usize,
+    /// Tracks the attempt's memory while its writes are committed and its messages are published.
+    pub(super) memory_tracker: Option<MemoryTracker>,
+    /// Keys that the script needs but that weren't loaded. If there are any, the attempt is discarded.
+    pub(super) missing_keys: Vec<ValueKey>,
+    /// An unsupported command that the script called.
+    pub(super) unknown_command: Option<String>,
+    /// The CPU time after which the script is aborted.
+    pub(super) cpu_time_max: Duration,
+    bus: Bus,
+    /// The clock is frozen while a script runs.
+    now: Duration,
+}
+
+impl ScriptAttempt {
+    pub(super) fn new(
+        call: Arc<ScriptCall>,
+        values: ValueOverlay,
+        bus: Bus,
+        wall_clock: WallClock,
+    ) -> Self {
+        let (messages, missing_keys) = (Vec::new(), Vec::new());
+        Self {
+            call,
+            values,
+            messages,
+            buffered_bytes: 0,
+            memory_tracker: None,
+            cpu_time_max: super::budget::CPU_TIME_MAX,
+            missing_keys,
+            unknown_command: None,
+            bus,
+            now: wall_clock(),
+        }
+    }
+
+    /// Approximate size of the attempt's values and messages.
+    pub(super) fn size_bytes(&self) -> usize {
+        let bytes =
+            |it: &BufferedMessage| it.name.len() + it.payload.len() + MESSAGE_OVERHEAD_BYTES;
+        self.values.size_bytes() + self.messages.iter().map(bytes).sum::<usize>()
+    }
+
+    /// Executes a command of the script. It must have at least its name.
+    pub(super) fn execute(&mut self, args: &[&[u8]]) -> Resp {
+        let command = match commands::lookup(args) {
+            Ok(command) => command,
+            Err(LookupError::Unknown(name)) => {
+                self.unknown_command.get_or_insert(name);
+                return Resp::error("ERR Unknown Redis command called from script");
+            }
+            Err(_) => {
+                return Resp::error("ERR Wrong number of args calling Redis command from script");
+            }
+        };
+        let ScriptCaller { database, rights } = self.call.caller;
+        if !command.is_allowed(rights) {
+            let name = command.name;
+            return Resp::error(format!(
+                "NOPERM this API key has no permission to run the '{name}' command"
+            ));
+        }
+        match command.kind {
+            CommandKind::Write(_) | CommandKind::Publish(_) if !self.call.may_write => {
+                Resp::error("ERR Write commands are not allowed from read-only scripts.")
+            }
+            CommandKind::Write(_) | CommandKind::Publish(_)
+                if self.buffered_bytes > BUFFERED_BYTES_MAX =>
+            {
+                Resp::error(format!(
+                    "ERR a script may write and publish at most {BUFFERED_BYTES_MAX} bytes"
+                ))
+            }
+            CommandKind::Read(plan) | CommandKind::Write(plan) => {
+                let now_ms = i64::try_from(self.now.as_millis()).unwrap_or(i64::MAX);
+                let writes = matches!(command.kind, CommandKind::Write(_));
+                let plan = plan(&ValueCall { args, database, now_ms });
+                plan.map_or_else(|error| error, |plan| self.run(&plan, writes))
+            }
+            CommandKind::Publish(space) => self.publish(space, args[1], args[2]),
+            _ => self.execute_keyless(command.name, &args[1..]),
+        }
+    }
+
+    fn run(&mut self, plan: &ValuePlan, writes: bool) -> Resp {
+        self.missing_keys.extend(plan.keys().filter(|key| self.values.is_missing(key)).cloned());
+        if !self.missing_keys.is_empty() {
+            return Resp::Nil;
+        }
+        let reply = plan.run_on(&mut self.values);
+        let written = plan.keys().filter(|_| writes).filter_map(|key| self.values.value(key));
+        self.buffered_bytes += written.map(|value| value.bytes.len()).sum::<usize>();
+        // Lua would copy the whole reply in one instruction.
+        if reply.encoded_size() > REPLY_BYTES_MAX { reply_too_large() } else { reply }
+    }
+
+    /// The returned count excludes pattern subscribers, because patterns are matched only when the message is actually
+    /// published.
+    fn publish(&mut self, space: BusSpace, name: &[u8], payload: &[u8]) -> Resp {
+        if name.len() > NAME_BYTES_MAX {
+            return BusError::NameTooLong(name.len()).into();
+        } else if payload.len() > PAYLOAD_BYTES_MAX {
+            return BusError::PayloadTooLarge(payload.len()).into();
+        }
+        self.buffered_bytes += name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
+        let (name, payload) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(payload));
+        let subscribers = self.bus.subscriber_count(space, &name);
+        self.messages.push(BufferedMessage { space, name, payload });
+        Resp::count(subscribers)
+    }
+
+    fn execute_keyless(&self, name: &str, arguments: &[&[u8]]) -> Resp {
+        let number = |number: u64| Resp::Bulk(number.to_string().into());
+        match (name, arguments) {
+            ("ping", []) => Resp::status("PONG"),
+            ("ping" | "echo", [text]) => Resp::Bulk(Bytes::copy_from_slice(text)),
+            ("time", _) => Resp::Array(vec![
+                number(self.now.as_secs()),
+                number(self.now.subsec_micros().into()),
+            ]),
+            _ => Resp::error("ERR This Redis command is not allowed from script"),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! `cjson.encode` and `cjson.decode`, configured as in Redis.
+use std::fmt;
+
+use mlua::{Error, Lua, LuaString, Table, Value};
+use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+
+use super::budget::ScriptBudget;
+use super::convert::DEPTH_MAX;
+use orbweb_protocol::value::VALUE_BYTES_MAX;
+
+/// A sparse array is rejected if it is longer than this and less than half full.
+const SPARSE_LEN_MAX: usize = 10;
+
+pub(super) fn encode(lua: &Lua, budget: &ScriptBudget, value: &Value) -> mlua::Result<LuaString> {
+    let mut writer = Encoder { lua, budget, out: Vec::new() };
+    writer.value(value, 0)?;
+    lua.create_string(writer.out)
+}
+
+pub(super) fn decode(lua: &Lua, budget: &ScriptBudget, text: &[u8]) -> mlua::Result<Value> {
+    let mut reader = serde_json::Deserializer::from_slice(text);
+    let value = Decoder { lua, budget }.deserialize(&mut reader);
+    value.and_then(|value| reader.end().map(|()| value)).map_err(Error::runtime)
+}
+
+struct Encoder<'a> {
+    lua: &'a Lua,
+    budget: &'a ScriptBudget,
+    out: Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.budget.spend(1)?;
+        match value {
+            Value::Nil | Value::LightUserData(_) => self.write(b"null"),
+            Value::Boolean(flag) => self.write(if *flag { b"true" } else { b"false" }),
+            Value::Number(number) if !number.is_finite() => {
+                Err(serialize_error("number: must not be NaN or Inf"))
+            }
+            Value::Number(_) | Value::Integer(_) => {
+                self.write(&self.to_lua_string(value)?.as_bytes())
+            }
+            Value::String(text) => self.quoted(&text.as_bytes()),
+            Value::Table(_) if depth == DEPTH_MAX => {
+                Err(serialize_error("table: excessive nesting"))
+            }
+            Value::Table(table) => match self.array_len(table)? {
+                0 => self.object(table, depth + 1),
+                len => self.array(table, len, depth + 1),
+            },
+            other => Err(serialize_error(&format!("{}: type not supported", other.type_name()))),
+        }
+    }
+
+    /// Returns 0 if the table is empty or has a key that isn't a positive integer.
+    fn array_len(&self, table: &Table) -> mlua::Result<usize> {
+        let (mut len, mut filled) = (0, 0);
+        for pair in table.pairs::<Value, Value>() {
+            self.budget.spend(1)?;
+            let Some(index @ 1..) = pair?.0.as_usize() else { return Ok(0) };
+            (len, filled) = (len.max(index), filled + 1);
+        }
+        let is_sparse = len > SPARSE_LEN_MAX.max(2 * filled);
+        if is_sparse { Err(serialize_error("table: excessively sparse array")) } else { Ok(len) }
+    }
+
+    fn array(&mut self, table: &Table, len: usize, depth: usize) -> mlua::Result<()> {
+        for index in 1..=len {
+            self.write(if index == 1 { b"[" } else { b"," })?;
+            self.value(&table.raw_get(index)?, depth)?;
+        }
+        self.write(b"]")
+    }
+
+    fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        self.write(b"{")?;
+        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
+            let (key, value) = pair?;
+            self.write(if index == 0 { b"" } else { b"," })?;
+            self.quoted(&self.to_lua_string(&key)?.as_bytes())?;
+            self.write(b":")?;
+            self.value(&value, depth)?;
+        }
+        self.write(b"}")
+    }
+
+    fn to_lua_string(&self, value: &Value) -> mlua::Result<LuaString> {
+        let invalid_key = || format!("{}: table key must be a number or string", value.type_name());
+        self.lua.coerce_string(value.clone())?.ok_or_else(|| serialize_error(&invalid_key()))
+    }
+
+    fn quoted(&mut self, text: &[u8]) -> mlua::Result<()> {
+        self.write(b"\"")?;
+        for &byte in text {
+            match (byte, b"\x08\t\n\x0c\r".iter().position(|escaped| *escaped == byte)) {
+                (_, Some(index)) => self.write(&[b'\\', b"btnfr"[index]]),
+                (b'"' | b'\\' | b'/', _) => self.write(&[b'\\', byte]),
+                (0..0x20 | 0x7f, _) => self.write(format!("\\u{byte:04x}").as_bytes()),
+                _ => self.write(&[byte]),
+            }?;
+        }
+        self.write(b"\"")
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+        if self.out.len() + bytes.len() > VALUE_BYTES_MAX {
+            return Err(serialize_error(&format!("more than {VALUE_BYTES_MAX} bytes")));
+        }
+        self.out.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+fn serialize_error(what: &str) -> Error {
+    Error::runtime(format!("Cannot serialise {what}"))
+}
+
+#[derive(Clone, Copy)]
+struct Decoder<'a> {
+    lua: &'a Lua,
+    budget: &'a ScriptBudget,
+}
+
+impl<'de> DeserializeSeed<'de> for Decoder<'_> {
+    type Value = Value;
+
+    fn deserialize<D: de::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
+        self.budget.spend(1).map_err(de::Error::custom)?;
+        reader.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Decoder<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::NULL)
+    }
+
+    fn visit_bool<E>(self, flag: bool) -> Result<Value, E> {
+        Ok(Value::Boolean(flag))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
+        Ok(Value::Number(number))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
+        self.lua.create_string(text).map(Value::String).map_err(E::custom)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        let table = self.lua.create_table().map_err(de::Error::custom)?;
+        while let Some(item) = items.next_element_seed(self)? {
+            table.raw_push(item).map_err(de::Error::custom)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
+        let table = self.lua.create_table().map_err(de::Error::custom)?;
+        while let Some((name, value)) = fields.next_entry_seed(self, self)? {
+            table.raw_set(name, value).map_err(de::Error::custom)?;
+        }
+        Ok(Value::Table(table))
+    }
+}

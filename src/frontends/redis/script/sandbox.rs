@@ -1,0 +1,264 @@
+//! Runs a script in a fresh Lua 5.1 state, within its limits. `sandbox.lua` defines the functions that it can use.
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+use mlua::chunk::ChunkMode;
+use mlua::{
+    Error, Function, HookTriggers, IntoLuaMulti as _, Lua, LuaOptions, LuaString, MultiValue,
+    StdLib, Table, Value, VmState,
+};
+
+use super::attempt::ScriptAttempt;
+use super::budget::{self, SCRIPT_MEMORY_BYTES_MAX, ScriptBudget};
+use super::cache::{Script, sha1_hex};
+use super::convert::{format_number, string_field, to_lua, to_reply, to_single_line};
+use super::json;
+use super::pattern::{LuaPattern, PatternMatch};
+use crate::resp::Resp;
+use orbweb_protocol::value::TRANSACTION_BYTES_MAX;
+
+/// The name of a script in error messages.
+const CHUNK_NAME: &str = "@user_script";
+/// The limits are checked after this many instructions, and before each function call.
+const HOOK_INTERVAL: u32 = 50;
+/// Maximum number of arguments of a command that a script calls. Lua's stack can't hold many more values in one call.
+const ARGS_MAX: usize = 4096;
+
+/// `sandbox.lua`, compiled once.
+static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let lua = Lua::new();
+    let compiled = lua.load(include_str!("sandbox.lua")).into_function();
+    compiled.expect("sandbox.lua compiles").dump(true)
+});
+
+/// The error reply of a command. It aborts the script unless the script catches it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ScriptCommandError(String);
+
+/// Rejects a script that doesn't compile.
+pub(super) fn check_syntax(script: &Script) -> Result<(), Resp> {
+    new_state().and_then(|lua| compile(&lua, script).map(drop)).map_err(|error| {
+        Resp::error(format!("ERR Error compiling script (new function): {}", error_message(&error)))
+    })
+}
+
+/// Runs a script. If the script itself raises an error, its writes are kept, as in Redis, and the error is the reply.
+/// `Err` means that the script was aborted and all its effects are discarded.
+pub(super) fn run(attempt: &mut ScriptAttempt) -> Result<Resp, Resp> {
+    let budget = Rc::new(ScriptBudget::new(attempt.cpu_time_max));
+    match new_state().and_then(|lua| run_in(&lua, attempt, &budget)) {
+        Err(Error::MemoryError(_)) => Err(Resp::error(format!(
+            "ERR the script needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes; nothing was written"
+        ))),
+        _ if budget.is_exhausted() => Err(Resp::error(budget::exhausted_error())),
+        Ok(reply) => Ok(reply),
+        Err(error) => Err(Resp::error(format!("ERR {}", error_message(&error)))),
+    }
+}
+
+fn new_state() -> mlua::Result<Lua> {
+    let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+    lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+    Ok(lua)
+}
+
+/// Accepts only source code, because bytecode can escape any sandbox. The garbage collector is paused meanwhile,
+/// because the Lua 5.1 compiler doesn't protect all of its strings from it.
+fn compile(lua: &Lua, script: &Script) -> mlua::Result<Function> {
+    lua.gc_stop();
+    let script =
+        lua.load(&*script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
+    lua.gc_restart();
+    script
+}
+
+fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> mlua::Result<Resp> {
+    let call = attempt.call.clone();
+    let (script, attempt, line) =
+        (compile(lua, &call.script)?, RefCell::new(attempt), Cell::new(None));
+    let xpcall: Function = lua.globals().raw_get("xpcall")?;
+    let host = host_functions(lua, budget)?;
+    host.raw_set("keys", string_table(lua, budget, call.keys.iter().map(|key| &key.name()[..]))?)?;
+    host.raw_set("arguments", string_table(lua, budget, call.argv.iter().map(|it| &it[..]))?)?;
+    let (succeeded, result) = lua.scope(|scope| {
+        let redis_call = |lua: &Lua, args| match call_command(lua, &attempt, budget, args)? {
+            Resp::Error(message) => Err(Error::external(ScriptCommandError(message.into()))),
+            reply => to_lua(lua, reply),
+        };
+        let redis_pcall = |lua: &Lua, args| to_lua(lua, call_command(lua, &attempt, budget, args)?);
+        host.raw_set("call", scope.create_function(redis_call)?)?;
+        host.raw_set("pcall", scope.create_function(redis_pcall)?)?;
+        lua.load(&PRELUDE[..]).set_mode(ChunkMode::Binary).call::<()>(host)?;
+        let record_line = scope.create_function(|lua, error: Value| {
+            line.set(script_line(lua));
+            Ok(error)
+        })?;
+        install_budget_hook(lua, budget.clone())?;
+        xpcall.call::<(bool, Value)>((script, record_line))
+    })?;
+    let too_large = || Error::MemoryError(String::new());
+    if succeeded {
+        return to_reply(&result).ok_or_else(too_large);
+    }
+    let error_text = match &result {
+        Value::Table(table) => {
+            string_field(table, "err").unwrap_or_else(|| "ERR unknown error".into())
+        }
+        Value::Error(error) => match root_cause(error) {
+            Error::MemoryError(_) => return Err(too_large()),
+            Error::ExternalError(failure) => failure.to_string(),
+            error => {
+                format!("ERR user_script:{}: {}", line.get().unwrap_or(0), error_message(error))
+            }
+        },
+        // Lua doesn't call the error handler when it is out of memory.
+        Value::String(message) if line.get().is_none() && *message == "not enough memory" => {
+            return Err(too_large());
+        }
+        Value::String(message) => format!("ERR {}", to_single_line(&message.to_string_lossy())),
+        other => format!(
+            "ERR {}",
+            other.as_integer().map_or(other.type_name().into(), |it| it.to_string())
+        ),
+    };
+    let location = line.get().map(|line| format!(", on {CHUNK_NAME}:{line}")).unwrap_or_default();
+    Ok(Resp::error(format!("{error_text} script: {}{location}.", call.script.hash)))
+}
+
+fn install_budget_hook(lua: &Lua, budget: Rc<ScriptBudget>) -> mlua::Result<()> {
+    let triggers = HookTriggers::new().on_calls().every_nth_instruction(HOOK_INTERVAL);
+    lua.set_global_hook(triggers, move |_, debug| {
+        let is_call = debug.event() != mlua::debug::DebugEvent::Count;
+        budget.spend(if is_call { 10 } else { HOOK_INTERVAL as usize })?;
+        Ok(VmState::Continue)
+    })
+}
+
+/// The host functions for `sandbox.lua` that don't access the store.
+fn host_functions(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
+    let host = lua.create_table()?;
+    let [a, b, c, d] = std::array::from_fn(|_| budget.clone());
+    host.raw_set("search", lua.create_function(move |lua, lua_args| search(lua, &a, lua_args))?)?;
+    host.raw_set("encode", lua.create_function(move |lua, it| json::encode(lua, &b, &it))?)?;
+    let decode = move |lua: &Lua, json: LuaString| json::decode(lua, &c, &json.as_bytes());
+    host.raw_set("decode", lua.create_function(decode)?)?;
+    host.raw_set(
+        "caught",
+        lua.create_function(move |lua, error| convert_caught_error(lua, &d, error))?,
+    )?;
+    host.raw_set("sha1hex", lua.create_function(|_, it: LuaString| Ok(sha1_hex(&it.as_bytes())))?)?;
+    host.raw_set("null", Value::NULL)?;
+    Ok(host)
+}
+
+fn string_table<'a>(
+    lua: &Lua,
+    budget: &ScriptBudget,
+    mut args: impl Iterator<Item = &'a [u8]>,
+) -> mlua::Result<Table> {
+    let list = lua.create_table()?;
+    args.try_for_each(|arg| budget.spend(1).and_then(|()| list.raw_push(lua.create_string(arg)?)))?;
+    Ok(list)
+}
+
+/// Implements `redis.call` and `redis.pcall`.
+fn call_command(
+    lua: &Lua,
+    attempt: &RefCell<&mut ScriptAttempt>,
+    budget: &ScriptBudget,
+    lua_args: MultiValue,
+) -> mlua::Result<Resp> {
+    let mut args = Vec::with_capacity(lua_args.len());
+    for arg in lua_args {
+        args.push(match arg {
+            Value::String(string) => string.as_bytes(),
+            Value::Integer(number) => lua.create_string(number.to_string())?.as_bytes(),
+            Value::Number(number) => lua.create_string(format_number(number))?.as_bytes(),
+            _ => {
+                return Ok(Resp::error(
+                    "ERR Lua redis lib command arguments must be strings or integers",
+                ));
+            }
+        });
+    }
+    let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    if args.is_empty() {
+        return Ok(Resp::error("ERR Please specify at least one argument for this redis lib call"));
+    } else if args.len() > ARGS_MAX
+        || args.iter().map(|it| it.len()).sum::<usize>() > TRANSACTION_BYTES_MAX
+    {
+        return Ok(Resp::error(format!(
+            "ERR a command of a script may have at most {ARGS_MAX} arguments and {TRANSACTION_BYTES_MAX} bytes"
+        )));
+    }
+    let mut attempt = attempt.borrow_mut();
+    let reply = attempt.execute(&args);
+    if !attempt.missing_keys.is_empty() {
+        budget.exhaust();
+    }
+    budget.spend(args.len()).map(|()| reply)
+}
+
+/// Converts an error to the value that `pcall` returns. The error of an exhausted budget can't be caught.
+fn convert_caught_error(lua: &Lua, budget: &ScriptBudget, error: Value) -> mlua::Result<Value> {
+    budget.spend(1)?;
+    let message = match &error {
+        Value::Error(error) => Some(error_message(error)),
+        Value::Table(table) => string_field(table, "err"),
+        _ => None,
+    };
+    message.map_or(Ok(error), |message| lua.create_string(message).map(Value::String))
+}
+
+/// The arguments of `string.find`: the subject, the pattern, the start position, and whether the pattern is a literal.
+type SearchArguments = (LuaString, LuaString, Option<i64>, bool);
+
+/// Implements `string.find`.
+fn search(lua: &Lua, budget: &ScriptBudget, lua_args: SearchArguments) -> mlua::Result<MultiValue> {
+    let (subject, pattern, from, is_plain) = lua_args;
+    let (subject, pattern) = (subject.as_bytes(), pattern.as_bytes());
+    let from = match from.unwrap_or(1) {
+        from_end @ ..0 => subject.len().saturating_sub(from_end.unsigned_abs() as usize),
+        position => subject.len().min((position.max(1) - 1) as usize),
+    };
+    let pattern =
+        if is_plain { LuaPattern::literal(&pattern) } else { LuaPattern::parse(&pattern) };
+    let pattern = pattern.map_err(Error::runtime)?;
+    let matched = budget.spend_steps(|steps| pattern.find(&subject, from, steps))?;
+    let Some(PatternMatch { whole, captures }) = matched else {
+        return Value::Nil.into_lua_multi(lua);
+    };
+    let mut found = (whole.start + 1, whole.end).into_lua_multi(lua)?;
+    for (capture, is_position) in captures.into_iter().zip(pattern.is_position) {
+        found.push_back(match is_position {
+            true => Value::Number((capture.start + 1) as f64),
+            false => Value::String(lua.create_string(&subject[capture])?),
+        });
+    }
+    Ok(found)
+}
+
+/// Finds the script line that raised an error. It is within the top few stack frames.
+fn script_line(lua: &Lua) -> Option<usize> {
+    (1..16).find_map(|level| {
+        let line = lua.inspect_stack(level, |call| {
+            call.current_line().filter(|_| call.source().source.as_deref() == Some(CHUNK_NAME))
+        });
+        line.flatten()
+    })
+}
+
+fn root_cause(error: &Error) -> &Error {
+    if let Error::CallbackError { cause, .. } = error { root_cause(cause) } else { error }
+}
+
+fn error_message(error: &Error) -> String {
+    match root_cause(error) {
+        Error::SyntaxError { message, .. } | Error::RuntimeError(message) => {
+            to_single_line(message)
+        }
+        other => to_single_line(&other.to_string()),
+    }
+}

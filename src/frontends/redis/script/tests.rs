@@ -1,0 +1,178 @@
+//! Tests of the script limits, and of the pattern matcher against Lua's own. `tests/e2e/test_redis_scripts.py` compares
+//! the rest with Redis.
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use super::*;
+use orbweb_protocol::time;
+
+/// An attempt without a CPU time limit, which a slow machine would reach before the limit under test.
+fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
+    let mut attempt = timed_attempt(source, arguments);
+    attempt.cpu_time_max = Duration::MAX;
+    attempt
+}
+
+fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
+    let call = ScriptCall {
+        script: Script::new(source.as_bytes()).expect("a short script").into(),
+        keys: Vec::new(),
+        argv: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
+        caller: ScriptCaller { database: 0, rights: PortRights::ALL },
+        may_write: true,
+    };
+    ScriptAttempt::new(
+        call.into(),
+        ValueOverlay::default(),
+        Bus::standalone(MemoryBudget::default()),
+        time::wall_time,
+    )
+}
+
+fn assert_fails(result: Result<Resp, Resp>, expected: &str, source: &str) {
+    let (Ok(reply) | Err(reply)) = result;
+    let is_match = matches!(&reply, Resp::Error(text) if text.contains(expected));
+    assert!(is_match, "{source}: {:.200}, not {expected}", format!("{reply:?}"));
+}
+
+#[test]
+fn a_large_script_is_rejected_only_while_others_use_the_memory_budget() {
+    let memory = MemoryBudget::new(64 << 20);
+    let first = reserve_memory(&memory, 10 << 20).expect("no other script holds memory");
+    assert_eq!(reserve_memory(&memory, 1 << 20).err(), Some(OOM));
+    assert!(reserve_memory(&memory, UNTRACKED_BYTES_MAX).is_ok());
+    drop(first);
+    assert!(reserve_memory(&memory, 1 << 20).is_ok());
+}
+
+#[test]
+fn long_running_scripts_are_aborted() {
+    for source in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local function again() return again() end again()",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "xpcall(error, function() while true do end end)",
+        "return ('a'):rep(40):find(('a*'):rep(40) .. 'b')",
+        "return pcall(string.gsub, ('a'):rep(60000), '.-.-b', '')",
+        "local s = ('a'):rep(1e6) return s:find(s:sub(1, 60000) .. 'b', 1, true)",
+        "local t = {} for n = 1, 1e5 do t[n] = -n end table.sort(t)",
+        "local t = {} for n = 1, 60 do t = {t, t} end return cjson.encode(t)",
+        // Few instructions, but each is expensive.
+        "local s = ('a'):rep(2e6) while true do s:upper() end",
+    ] {
+        let result = sandbox::run(&mut timed_attempt(source, &[]));
+        assert!(result.is_err(), "{source} was not aborted");
+        assert_fails(result, "instructions", source);
+    }
+}
+
+#[test]
+fn scripts_that_exceed_the_memory_limit_are_aborted() {
+    for source in [
+        "local s = 'a' while true do s = s .. s end",
+        "local t = {} for n = 1, 60 do t = {t, t} end return t",
+        "local t = {} t[1] = t return t",
+        "local s, t = ('a'):rep(1e6), {} for n = 1, 100 do t[n] = s end return t",
+    ] {
+        let result = sandbox::run(&mut attempt(source, &[]));
+        assert!(result.is_err(), "{source} was not aborted");
+        assert_fails(result, "bytes; nothing was written", source);
+    }
+}
+
+#[test]
+fn library_functions_reject_input_that_would_block_in_c() {
+    for (source, expected) in [
+        ("table.insert({}, -2^31, 1)", "out of bounds"),
+        ("return unpack({}, -2^31, 2^31 - 1)", "out of bounds"),
+        ("error(#(''):rep(2^31 - 1) .. ' bytes')", "0 bytes"),
+        ("return ('a'):find(('a?'):rep(1e5))", "longer than"),
+        ("error(('a'):rep(30000):match(('a?'):rep(30000)):len() .. ' fit')", "30000 fit"),
+        (
+            "local function deep() local _, why = pcall(deep) error(why, 0) end deep()",
+            "stack overflow",
+        ),
+        ("local function deep() table.sort({1, 2}, deep) end deep()", "stack overflow"),
+        ("return cjson.decode(('['):rep(1e5))", "recursion limit"),
+        ("local t = {} t.t = t return cjson.encode(t)", "excessive nesting"),
+        (
+            "local t = {} for n = 1, 7996 do t[n] = 'k' end return redis.call('mget', unpack(t))",
+            "ERR",
+        ),
+        (
+            "local s = ('a'):rep(1e6) while true do redis.call('publish', 'c', s) end",
+            "may write and publish",
+        ),
+    ] {
+        assert_fails(sandbox::run(&mut attempt(source, &[])), expected, source);
+    }
+}
+
+#[test]
+fn a_script_cannot_escape_the_sandbox() {
+    let source = "local names = {} for name in pairs(_G) do names[#names + 1] = name end \
+        table.sort(names) return {table.concat(names, ' '), type(string.dump), type(string.gfind)}";
+    let names = "ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math next pairs pcall rawequal rawget \
+        rawset redis select setmetatable string table tonumber tostring type unpack xpcall";
+    let expected = [names, "nil", "nil"].map(Resp::bulk).to_vec();
+    assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::Array(expected)));
+    let compiled = mlua::Lua::new().load("return 1").into_function().expect("Lua").dump(true);
+    let checked = sandbox::check_syntax(&Script::new(&compiled).expect("short"));
+    assert_fails(checked.map(|()| Resp::OK), "Error compiling", "compiled code");
+}
+
+#[test]
+fn scripts_share_no_state() {
+    let source = "local before = ('a'):upper() string.upper = string.lower return before";
+    for _ in 0..2 {
+        assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::bulk("A")));
+    }
+}
+
+#[test]
+fn a_missing_key_aborts_a_script_even_inside_pcall() {
+    let mut attempt =
+        attempt("pcall(redis.pcall, 'get', 'k') redis.call('publish', 'c', 'm')", &[]);
+    assert!(sandbox::run(&mut attempt).is_err());
+    assert_eq!((attempt.missing_keys.len(), attempt.messages.len()), (1, 0));
+}
+
+/// A script that returns the result of each pattern function for one string.
+const ALL_SEARCHES: &str = "local text, pattern, told = ARGV[1], ARGV[2], {}
+    local function tell(...) for at = 1, select('#', ...) do told[#told + 1] = tostring((select(at, ...))) end end
+    for _, from in ipairs{1, 0, 3, -2, 99} do tell(text:find(pattern, from)) tell(text:match(pattern, from)) end
+    tell(text:find(pattern, 1, true))
+    for a, b in text:gmatch(pattern) do tell(a, b) end
+    tell(text:gsub(pattern, '<%1%%%0>')) tell(text:gsub(pattern, {a = 1, b = false}, 2))
+    tell(text:gsub(pattern, function(a, b) return b end))
+    return table.concat(told, '|')";
+
+fn pattern() -> impl Strategy<Value = String> {
+    let set =
+        select(&["a", "b", ".", "%d", "%A", "%s", "%.", "[ab]", "[^a]", "[]0-9-]", "[%p ]"][..]);
+    let repetition = (set, select(&["", "", "*", "+", "-", "?"][..]))
+        .prop_map(|(set, quantifier)| [set, quantifier].concat());
+    let item = prop_oneof![
+        4 => repetition.clone(),
+        2 => (repetition.clone(), repetition.clone()).prop_map(|(a, b)| format!("({a}{b})")),
+        1 => repetition.prop_map(|repetition| format!("(({repetition})b?)")),
+        2 => select(&["()", "%b()", "%baa", "%f[%a]", "%f[%z]", "^", "$"][..]).prop_map(str::to_owned),
+    ];
+    let first = select(&["", "", "^", "(a?.)%1"][..]);
+    (first, prop::collection::vec(item, 0..4))
+        .prop_map(|(first, items)| first.to_owned() + &items.concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn patterns_match_like_those_of_lua(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
+        let lua = mlua::Lua::new();
+        lua.globals().set("ARGV", [&*text, &*pattern]).expect("a global");
+        let expected: String = lua.load(ALL_SEARCHES).eval().expect("a valid pattern");
+        let found = sandbox::run(&mut attempt(ALL_SEARCHES, &[&text, &pattern]));
+        prop_assert_eq!(found, Ok(Resp::bulk(expected)));
+    }
+}

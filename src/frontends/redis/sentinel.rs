@@ -1,0 +1,63 @@
+//! Sentinel emulation. Each node reports itself as the master and its peers as other sentinels. So a client with a list
+//! of nodes finds a live one when its own node fails.
+use super::RedisContext;
+use super::resp::Resp;
+use super::session::RedisSession;
+use orbweb_config::HostPort;
+
+/// Returns the address of the master with this name.
+fn master_address(context: &RedisContext, name: &[u8]) -> Result<HostPort, Resp> {
+    let local = context.addresses.local().filter(|_| name == context.sentinel_name.as_bytes());
+    local.ok_or(Resp::static_error("ERR No such master with that name"))
+}
+
+/// The fields of a master or sentinel. All values are strings.
+fn entry(name: &str, address: &HostPort, extra_fields: &[[&str; 2]]) -> Resp {
+    let port = address.port.to_string();
+    let fields = [["name", name], ["ip", &address.host], ["port", &port]];
+    Resp::Map(fields.iter().chain(extra_fields).flatten().map(Resp::bulk).collect())
+}
+
+fn master_entry(context: &RedisContext, address: &HostPort) -> Resp {
+    let peer_count = context.addresses.peers().len().to_string();
+    let extra_fields = [
+        ["flags", "master"],
+        ["num-slaves", "0"],
+        ["num-other-sentinels", &peer_count],
+        ["quorum", "1"],
+    ];
+    entry(&context.sentinel_name, address, &extra_fields)
+}
+
+pub(super) fn get_master_addr_by_name(
+    session: &mut RedisSession,
+    args: &[&[u8]],
+) -> Result<Resp, Resp> {
+    Ok(match master_address(&session.service.context, args[2]) {
+        Ok(local) => Resp::Array(vec![Resp::bulk(local.host), Resp::bulk(local.port.to_string())]),
+        Err(_) => Resp::NilArray,
+    })
+}
+
+pub(super) fn master(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    let context = &session.service.context;
+    Ok(master_entry(context, &master_address(context, args[2])?))
+}
+
+pub(super) fn masters(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+    let context = &session.service.context;
+    Ok(Resp::Array(
+        context.addresses.local().iter().map(|local| master_entry(context, local)).collect(),
+    ))
+}
+
+pub(super) fn sentinels(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    let context = &session.service.context;
+    master_address(context, args[2])?;
+    let sentinel_entry = |peer: &HostPort| entry(&peer.to_string(), peer, &[["flags", "sentinel"]]);
+    Ok(Resp::Array(context.addresses.peers().iter().map(sentinel_entry).collect()))
+}
+
+pub(super) fn replicas(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    master_address(&session.service.context, args[2]).map(|_| Resp::Array(Vec::new()))
+}

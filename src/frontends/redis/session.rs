@@ -1,0 +1,315 @@
+//! The per-connection state of a Redis client, and command dispatch.
+use std::sync::Arc;
+
+use bytes::BytesMut;
+
+use super::RedisService;
+use super::client::ClientNames;
+use super::commands::{self, CommandKind, LookupError, RedisCommand};
+use super::errors::NOAUTH;
+use super::pipeline::RedisPipeline;
+use super::pubsub::RedisSubscriptions;
+use super::refusals::RefusalThrottle;
+use super::resp::{Resp, RespLimits, RespVersion};
+use super::script::{ScriptCaller, ScriptOutcome};
+use super::transaction::{self, RedisTransaction};
+use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
+use orbweb_client::bus::BusSpace;
+use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
+
+/// Size limits of a request. They allow several of the largest values.
+const REQUEST_LIMITS: RespLimits = RespLimits { args_max: 1 << 20, bytes_max: 64 << 20 };
+/// Size limits of a request before authentication.
+const UNAUTHENTICATED_LIMITS: RespLimits = RespLimits { args_max: 16, bytes_max: 16 << 10 };
+
+/// The state of one Redis client.
+#[derive(Debug)]
+pub struct RedisSession {
+    pub(super) service: Arc<RedisService>,
+    pub(super) entry: ConnectionEntry,
+    pub(super) version: RespVersion,
+    pub(super) database: u8,
+    /// `None` until the client has authenticated.
+    pub(super) rights: Option<PortRights>,
+    pub(super) names: ClientNames,
+    pub(super) pipeline: RedisPipeline,
+    pub(super) transaction: RedisTransaction,
+    pub(super) subscriptions: RedisSubscriptions,
+    pub(super) throttle: RefusalThrottle,
+    pub(super) has_quit: bool,
+    /// Commands not yet added to the counters of the connection entry.
+    unreported_commands: u64,
+}
+
+/// The result of handling a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RequestOutcome {
+    /// The request has been answered or is in flight.
+    Accepted,
+    /// The request must be retried after the current batch has completed.
+    WaitForBatch,
+    /// The request must be retried when the bus has capacity.
+    WaitForBus,
+}
+
+/// Why a request is rejected.
+enum Rejection {
+    Lookup(LookupError),
+    NoAuth,
+    NoPermission(&'static RedisCommand),
+    /// In RESP2, a subscriber couldn't distinguish the reply from a message.
+    SubscriberMode(&'static RedisCommand),
+}
+
+impl RedisSession {
+    pub(super) fn new(service: Arc<RedisService>, entry: ConnectionEntry) -> Self {
+        Self {
+            version: RespVersion::Two,
+            database: 0,
+            rights: (!entry.needs_password()).then_some(PortRights::ALL),
+            names: ClientNames::default(),
+            pipeline: RedisPipeline::default(),
+            transaction: RedisTransaction::default(),
+            subscriptions: RedisSubscriptions::default(),
+            throttle: RefusalThrottle::default(),
+            has_quit: false,
+            unreported_commands: 0,
+            service,
+            entry,
+        }
+    }
+
+    pub(super) fn limits(&self) -> RespLimits {
+        if self.rights.is_some() { REQUEST_LIMITS } else { UNAUTHENTICATED_LIMITS }
+    }
+
+    pub(super) fn report_commands(&mut self) {
+        if self.unreported_commands > 0 {
+            self.entry.count_commands(std::mem::take(&mut self.unreported_commands));
+        }
+    }
+
+    /// Whether the client has subscriptions and uses RESP2.
+    pub(super) fn is_in_subscriber_mode(&self) -> bool {
+        self.version == RespVersion::Two && self.subscriptions.subscriber().is_some()
+    }
+
+    /// Handles a request. Appends the reply to `out`, unless the pipeline will produce it later.
+    pub(super) async fn handle_request(
+        &mut self,
+        args: &[&[u8]],
+        out: &mut BytesMut,
+    ) -> Result<RequestOutcome, ConnectionError> {
+        let command = match self.check_request(args) {
+            Ok(command) => command,
+            Err(_) if !self.pipeline.is_idle() => return Ok(RequestOutcome::WaitForBatch),
+            Err(rejection) => {
+                self.reject(rejection, args)?.write(self.version, out);
+                return Ok(RequestOutcome::Accepted);
+            }
+        };
+        let outcome = self.dispatch(command, args, out).await;
+        if outcome == RequestOutcome::Accepted {
+            self.unreported_commands += 1;
+            self.service.command_counts.increment(command);
+        }
+        Ok(outcome)
+    }
+
+    fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
+        let command = commands::lookup(args).map_err(Rejection::Lookup)?;
+        match (self.rights, command.kind) {
+            (None, CommandKind::NoAuth(_)) => Ok(command),
+            (None, _) => Err(Rejection::NoAuth),
+            (Some(rights), _) if !command.is_allowed(rights) => {
+                Err(Rejection::NoPermission(command))
+            }
+            (_, CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_)) => Ok(command),
+            _ if self.is_in_subscriber_mode()
+                && !matches!(command.name, "ping" | "quit" | "reset") =>
+            {
+                Err(Rejection::SubscriberMode(command))
+            }
+            _ => Ok(command),
+        }
+    }
+
+    async fn dispatch(
+        &mut self,
+        command: &'static RedisCommand,
+        args: &[&[u8]],
+        out: &mut BytesMut,
+    ) -> RequestOutcome {
+        let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
+        let accepted_if = |is_accepted| {
+            if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
+        };
+        let reply = match command.kind {
+            _ if self.transaction.should_queue(command) => {
+                self.transaction.queue(command, args, &context.memory)
+            }
+            CommandKind::Read(plan) | CommandKind::Write(plan) => {
+                match plan(&self.value_call(args)) {
+                    Ok(ValuePlan::Steps(mut steps, reply_kind)) if steps.len() == 1 => {
+                        return accepted_if(self.pipeline.try_start(
+                            &context.store,
+                            steps.remove(0),
+                            reply_kind,
+                        ));
+                    }
+                    _ if !is_idle => return RequestOutcome::WaitForBatch,
+                    Ok(plan) => Box::pin(self.run_plan(plan)).await,
+                    Err(error) => error,
+                }
+            }
+            CommandKind::Subscribe(pubsub_type)
+                if self.pipeline.try_start_subscription_change() =>
+            {
+                self.subscriptions.subscribe(
+                    &context.bus,
+                    pubsub_type,
+                    &args[1..],
+                    self.version,
+                    out,
+                );
+                return RequestOutcome::Accepted;
+            }
+            CommandKind::Unsubscribe(pubsub_type)
+                if self.pipeline.try_start_subscription_change() =>
+            {
+                self.subscriptions.unsubscribe(pubsub_type, &args[1..], self.version, out);
+                return RequestOutcome::Accepted;
+            }
+            _ if !is_idle => return RequestOutcome::WaitForBatch,
+            CommandKind::Publish(_) if !context.bus.has_capacity() => {
+                return RequestOutcome::WaitForBus;
+            }
+            CommandKind::Publish(space) => self.publish(space, args),
+            CommandKind::Transaction(transaction_command) => {
+                Box::pin(transaction::execute(self, transaction_command, args)).await
+            }
+            _ => Box::pin(self.execute(command, args)).await,
+        };
+        reply.write(self.version, out);
+        RequestOutcome::Accepted
+    }
+
+    /// Executes a command that has no plan and exactly one reply, inside or outside a transaction.
+    pub(super) async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
+        let reply = match command.kind {
+            CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
+            CommandKind::ClusterWide(cluster_command) => {
+                cluster_command.execute(&self.service.context, self.database, args).await
+            }
+            CommandKind::Publish(space) => {
+                self.service.context.bus.wait_for_capacity().await;
+                Ok(self.publish(space, args))
+            }
+            CommandKind::Script => {
+                Ok(self.run_script(args, &mut WatchedKeys::new()).await.unwrap_or(Resp::Nil))
+            }
+            _ => Err(transaction::NOT_ALLOWED_IN_MULTI),
+        };
+        reply.unwrap_or_else(|error| error)
+    }
+
+    pub(super) fn value_call<'a>(&self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
+        let now_ms = (self.service.context.wall_clock)().as_millis().try_into().unwrap_or(i64::MAX);
+        ValueCall { args, database: self.database, now_ms }
+    }
+
+    async fn run_plan(&self, plan: ValuePlan) -> Resp {
+        match run_plans(&self.service.context.store, &[plan], &[]).await {
+            Ok(result) => result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil),
+            Err(error) => error,
+        }
+    }
+
+    /// Runs a script command. Returns `None` if the script used a watched key that has changed.
+    pub(super) async fn run_script(
+        &mut self,
+        args: &[&[u8]],
+        watched: &mut WatchedKeys,
+    ) -> Option<Resp> {
+        let Some(rights) = self.rights else { return Some(NOAUTH) };
+        let caller = ScriptCaller { database: self.database, rights };
+        let ScriptOutcome { reply, unknown_command: unknown } =
+            self.service.scripts.run(args, caller, watched).await;
+        if let Some(name) = unknown {
+            self.record_unknown_command(&name);
+        }
+        reply
+    }
+
+    fn publish(&self, space: BusSpace, args: &[&[u8]]) -> Resp {
+        self.service
+            .context
+            .bus
+            .publish(space, args[1], args[2])
+            .map_or_else(Resp::from, Resp::count)
+    }
+
+    fn reject(&mut self, rejection: Rejection, args: &[&[u8]]) -> Result<Resp, ConnectionError> {
+        self.transaction.abort();
+        Ok(match rejection {
+            // Cross-protocol attack: a web page can make a browser send HTTP to a loopback port, with commands in the
+            // body.
+            Rejection::Lookup(LookupError::Unknown(name)) if name == "post" || name == "host:" => {
+                let detail = "the client sent HTTP, but this port is for Redis clients".to_owned();
+                return Err(ConnectionError::Refused { reason: "http", detail });
+            }
+            Rejection::Lookup(error) => match &error {
+                LookupError::WrongArity(command) if command.name == "exec" => {
+                    self.transaction.abort_for_arity()
+                }
+                LookupError::WrongArity(_) => error.to_reply(args),
+                LookupError::Unknown(name) => {
+                    self.record_unknown_command(name);
+                    error.to_reply(args)
+                }
+            },
+            Rejection::NoAuth => self.count_rejection("no_login", NOAUTH),
+            Rejection::NoPermission(RedisCommand { name, .. }) => {
+                let text =
+                    format!("NOPERM this API key has no permission to run the '{name}' command");
+                self.count_rejection("no_right", Resp::error(text))
+            }
+            Rejection::SubscriberMode(RedisCommand { name, .. }) => Resp::error(format!(
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+                 are allowed in this context"
+            )),
+        })
+    }
+
+    /// Replies to an oversized request that the reader has skipped.
+    pub(super) fn reject_oversized(&mut self, out: &mut BytesMut) -> RequestOutcome {
+        if !self.pipeline.is_idle() {
+            return RequestOutcome::WaitForBatch;
+        }
+        self.transaction.abort();
+        let RespLimits { args_max, bytes_max } = REQUEST_LIMITS;
+        let text =
+            format!("ERR a request may have at most {args_max} arguments and {bytes_max} bytes");
+        let error = match self.rights {
+            Some(_) => self.count_rejection("too_large", Resp::error(text)),
+            None => self.count_rejection("no_login", NOAUTH),
+        };
+        error.write(self.version, out);
+        RequestOutcome::Accepted
+    }
+
+    fn count_rejection(&mut self, reason: &'static str, error: Resp) -> Resp {
+        self.entry.count_refusal(reason);
+        self.throttle.record();
+        error
+    }
+
+    fn record_unknown_command(&mut self, name: &str) {
+        self.entry.count_refusal("unknown_command");
+        self.throttle.record();
+        // Unauthenticated clients must not fill the log or use up the metric labels.
+        if self.rights.is_some() {
+            self.service.unknown_commands.record(name, &self.entry);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! `MULTI`, `EXEC` and `WATCH`: holds the queued commands and watched keys of a transaction. `exec.rs` runs it.
+mod exec;
+
+use super::cluster_wide::ClusterWideCommand;
+use super::commands::{CommandKind, RedisCommand};
+use super::errors::OOM;
+use super::resp::{Args, Resp};
+use super::session::RedisSession;
+use super::values::{WatchedKeys, read_keys};
+use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
+
+/// Maximum total size of a connection's queued commands and watched keys.
+const STATE_BYTES_MAX: usize = 64 << 20;
+/// Memory overhead per argument or key.
+const ARG_OVERHEAD_BYTES: usize = 64;
+
+pub(super) const NOT_ALLOWED_IN_MULTI: Resp =
+    Resp::static_error("ERR Command not allowed inside a transaction");
+
+/// The commands that control a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionCommand {
+    /// Starts a transaction.
+    Multi,
+    /// Runs the queued commands.
+    Exec,
+    /// Discards the queued commands.
+    Discard,
+    /// Makes the next transaction conditional on some keys staying unchanged.
+    Watch,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RedisTransaction {
+    /// `None` outside `MULTI`.
+    queued: Option<Vec<QueuedCommand>>,
+    /// Whether a command was rejected, so that `EXEC` must fail.
+    is_aborted: bool,
+    watched: WatchedKeys,
+    /// Tracks the memory of the commands and keys.
+    memory_tracker: Option<MemoryTracker>,
+}
+
+#[derive(Debug)]
+struct QueuedCommand {
+    command: &'static RedisCommand,
+    args: Vec<Box<[u8]>>,
+}
+
+impl QueuedCommand {
+    fn args(&self) -> Args<'_> {
+        self.args.iter().map(|arg| &**arg).collect()
+    }
+
+    /// Whether the command accesses values without a plan, so that it ends a segment of the transaction.
+    fn splits_transaction(&self) -> bool {
+        matches!(self.command.kind, CommandKind::ClusterWide(_) | CommandKind::Script)
+    }
+
+    /// Whether the command may have effects that other clients can observe.
+    fn has_side_effects(&self) -> bool {
+        match self.command.kind {
+            CommandKind::Write(_) | CommandKind::Publish(_) => true,
+            CommandKind::ClusterWide(cluster_command) => {
+                matches!(cluster_command, ClusterWideCommand::Flush { .. })
+            }
+            CommandKind::Script => matches!(self.command.name, "eval" | "evalsha"),
+            _ => false,
+        }
+    }
+}
+
+impl RedisTransaction {
+    /// Whether a command must be queued until `EXEC`.
+    pub(super) fn should_queue(&self, command: &RedisCommand) -> bool {
+        self.queued.is_some()
+            && !matches!(command.kind, CommandKind::Transaction(_))
+            && !matches!(command.name, "quit" | "reset")
+    }
+
+    pub(super) fn queue(
+        &mut self,
+        command: &'static RedisCommand,
+        args: &[&[u8]],
+        memory: &MemoryBudget,
+    ) -> Resp {
+        let allowed = match command.kind {
+            CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_) => Err(NOT_ALLOWED_IN_MULTI),
+            _ if self.is_aborted => return Resp::status("QUEUED"),
+            _ => self.reserve_memory(args, memory),
+        };
+        if let Err(error) = allowed {
+            self.abort();
+            return error;
+        }
+        let args = args.iter().map(|arg| (*arg).into()).collect();
+        self.queued.get_or_insert_default().push(QueuedCommand { command, args });
+        Resp::status("QUEUED")
+    }
+
+    fn reserve_memory(&mut self, args: &[&[u8]], memory: &MemoryBudget) -> Result<(), Resp> {
+        let bytes: usize = args.iter().map(|arg| arg.len() + ARG_OVERHEAD_BYTES).sum();
+        let memory_tracker =
+            self.memory_tracker.get_or_insert_with(|| memory.tracker(MemoryCategory::Messages));
+        if memory_tracker.bytes() as usize + bytes > STATE_BYTES_MAX {
+            return Err(Resp::error(format!(
+                "ERR the commands and watched keys of a transaction may have at most {STATE_BYTES_MAX} bytes"
+            )));
+        }
+        memory_tracker.try_add(bytes).then_some(()).ok_or(OOM)
+    }
+
+    /// Makes the open transaction fail at `EXEC`, because a command was rejected.
+    pub(super) fn abort(&mut self) {
+        if self.queued.is_some() {
+            *self = Self { queued: Some(Vec::new()), is_aborted: true, ..Self::default() };
+        }
+    }
+
+    /// Discards the transaction, and returns the reply to an `EXEC` with arguments.
+    pub(super) fn abort_for_arity(&mut self) -> Resp {
+        *self = Self::default();
+        Resp::static_error(
+            "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+        )
+    }
+}
+
+pub(super) async fn execute(
+    session: &mut RedisSession,
+    command: TransactionCommand,
+    args: &[&[u8]],
+) -> Resp {
+    let transaction = &mut session.transaction;
+    let message = match (command, transaction.queued.is_some()) {
+        (TransactionCommand::Multi, true) => "ERR MULTI calls can not be nested",
+        (TransactionCommand::Watch, true) => "ERR WATCH inside MULTI is not allowed",
+        (TransactionCommand::Exec, false) => "ERR EXEC without MULTI",
+        (TransactionCommand::Discard, false) => "ERR DISCARD without MULTI",
+        (TransactionCommand::Multi, false) => {
+            transaction.queued = Some(Vec::new());
+            return Resp::OK;
+        }
+        (TransactionCommand::Discard, true) => {
+            *transaction = RedisTransaction::default();
+            return Resp::OK;
+        }
+        (TransactionCommand::Watch, false) => {
+            let result = watch(session, &args[1..]).await;
+            // If the client has pipelined its transaction, it must not run without the watch.
+            session.transaction.is_aborted |= result.is_err();
+            return result.map_or_else(|error| error, |()| Resp::OK);
+        }
+        (TransactionCommand::Exec, true) => {
+            return exec(session).await.unwrap_or_else(|error| error);
+        }
+    };
+    Resp::static_error(message)
+}
+
+async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
+    let RedisSession { transaction, service, database, .. } = session;
+    let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
+    let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
+    keys.retain(|key| !transaction.watched.contains_key(key));
+    let new_names: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
+    transaction.reserve_memory(&new_names, &service.context.memory)?;
+    read_keys(&service.context.store, keys, |key, state| {
+        transaction.watched.entry(key).or_insert(state.version);
+        Ok(())
+    })
+    .await
+}
+
+pub(super) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+    session.transaction = RedisTransaction::default();
+    Ok(Resp::OK)
+}
+
+async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
+    let RedisTransaction { queued, is_aborted, watched, memory_tracker: _memory } =
+        std::mem::take(&mut session.transaction);
+    if is_aborted {
+        return Err(Resp::static_error(
+            "EXECABORT Transaction discarded because of previous errors.",
+        ));
+    }
+    Ok(exec::run_queued(session, &queued.unwrap_or_default(), watched).await)
+}

@@ -1,0 +1,167 @@
+//! Runs the commands of a transaction. Key-value commands run together, and messages are published after them. A script
+//! or a command on all keys splits the transaction into segments. All watched keys are checked with the first segment.
+//! A later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
+use std::collections::BTreeMap;
+
+use tokio::task::coop::consume_budget;
+
+use super::QueuedCommand;
+use crate::cluster_wide::ClusterWideCommand;
+use crate::commands::CommandKind;
+use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
+use crate::resp::Resp;
+use crate::session::RedisSession;
+use crate::values::{
+    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, run_plans,
+    watched_in_same_slots,
+};
+use orbweb_protocol::value::{KeySpace, ValueGuard};
+
+/// A reply up to this size is always returned, because it may report the result of a write.
+const SMALL_REPLY_BYTES: usize = 256;
+const NOT_PUBLISHED: Resp =
+    Resp::static_error("ERR not published, because a command of the transaction has failed");
+const CHANGED_BETWEEN_SEGMENTS: Resp = Resp::static_error(
+    "ERR not run, because a watched key has changed after the first commands of the transaction",
+);
+
+/// Runs the queued commands and returns the reply to `EXEC`.
+pub(super) async fn run_queued(
+    session: &mut RedisSession,
+    queued: &[QueuedCommand],
+    watched: WatchedKeys,
+) -> Resp {
+    let selected_database = session.database;
+    let mut exec = Exec { session, watched, replies: Vec::new(), bytes: 0 };
+    let Err(reason) = exec.run(queued).await else { return Resp::Array(exec.replies) };
+    let has_side_effects = queued[..exec.replies.len()].iter().any(QueuedCommand::has_side_effects);
+    if !has_side_effects {
+        exec.session.database = selected_database;
+    }
+    let remaining_reply = match reason {
+        AbortReason::WatchedKeyChanged if !has_side_effects => return Resp::NilArray,
+        AbortReason::Failed(error) if !has_side_effects => return error,
+        AbortReason::WatchedKeyChanged => CHANGED_BETWEEN_SEGMENTS,
+        AbortReason::Failed(error) => error,
+    };
+    exec.replies.resize(queued.len(), remaining_reply);
+    Resp::Array(exec.replies)
+}
+
+/// Why a transaction stops early.
+enum AbortReason {
+    WatchedKeyChanged,
+    /// The cluster couldn't run the commands that a watched key guards.
+    Failed(Resp),
+}
+
+/// A running transaction.
+struct Exec<'a> {
+    session: &'a mut RedisSession,
+    /// The watched keys that the transaction hasn't written yet.
+    watched: WatchedKeys,
+    replies: Vec<Resp>,
+    /// The total size of the replies.
+    bytes: usize,
+}
+
+impl Exec<'_> {
+    async fn run(&mut self, queued: &[QueuedCommand]) -> Result<(), AbortReason> {
+        if queued.is_empty() {
+            return self.run_segment(&[]).await;
+        }
+        for segment in queued.split_inclusive(QueuedCommand::splits_transaction) {
+            self.run_segment(segment).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the key-value commands of a segment, and then its other commands.
+    async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
+        let plans = self.plans(segment);
+        let guards = self.guards(segment, &plans);
+        let result = run_plans(&self.session.service.context.store, &plans, &guards).await;
+        let PlanReplies { replies, failure, written } =
+            result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
+        written.iter().for_each(|key| _ = self.watched.remove(key));
+        let mut plan_replies = replies.into_iter();
+        for queued in segment {
+            consume_budget().await;
+            let reply = match queued.command.kind {
+                CommandKind::Read(_) | CommandKind::Write(_) => {
+                    let Some(reply) = plan_replies.next() else { continue };
+                    reply
+                }
+                // The message might announce a write that has failed.
+                CommandKind::Publish(_) if failure.is_some() => NOT_PUBLISHED,
+                CommandKind::Script => {
+                    let script_reply =
+                        self.session.run_script(&queued.args(), &mut self.watched).await;
+                    script_reply.ok_or(AbortReason::WatchedKeyChanged)?
+                }
+                _ => self.session.execute(queued.command, &queued.args()).await,
+            };
+            if let CommandKind::ClusterWide(ClusterWideCommand::Flush { all }) = queued.command.kind
+                && !matches!(reply, Resp::Error(_))
+            {
+                let flushed = KeySpace::Database(self.session.database);
+                self.watched.retain(|key, _| !all && key.space() != flushed);
+            }
+            self.push(reply);
+        }
+        Ok(())
+    }
+
+    /// Builds a plan for each key-value command.
+    fn plans(&self, segment: &[QueuedCommand]) -> Vec<ValuePlan> {
+        let (mut call, mut plans) = (self.session.value_call(&[]), Vec::new());
+        for queued in segment {
+            let args = queued.args();
+            if let CommandKind::Read(plan) | CommandKind::Write(plan) = queued.command.kind {
+                plans.push(
+                    plan(&ValueCall { args: &args, ..call }).unwrap_or_else(ValuePlan::failed),
+                );
+            } else if queued.command.name == "select" {
+                call.database = parse_database(args[1]).unwrap_or(call.database);
+            }
+        }
+        plans
+    }
+
+    /// Returns the guards of the next segment, which has these plans.
+    fn guards(&self, segment: &[QueuedCommand], plans: &[ValuePlan]) -> Vec<ValueGuard> {
+        let watched: BTreeMap<_, _> = match self.replies.is_empty() {
+            true => self.watched.iter().collect(),
+            false => {
+                let writes = segment.iter().filter_map(|queued| match queued.command.kind {
+                    CommandKind::Read(_) => Some(false),
+                    CommandKind::Write(_) => Some(true),
+                    _ => None,
+                });
+                let writing = plans.iter().zip(writes).filter(|(_, writes)| *writes);
+                let written = writing.flat_map(|(plan, _)| plan.keys());
+                let in_same_slots = watched_in_same_slots(
+                    &self.watched,
+                    written,
+                    &self.session.service.context.store,
+                );
+                let used = plans.iter().flat_map(ValuePlan::keys);
+                used.filter_map(|key| self.watched.get_key_value(key))
+                    .chain(in_same_slots)
+                    .collect()
+            }
+        };
+        watched
+            .into_iter()
+            .map(|(key, &version)| ValueGuard { key: key.clone(), version })
+            .collect()
+    }
+
+    /// Adds the next reply. Once the total size exceeds the limit, errors replace large replies.
+    fn push(&mut self, reply: Resp) {
+        let bytes = reply.encoded_size();
+        self.bytes += bytes;
+        let fits = self.bytes <= REPLY_BYTES_MAX || bytes <= SMALL_REPLY_BYTES;
+        self.replies.push(if fits { reply } else { reply_too_large() });
+    }
+}

@@ -1,0 +1,133 @@
+//! Key-value commands. Each one turns its arguments into a [`ValuePlan`] without accessing a value. The plan then runs
+//! on the owners of its keys, alone or in a batch, or on a [`ValueOverlay`] of values that were read earlier.
+//!
+//! - `strings.rs`, `expiry.rs` and `keyspace.rs` implement the commands. `decimal.rs` does the arithmetic for
+//!   `INCRBYFLOAT`.
+//! - `reply.rs` builds the reply from the outcomes of the steps.
+//! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
+mod batch;
+mod commit;
+mod decimal;
+pub(super) mod expiry;
+pub(super) mod keyspace;
+mod overlay;
+mod reply;
+pub(super) mod strings;
+
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+
+use super::errors::integer_arg;
+use super::resp::Resp;
+pub(super) use batch::{PlanReplies, run_plans};
+pub(super) use commit::{outcome_of_read, read_keys};
+use orbweb_protocol::value::{
+    KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
+};
+pub use overlay::{ConflictRetry, ValueOverlay, WatchedKeys, watched_in_same_slots};
+pub use reply::ReplyKind;
+
+/// The number of databases, as in Redis' default configuration.
+pub const DATABASES: u8 = 16;
+
+/// Builds the plan of a command, or returns the error reply for invalid arguments.
+pub type Planner = fn(&ValueCall<'_>) -> Result<ValuePlan, Resp>;
+
+/// A call of a key-value command, whose arity has been checked.
+#[derive(Clone, Copy, Debug)]
+pub struct ValueCall<'a> {
+    /// The command name, followed by the arguments.
+    pub args: &'a [&'a [u8]],
+    /// The connection's selected database.
+    pub database: u8,
+    /// The current Unix time in milliseconds.
+    pub now_ms: i64,
+}
+
+impl ValueCall<'_> {
+    fn key(&self, index: usize) -> Result<ValueKey, Resp> {
+        Ok(ValueKey::new(KeySpace::Database(self.database), self.args[index])?)
+    }
+
+    /// Copies the argument, so that a stored value doesn't keep the input buffer alive.
+    fn value(&self, index: usize) -> Result<Bytes, Resp> {
+        match self.args[index].len() {
+            ..=VALUE_BYTES_MAX => Ok(Bytes::copy_from_slice(self.args[index])),
+            bytes => Err(ValueLimitError::Value(bytes).into()),
+        }
+    }
+
+    fn integer(&self, index: usize) -> Result<i64, Resp> {
+        integer_arg(self.args[index])
+    }
+
+    /// Builds a step on the first key.
+    fn step(&self, edit: ValueEdit) -> Result<ValueStep, Resp> {
+        Ok(ValueStep::new(self.key(1)?, edit))
+    }
+
+    /// Builds a plan with one step per argument.
+    fn plan_per_key(
+        &self,
+        step: impl Fn(ValueKey) -> ValueStep,
+        reply_kind: ReplyKind,
+    ) -> Result<ValuePlan, Resp> {
+        let steps = (1..self.args.len()).map(|index| self.key(index).map(&step));
+        Ok(ValuePlan::Steps(steps.collect::<Result<_, _>>()?, reply_kind))
+    }
+}
+
+/// Parses a database index.
+pub fn parse_database(arg: &[u8]) -> Result<u8, Resp> {
+    let database = u8::try_from(integer_arg(arg)?).ok().filter(|number| *number < DATABASES);
+    database.ok_or(Resp::static_error("ERR DB index is out of range"))
+}
+
+/// The operations that a command performs on values.
+pub enum ValuePlan {
+    /// Steps that don't depend on each other's outcomes.
+    Steps(SmallVec<[ValueStep; 1]>, ReplyKind),
+    /// For logic that steps can't express: the keys are read, and the results are written unless a key has changed
+    /// meanwhile.
+    Computed(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
+}
+
+impl ValuePlan {
+    fn step(step: ValueStep, reply_kind: ReplyKind) -> Self {
+        Self::Steps(smallvec![step], reply_kind)
+    }
+
+    fn computed(
+        keys: Vec<ValueKey>,
+        compute: impl Fn(&mut ValueOverlay) -> Result<Resp, Resp> + Send + Sync + 'static,
+    ) -> Self {
+        Self::Computed(keys, Box::new(move |values| compute(values).unwrap_or_else(|error| error)))
+    }
+
+    /// The plan of a command with invalid arguments.
+    pub(super) fn failed(error: Resp) -> Self {
+        Self::computed(Vec::new(), move |_| Err(error.clone()))
+    }
+
+    /// The keys that the plan reads or writes.
+    pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
+        let (steps, keys): (&[ValueStep], &[ValueKey]) = match self {
+            Self::Steps(steps, _) => (steps, &[]),
+            Self::Computed(keys, _) => (&[], keys),
+        };
+        steps.iter().map(|step| &step.key).chain(keys)
+    }
+
+    /// Runs the plan on an overlay that contains all its keys.
+    pub fn run_on(&self, values: &mut ValueOverlay) -> Resp {
+        if let Err(error) = values.check_size() {
+            return error;
+        }
+        match self {
+            Self::Steps(steps, reply_kind) => {
+                reply_kind.build(steps.iter().map(|step| values.run(step)))
+            }
+            Self::Computed(_, compute) => compute(values),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Builds the reply of a command from the outcomes of its steps.
+use bytes::Bytes;
+
+use crate::errors::NOT_AN_INTEGER;
+use crate::resp::Resp;
+use orbweb_protocol::value::{StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX};
+
+/// What a command replies with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplyKind {
+    /// `OK` if all writes were applied, otherwise nil.
+    OkOrNil,
+    /// The number of writes that were applied.
+    WriteCount,
+    /// The number of keys that existed.
+    ExistingCount,
+    /// The value before the step.
+    Value,
+    /// The value before each step.
+    Values,
+    /// The sum, or the new length.
+    Number,
+    /// The length of the value.
+    Length,
+    /// The bytes between two offsets, inclusive. A negative offset counts from the end.
+    Range(i64, i64),
+    /// The type of the value.
+    Type,
+    /// The TTL or expiry time of the value.
+    Expiry {
+        /// The unit of the reply, in milliseconds.
+        unit_ms: i64,
+        /// The current Unix time for an absolute reply, or 0 for a TTL.
+        now_ms: i64,
+    },
+}
+
+impl ReplyKind {
+    /// Builds the reply from the outcomes of all steps.
+    pub(crate) fn build(self, outcomes: impl Iterator<Item = StepOutcome>) -> Resp {
+        match self {
+            Self::OkOrNil => match outcomes.filter(|outcome| !outcome.is_done()).count() {
+                0 => Resp::OK,
+                _ => Resp::Nil,
+            },
+            Self::WriteCount => Resp::count(outcomes.filter(StepOutcome::is_done).count()),
+            Self::ExistingCount => Resp::count(outcomes.filter_map(|it| it.previous).count()),
+            Self::Values => Resp::Array(outcomes.map(|it| Self::Value.build_single(it)).collect()),
+            _ => outcomes.last().map_or(Resp::Nil, |outcome| self.build_single(outcome)),
+        }
+    }
+
+    fn build_single(self, StepOutcome { status, previous: before }: StepOutcome) -> Resp {
+        match (self, before) {
+            (Self::Number, _) => integer_reply(status),
+            (Self::Length, value) => Resp::count(value.map_or(0, |value| value.bytes.len())),
+            (Self::Range(first, last), value) => {
+                Resp::Bulk(range(&value.unwrap_or_default().bytes, first, last))
+            }
+            (Self::Type, value) => Resp::status(if value.is_some() { "string" } else { "none" }),
+            (Self::Expiry { .. }, None) => Resp::Integer(-2),
+            (Self::Expiry { unit_ms, now_ms }, Some(StoredValue { ttl_ms, .. })) => {
+                let rounded = |ms| (now_ms.saturating_add_unsigned(ms) + unit_ms / 2) / unit_ms;
+                Resp::Integer(ttl_ms.map_or(-1, rounded))
+            }
+            (_, value) => value.map_or(Resp::Nil, |value| Resp::Bulk(value.bytes)),
+        }
+    }
+}
+
+fn integer_reply(status: StepStatus) -> Resp {
+    match status {
+        StepStatus::Done(number) => Resp::Integer(number),
+        StepStatus::Skipped => Resp::Nil,
+        StepStatus::NotANumber => NOT_AN_INTEGER,
+        StepStatus::Overflow => Resp::static_error("ERR increment or decrement would overflow"),
+        StepStatus::TooLong => string_too_long(),
+    }
+}
+
+pub(super) fn string_too_long() -> Resp {
+    Resp::error(format!("ERR string exceeds maximum allowed size ({VALUE_BYTES_MAX} bytes)"))
+}
+
+fn range(bytes: &Bytes, first: i64, last: i64) -> Bytes {
+    let length = bytes.len() as i64;
+    let index = |index: i64| if index < 0 { (length + index).max(0) } else { index };
+    let (from, to) = (index(first), index(last).min(length - 1));
+    if from > to || (last < first && first < 0) {
+        return Bytes::new();
+    }
+    bytes.slice(from as usize..=to as usize)
+}

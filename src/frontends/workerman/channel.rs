@@ -1,0 +1,303 @@
+//! One connection of a Channel client. Its events go over the bus, and its jobs through the store's queues.
+//!
+//! No command has a reply. A PHP script may send one and exit immediately, so all received commands are executed, even
+//! after the connection has closed. The publisher's node encodes the frame of an event or job, and other nodes only
+//! copy it.
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::body::FrameBody;
+use super::frame;
+use super::producer::JobProducer;
+use super::value::PhpValue;
+use super::worker::QueueWorker;
+use orbweb_client::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic};
+use orbweb_client::store::Store;
+use orbweb_ports::{
+    BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SocketEvent,
+};
+use orbweb_protocol::value::QueueName;
+use orbweb_runtime::memory::MemoryBudget;
+
+/// How long a draining node keeps trying to enqueue jobs and to acknowledge the jobs that workers have received.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Names are truncated to this length in the log.
+const LOGGED_BYTES_MAX: usize = 64;
+
+/// Serves the Channel protocol.
+#[derive(Debug)]
+pub struct ChannelService {
+    bus: Bus,
+    store: Store,
+    memory: MemoryBudget,
+}
+
+impl ChannelService {
+    /// Creates a service that sends events over `bus` and keeps jobs in `store`.
+    pub fn new(bus: Bus, store: Store, memory: MemoryBudget) -> Self {
+        Self { bus, store, memory }
+    }
+}
+
+impl PortService for ChannelService {
+    /// Long, because a rejected PHP script would never notice. Other clients don't block while they wait.
+    const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+        let PortConnection { socket, entry } = connection;
+        let mut client = ChannelClient {
+            bus: &self.bus,
+            entry: &entry,
+            socket,
+            subscriber: None,
+            needs_sync: false,
+            deliveries: Vec::new(),
+            producer: JobProducer::new(&self.store, &entry, &self.memory),
+            worker: QueueWorker::new(&self.store, &entry, &self.memory),
+            drain_deadline: None,
+        };
+        let result = client.run().await;
+        client.finish(result).await
+    }
+}
+
+struct ChannelClient<'a> {
+    bus: &'a Bus,
+    entry: &'a ConnectionEntry,
+    socket: BufferedSocket,
+    subscriber: Option<BusSubscriber>,
+    /// Whether the client has a subscription that other nodes may not know yet.
+    needs_sync: bool,
+    deliveries: Vec<BusDelivery>,
+    producer: JobProducer<'a>,
+    worker: QueueWorker<'a>,
+    /// When a draining node abandons the remaining work.
+    drain_deadline: Option<Instant>,
+}
+
+/// A command that applies to each channel listed in its frame.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ChannelCommand {
+    Subscribe,
+    Unsubscribe,
+    Publish,
+    PublishToOne,
+    Watch,
+    Unwatch,
+    Enqueue,
+}
+
+impl ChannelClient<'_> {
+    async fn run(&mut self) -> Result<(), ConnectionError> {
+        loop {
+            self.ack_written_jobs().await;
+            // A job counts as written only once the output buffer is empty, so no events are added until then.
+            let accepts_events = !self.socket.is_congested() && !self.worker.has_unwritten();
+            // Every arm is cancel-safe.
+            tokio::select! {
+                event = self.socket.next_event(true) => match event? {
+                    SocketEvent::Read => self.handle_frames().await?,
+                    SocketEvent::Flushed => {}
+                    SocketEvent::Eof => return Ok(()),
+                    SocketEvent::Closing => {
+                        self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
+                        self.socket.read_remaining();
+                        return Ok(());
+                    }
+                },
+                () = wait_for_subscriber(self.subscriber.as_ref(), accepts_events) => self.forward_events()?,
+                () = self.producer.complete_oldest(), if !self.producer.is_empty() => {}
+                job = self.worker.next_job(), if self.worker.has_pending() => {
+                    self.socket.output.extend_from_slice(&job.unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    /// Executes the remaining commands, and completes all in-flight jobs.
+    async fn finish(mut self, outcome: Result<(), ConnectionError>) -> Result<(), ConnectionError> {
+        self.worker.cancel_reservations();
+        let outcome = outcome.and(self.handle_frames().await);
+        if self.drain_deadline.is_some() {
+            let _disconnected = self.forward_events();
+            let _ignored = timeout(DRAIN_TIMEOUT / 5, self.socket.flush()).await;
+        }
+        self.worker.ack_or_requeue_jobs(self.drain_deadline.is_some() && self.socket.is_flushed());
+        let Self { subscriber, mut producer, mut worker, drain_deadline, .. } = self;
+        drop(subscriber);
+        let flush_producer = async {
+            drain_deadline.inspect(|outcome| producer.cap_deadlines(*outcome));
+            while !producer.is_empty() {
+                producer.complete_oldest().await;
+            }
+        };
+        let flush_worker = timeout(DRAIN_TIMEOUT, async {
+            while worker.has_pending() {
+                worker.next_job().await;
+            }
+        });
+        let (_timed_out, ()) = tokio::join!(flush_worker, flush_producer);
+        outcome
+    }
+
+    async fn ack_written_jobs(&mut self) {
+        if self.worker.has_unwritten() {
+            self.socket.try_flush().await;
+            if self.socket.output.is_empty() {
+                self.worker.ack_or_requeue_jobs(self.socket.is_flushed());
+            }
+        }
+    }
+
+    fn forward_events(&mut self) -> Result<(), ConnectionError> {
+        let Some(subscriber) = &self.subscriber else { return Ok(()) };
+        let result = subscriber.recv_batch(&mut self.deliveries);
+        for BusDelivery { message, .. } in self.deliveries.drain(..) {
+            // The PHP client throws on an event for a channel that it has unsubscribed from.
+            if subscriber.is_subscribed(topic(message.name())) {
+                self.socket.output.extend_from_slice(message.payload());
+            }
+        }
+        result.map_err(|reason| ConnectionError::Refused {
+            reason: "events_lost",
+            detail: reason.to_string(),
+        })
+    }
+
+    async fn handle_frames(&mut self) -> Result<(), ConnectionError> {
+        while let Some(body) = frame::decode(&mut self.socket.input)? {
+            // An empty body is a ping.
+            if !body.is_empty() {
+                self.entry.count_commands(1);
+                if let Err(cause) = self.handle_frame(&body).await {
+                    self.entry
+                        .record_refusal("bad_request", format_args!("ignored a frame: {cause}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_frame(&mut self, body: &[u8]) -> Result<(), &'static str> {
+        let body = FrameBody::parse(body).ok_or("the body is not a serialized array")?;
+        let command = match body.kind.and_then(PhpValue::string).unwrap_or_default() {
+            b"reserve" => {
+                self.worker.reserve();
+                return Ok(());
+            }
+            b"subscribe" => ChannelCommand::Subscribe,
+            b"unsubscribe" => ChannelCommand::Unsubscribe,
+            b"publish" => ChannelCommand::Publish,
+            b"publishLoop" => ChannelCommand::PublishToOne,
+            b"watch" => ChannelCommand::Watch,
+            b"unwatch" => ChannelCommand::Unwatch,
+            b"enqueue" => ChannelCommand::Enqueue,
+            _ => return Err("`type` is not a Channel command"),
+        };
+        let channels =
+            body.channels.and_then(PhpValue::elements).ok_or("`channels` is not an array")?;
+        for channel in channels {
+            if let Err(cause) = self.handle_command(command, channel, body.data).await {
+                let name = name_for_log(&channel.name().unwrap_or_default());
+                let reason =
+                    if command == ChannelCommand::Enqueue { "job_lost" } else { "bad_request" };
+                self.entry.record_refusal(
+                    reason,
+                    format_args!("ignored a command for `{name}`: {cause}"),
+                );
+            }
+            // A frame may list very many channels.
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    async fn handle_command(
+        &mut self,
+        command: ChannelCommand,
+        channel: PhpValue<'_>,
+        data: Option<PhpValue<'_>>,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let name = channel.name().ok_or("the name is neither a string nor a number")?;
+        let encode = |kind| {
+            let frame = frame::encode_delivery(kind, channel.raw, data.unwrap_or(PhpValue::NULL));
+            frame.ok_or("`data` references a value outside itself")
+        };
+        match command {
+            ChannelCommand::Subscribe => {
+                let subscriber = self.subscriber.get_or_insert_with(|| self.bus.subscriber());
+                self.needs_sync |= subscriber.subscribe(topic(&name))?;
+            }
+            ChannelCommand::Unsubscribe => {
+                self.subscriber.as_mut().map(|subscriber| subscriber.unsubscribe(topic(&name)));
+            }
+            ChannelCommand::Publish => {
+                self.wait_for_bus().await;
+                self.bus.publish(BusSpace::Workerman, &name, &encode("event")?)?;
+            }
+            ChannelCommand::PublishToOne => {
+                self.wait_for_bus().await;
+                self.bus.publish_to_one(BusSpace::Workerman, &name, &encode("event")?)?;
+            }
+            ChannelCommand::Watch => self.worker.watch(QueueName::new(&name)?)?,
+            ChannelCommand::Unwatch => self.worker.unwatch(&QueueName::new(&name)?),
+            ChannelCommand::Enqueue => {
+                let queue = QueueName::new(&name)?;
+                self.sync_subscriptions().await;
+                self.wait_for_producer_capacity().await;
+                self.producer.send(queue, encode("queue")?.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A process often subscribes to a channel and then asks others to reply on it. All nodes must know the
+    /// subscription before that request is sent.
+    async fn sync_subscriptions(&mut self) {
+        if std::mem::take(&mut self.needs_sync) {
+            self.bus.sync().await;
+        }
+    }
+
+    async fn wait_for_bus(&mut self) {
+        self.sync_subscriptions().await;
+        if !self.bus.has_capacity() {
+            self.bus.wait_for_capacity().await;
+        }
+    }
+
+    /// While waiting, this keeps acknowledging the jobs that the connection has received, so that none is delivered
+    /// twice.
+    async fn wait_for_producer_capacity(&mut self) {
+        self.drain_deadline.inspect(|deadline| self.producer.cap_deadlines(*deadline));
+        while !self.producer.has_capacity() {
+            self.ack_written_jobs().await;
+            tokio::select! {
+                () = self.producer.complete_oldest() => {}
+                job = self.worker.next_job(), if self.worker.has_pending() => {
+                    self.socket.output.extend_from_slice(&job.unwrap_or_default());
+                }
+            }
+        }
+    }
+}
+
+/// Waits for events if the connection accepts them. Otherwise waits only for the bus to disconnect the subscriber.
+async fn wait_for_subscriber(subscriber: Option<&BusSubscriber>, accepts_events: bool) {
+    match subscriber {
+        Some(subscriber) if accepts_events => subscriber.ready().await,
+        Some(subscriber) => drop(subscriber.disconnected().await),
+        None => std::future::pending().await,
+    }
+}
+
+fn topic(name: &[u8]) -> BusTopic<'_> {
+    BusTopic::name(BusSpace::Workerman, name)
+}
+
+/// Truncates a name for the log.
+pub(super) fn name_for_log(name: &[u8]) -> String {
+    String::from_utf8_lossy(&name[..name.len().min(LOGGED_BYTES_MAX)]).into_owned()
+}

@@ -1,0 +1,75 @@
+//! Length-prefixed framing: the length of the whole frame as 4 big-endian bytes, followed by the body.
+use bytes::{Buf as _, BufMut as _, BytesMut};
+
+use super::value::PhpValue;
+use orbweb_ports::ConnectionError;
+
+/// Maximum frame size, as in Workerman.
+pub const FRAME_BYTES_MAX: usize = 10 << 20;
+const HEADER_BYTES: usize = 4;
+/// The index of `data` among the values of an event or job. It follows the array, the type and the channel.
+const DATA_INDEX: usize = 4;
+
+/// Removes the first frame from `input` and returns its body, or `None` if the frame is incomplete.
+pub(super) fn decode(input: &mut BytesMut) -> Result<Option<BytesMut>, ConnectionError> {
+    let Some(header) = input.first_chunk() else { return Ok(None) };
+    let length = u32::from_be_bytes(*header) as usize;
+    if !(HEADER_BYTES..=FRAME_BYTES_MAX).contains(&length) {
+        let detail = format!(
+            "invalid frame length of {length} bytes, expected {HEADER_BYTES} to {FRAME_BYTES_MAX}: is this the right port?"
+        );
+        return Err(ConnectionError::Refused { reason: "bad_frame", detail });
+    }
+    if input.len() < length {
+        return Ok(None);
+    }
+    input.advance(HEADER_BYTES);
+    Ok(Some(input.split_to(length - HEADER_BYTES)))
+}
+
+/// Appends a frame with this body.
+pub(super) fn encode(output: &mut BytesMut, body: &[u8]) {
+    output.put_u32((HEADER_BYTES + body.len()) as u32);
+    output.put_slice(body);
+}
+
+/// Encodes the frame of an event or job. `channel` is already serialized. Returns `None` if `data` references a value
+/// outside itself.
+pub(super) fn encode_delivery(kind: &str, channel: &[u8], data: PhpValue<'_>) -> Option<Vec<u8>> {
+    let header = format!("\0\0\0\0a:3:{{s:4:\"type\";s:{}:\"{kind}\";s:7:\"channel\";", kind.len());
+    let prefix = [header.as_bytes(), channel, b"s:4:\"data\";"];
+    let length = prefix.iter().map(|part| part.len()).sum::<usize>() + data.raw.len() + 1;
+    let mut frame = Vec::with_capacity(length);
+    prefix.iter().for_each(|part| frame.extend_from_slice(part));
+    data.write_at_index(DATA_INDEX, &mut frame)?;
+    frame.push(b'}');
+    let length = (frame.len() as u32).to_be_bytes();
+    frame[..HEADER_BYTES].copy_from_slice(&length);
+    Some(frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_may_be_fragmented_or_coalesced() {
+        let (mut input, mut bodies) = (BytesMut::new(), Vec::new());
+        for chunk in b"\0\0\0\x04\0\0\0\x08ping\0\0\0\x06N;\0\0".chunks(13) {
+            input.extend_from_slice(chunk);
+            bodies.extend(std::iter::from_fn(|| decode(&mut input).expect("valid frames")));
+        }
+        assert_eq!(bodies, [&b""[..], b"ping", b"N;"]);
+        assert_eq!(&input[..], b"\0\0");
+    }
+
+    #[test]
+    fn an_invalid_length_is_rejected_before_the_body_arrives() {
+        let decode_header =
+            |length: usize| decode(&mut BytesMut::from(&(length as u32).to_be_bytes()[..]));
+        assert_eq!(decode_header(FRAME_BYTES_MAX), Ok(None));
+        assert!(
+            [0, 3, FRAME_BYTES_MAX + 1].into_iter().all(|length| decode_header(length).is_err())
+        );
+    }
+}

@@ -1,0 +1,24 @@
+//! Channel events in the namespace that processes share with clients. PHP sees their data as a string.
+use super::body::FrameBody;
+use super::frame;
+use super::value::ValueScanner;
+use orbweb_client::bus::{BusSpace, SharedSpace};
+use orbweb_php::PhpWriter;
+
+/// The conversion between Channel events and publications.
+pub const SHARED_SPACE: SharedSpace =
+    SharedSpace { space: BusSpace::Workerman, via: "workerman", extract_data, build_payload };
+
+/// The bus payload is the complete event frame, including its length prefix.
+fn extract_data(event: &[u8]) -> Option<&[u8]> {
+    FrameBody::parse(event.get(size_of::<u32>()..)?)?.data?.string()
+}
+
+fn build_payload(name: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    let [name, data] = [name, data].map(|text| {
+        let mut writer = PhpWriter::default();
+        writer.string(text);
+        writer.finish()
+    });
+    frame::encode_delivery("event", &name, ValueScanner::new(&data, 0).value()?)
+}

@@ -1,0 +1,164 @@
+//! Feeds membership changes to the state machines and the links, and logs when the node's serving state changes.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::missing_values::MissingValuesLog;
+use super::replication_monitor::{Notice, ReplicationMonitor};
+use super::restart_quorum::StableMembership;
+use orbweb_client::mailbox::EngineSender;
+use orbweb_client::store::Outage;
+use orbweb_delivery::event::{Event, StateMachineStatus};
+use orbweb_engine::LinkNotification;
+use orbweb_membership::{ClusterStateBuilder, Snapshot};
+use orbweb_ownership::serving::Serving;
+use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::time::Millis;
+use orbweb_runtime::memory::Headroom;
+use orbweb_transport::Peers;
+
+/// The log target of this file's events. `log.level` filters by it.
+const LOG_TARGET: &str = "orbweb::node::copies";
+/// How often the task checks whether this node may serve, which also depends on elapsed time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The task that turns membership snapshots into cluster states.
+pub struct ClusterStateTask {
+    builder: ClusterStateBuilder,
+    stable: Arc<StableMembership>,
+    engine: EngineSender,
+    peers: Peers,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
+    notifications: mpsc::Sender<LinkNotification>,
+    clock: fn() -> Millis,
+    /// Nodes whose links were closed because their process is gone.
+    dead: Vec<NodeId>,
+    /// The members with low headroom, as last sent to the state machines.
+    headrooms: BTreeMap<Incarnation, Headroom>,
+    replication_monitor: ReplicationMonitor,
+    /// Whether the cluster's replication factor is below this node's setting, as last logged.
+    is_factor_capped: bool,
+}
+
+impl ClusterStateTask {
+    /// Creates the task. It builds cluster states from snapshots with `builder`, which also provides the `stable`
+    /// membership, and sends them to the state machines. It tells the links which nodes to connect to. `outlook` holds
+    /// the latest cluster state for the API, and `status` the status of the state machines. `news` receives the reason
+    /// if this node must exit.
+    pub fn new(
+        (builder, stable): (ClusterStateBuilder, Arc<StableMembership>),
+        engine: EngineSender,
+        peers: Peers,
+        (cluster_state, status): (Arc<ArcSwap<ClusterState>>, Arc<ArcSwap<StateMachineStatus>>),
+        notifications: mpsc::Sender<LinkNotification>,
+        clock: fn() -> Millis,
+    ) -> Self {
+        let (dead, headrooms, replication_monitor) =
+            (Vec::new(), BTreeMap::new(), ReplicationMonitor::default());
+        let is_factor_capped = false;
+        Self {
+            builder,
+            stable,
+            engine,
+            peers,
+            cluster_state,
+            status,
+            notifications,
+            clock,
+            dead,
+            headrooms,
+            replication_monitor,
+            is_factor_capped,
+        }
+    }
+
+    /// Runs until membership or the state machines stop. Keeps `outage` up to date for the store.
+    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
+        let mut missing_values = MissingValuesLog::default();
+        let mut ticker = interval(CHECK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        snapshots.mark_changed(); // the first snapshot has the seeds
+        loop {
+            tokio::select! {
+                changed = snapshots.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let snapshot = snapshots.borrow_and_update().clone();
+                    self.update_links(&snapshot).await;
+                }
+                _ = ticker.tick() => {}
+            }
+            let snapshot = snapshots.borrow().clone();
+            let status = self.status.load();
+            let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
+            let now = (self.clock)();
+            if let Some(names) = self.stable.take_restored() {
+                self.builder.restore(names);
+            }
+            if let Some(cluster_state) = self.builder.observe(&snapshot, repaired, now) {
+                self.log_replication_factor(&snapshot);
+                self.cluster_state.store(cluster_state.clone());
+                if self.engine.push(Event::ClusterState(cluster_state)).await.is_err() {
+                    return;
+                }
+            }
+            self.stable.update(self.builder.stable_membership());
+            let headrooms = snapshot.headrooms();
+            if headrooms != self.headrooms {
+                self.headrooms.clone_from(&headrooms);
+                if self.engine.push(Event::Headroom(headrooms)).await.is_err() {
+                    return;
+                }
+            }
+            let cluster_state = self.cluster_state.load();
+            outage.observe(snapshot.me.incarnation, &cluster_state, now);
+            let notices =
+                self.replication_monitor.observe(cluster_state.serving, status.replication, now);
+            notices.into_iter().for_each(Notice::log);
+            missing_values.observe(&status.missing_values, now);
+        }
+    }
+
+    /// Logs when other nodes start or stop capping the replication factor below this node's setting.
+    fn log_replication_factor(&mut self, snapshot: &Snapshot) {
+        let effective = snapshot.replication_factor();
+        let configured = snapshot.me().map_or(effective, |me| me.metadata.copies);
+        let is_factor_capped = effective < configured;
+        if std::mem::replace(&mut self.is_factor_capped, is_factor_capped) == is_factor_capped {
+            return;
+        }
+        if is_factor_capped {
+            let lowest =
+                snapshot.members.iter().filter(|member| member.metadata.copies == effective);
+            let capped_by: Vec<&str> = lowest.map(|member| member.id.name.as_str()).collect();
+            tracing::warn!(target: LOG_TARGET, copies = effective, set = configured, by = ?capped_by, "copies.held_back");
+        } else {
+            tracing::info!(target: LOG_TARGET, copies = effective, "copies.as_set");
+        }
+    }
+
+    async fn update_links(&mut self, snapshot: &Snapshot) {
+        if let Some(newer) = &snapshot.replaced_by {
+            let reason = format!("{} at {} took over this node's name", newer.id, newer.address);
+            let _closed = self.notifications.send(LinkNotification::Refused(reason)).await;
+        }
+        // Close the links of a dead node only once: if it opens a link afterwards, it is alive.
+        let newly_dead = snapshot.dead.iter().filter(|node| !self.dead.contains(node));
+        newly_dead.for_each(|node| self.peers.close_dead_link(node));
+        self.dead.clone_from(&snapshot.dead);
+        self.peers.set_targets(snapshot.dial_targets.clone());
+        self.peers.set_relays(snapshot.relays.clone());
+    }
+}
+
+/// Logs the serving state of a node without a mesh, which never changes.
+pub fn log_serving(serving: Serving) {
+    Notice::ServingChanged(serving).log();
+}

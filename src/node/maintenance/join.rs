@@ -1,0 +1,91 @@
+//! The last step of a join: a node goes `up` once it has replicas of the slots that it will own.
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use orbweb_engine::Progress;
+use orbweb_membership::MemberState;
+
+/// The log target of this file's events. `log.level` filters by it.
+const LOG_TARGET: &str = "orbweb::node";
+/// How long a joining node waits for replicas of its future slots before it goes `up` without them.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Waits for `storage_ready`, which resolves when a joining node can store its data. Then sets the node to `up` once it has
+/// caught up, or after a minute at most.
+pub async fn go_up(
+    mut state: watch::Receiver<MemberState>,
+    mut progress: watch::Receiver<Progress>,
+    storage_ready: impl Future<Output = ()>,
+    set_state: impl FnOnce(MemberState),
+) {
+    if state.wait_for(|state| *state != MemberState::Recovering).await.is_err() {
+        return;
+    }
+    let catch_up = async {
+        storage_ready.await;
+        timeout(CATCH_UP_TIMEOUT, progress.wait_for(|progress| progress.caught_up)).await.is_ok()
+    };
+    tokio::select! {
+        biased;
+        // The node bootstraps a cluster and has nothing to catch up on, or it leaves before it is `up`.
+        _ = state.wait_for(|state| *state != MemberState::Joining) => return,
+        caught_up = catch_up => match caught_up {
+            true => tracing::info!(target: LOG_TARGET, "node.caught_up"),
+            false => tracing::warn!(target: LOG_TARGET, after = ?CATCH_UP_TIMEOUT, "node.up_without_all_copies"),
+        },
+    }
+    set_state(MemberState::Up);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Returns how long a node in this state takes to go `up`, or `None` if it doesn't. `caught_up` says whether the
+    /// node has all its replicas.
+    async fn time_until_up(
+        state: MemberState,
+        caught_up: bool,
+        storage_ready: impl Future<Output = ()>,
+    ) -> Option<Duration> {
+        let (_state, states) = watch::channel(state);
+        let (_progress, progress) = watch::channel(Progress { caught_up, ..Progress::default() });
+        let (started_at, mut transition) = (Instant::now(), None);
+        go_up(states, progress, storage_ready, |state| {
+            transition = Some((state, started_at.elapsed()))
+        })
+        .await;
+        transition.map(|(state, after)| {
+            assert_eq!(state, MemberState::Up);
+            after
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_joining_node_goes_up_when_it_has_caught_up_or_after_a_minute() {
+        assert_eq!(
+            time_until_up(MemberState::Joining, true, ready(())).await,
+            Some(Duration::ZERO)
+        );
+        assert_eq!(
+            time_until_up(MemberState::Joining, false, ready(())).await,
+            Some(CATCH_UP_TIMEOUT)
+        );
+        let storage_ready = sleep(2 * CATCH_UP_TIMEOUT);
+        assert_eq!(
+            time_until_up(MemberState::Joining, true, storage_ready).await,
+            Some(2 * CATCH_UP_TIMEOUT)
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_node_of_a_cluster_does_not_wait() {
+        assert_eq!(time_until_up(MemberState::Up, false, ready(())).await, None);
+    }
+}

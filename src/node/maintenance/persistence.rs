@@ -1,0 +1,369 @@
+//! Persists this node's data in `data_dir`, so that it survives an outage of all nodes at once.
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use crate::node::maintenance::recovery::{
+    AGE_SYNC_INTERVAL, AwaitedNodes, Recovered, cluster_age, recover,
+};
+use crate::node::maintenance::restart_quorum::{RestartQuorum, StableMembership};
+use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
+use orbweb_client::mailbox::EngineSender;
+use orbweb_config::Config;
+use orbweb_delivery::event::Event;
+use orbweb_delivery::state_machine::StateMachine;
+use orbweb_engine::EngineHandle;
+use orbweb_membership::{MemberState, Snapshot};
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
+use orbweb_protocol::ids::{NodeName, Slot};
+use orbweb_storage::cluster_clock::ClusterClock;
+use orbweb_storage::health::DiskHealth;
+use orbweb_storage::log::{DiskLog, WriteError};
+use orbweb_storage::secret_fingerprints::SecretFingerprints;
+use orbweb_storage::storage::{BoxedLogFiles, Storage};
+use orbweb_storage::{DataDirContents, DataDirError, segment_path};
+use orbweb_transport::Secret;
+
+/// How often the cluster age is polled until this node is ready.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// If the cluster age was off by more than this, all data on disk is rewritten.
+const AGE_TOLERANCE_MS: u64 = 1_000;
+/// How often the cluster age is written to disk when there are no other changes.
+const AGE_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// The initial and the maximum backoff after a failed write.
+const RETRY_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
+/// A write that takes this long counts as hung.
+const HANG_THRESHOLD: Duration = Duration::from_secs(10);
+/// A node whose required writes fail still goes `up` if no other node has served for this long.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Restores the node's data from `data_dir` at startup, and journals changes to it afterwards.
+pub(crate) struct Persistence {
+    pub(crate) health: Arc<DiskHealth>,
+    path: PathBuf,
+    storage: Arc<dyn Storage>,
+    /// Zero means that data is synced as soon as an operation waits for it.
+    sync_interval: Duration,
+    wait_timeout: Duration,
+    quorum: RestartQuorum,
+    stable: Arc<StableMembership>,
+    engine_sender: EngineSender,
+    engine: EngineHandle,
+    /// Signals that an operation waits for the disk.
+    flush_requested: Arc<Notify>,
+    /// `None` until the state machines have the restored data, and after the node has stopped. The directory must not
+    /// be modified then.
+    log: Mutex<Option<DiskLog<BoxedLogFiles>>>,
+}
+
+/// The data and the log files of the previous run.
+pub(crate) struct LoadedData {
+    pub(crate) on_disk: RecoveredState,
+    log: DiskLog<BoxedLogFiles>,
+}
+
+/// The log, and the result of a write to it.
+type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
+
+impl Persistence {
+    /// Opens the data directory, if one is configured, and loads the data of the previous run.
+    pub(crate) fn open(
+        (config, storage): (&Config, Arc<dyn Storage>),
+        (engine_sender, engine): (EngineSender, EngineHandle),
+        flush_requested: Arc<Notify>,
+        (cluster_age, stable): (Arc<ClusterClock>, Arc<StableMembership>),
+    ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
+        let Some(path) = &config.data_dir else { return Ok(None) };
+        let files = storage.open(path)?;
+        let contents = DataDirContents::load(&files, path)?.check_cluster(
+            path,
+            &config.cluster,
+            config.slots,
+        )?;
+        let secrets = [&config.secret, &config.previous_secret].into_iter().flatten();
+        let secrets = secrets.filter_map(|secret| Secret::parse(secret.expose()).ok());
+        storage.check_and_mark(
+            path,
+            &SecretFingerprints::new(secrets.map(|secret| secret.expose())),
+        )?;
+        let DataDirContents { mut on_disk, headers, corrupt: damaged, .. } = contents;
+        let former_name =
+            headers.last().map(|header| header.node.clone()).filter(|it| *it != config.name);
+        if let Some(former) = &former_name {
+            on_disk.members.rename(former, &config.name);
+        }
+        if config.mesh_address().is_none() {
+            // Without a mesh, the other nodes can't connect.
+            on_disk.members = Members::default();
+        }
+        for (number, damage) in damaged {
+            tracing::warn!(file = %segment_path(path, number).display(), %damage, "data.damaged");
+        }
+        let (cluster, node) = (config.cluster.clone(), config.name.clone());
+        let header = SegmentHeader {
+            format: FORMAT,
+            cluster,
+            slots: config.slots,
+            node,
+            cluster_time_ms: 0,
+            run: 1,
+        };
+        let log = DiskLog::new(files, header, &on_disk)
+            .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
+        let persistence = Self {
+            health: Arc::new(DiskHealth::new(cluster_age, config.data_sync, former_name)),
+            path: path.clone(),
+            storage,
+            sync_interval: config.data_sync,
+            wait_timeout: config.data_wait,
+            quorum: RestartQuorum::from_config(config),
+            stable,
+            engine_sender,
+            engine,
+            flush_requested,
+            log: Mutex::default(),
+        };
+        Ok(Some((persistence, LoadedData { on_disk, log })))
+    }
+
+    /// Waits for the nodes whose data may be newer, and then restores the loaded data into the state machines. From
+    /// then on, these record the changes that must be written. Returns the node's next state.
+    pub(crate) async fn restore(
+        &self,
+        loaded: LoadedData,
+        context: Arc<dyn NodeContext>,
+    ) -> MemberState {
+        let LoadedData { on_disk, log } = loaded;
+        let Recovered { on_disk, state, members } =
+            recover(on_disk, context, &self.health, (self.wait_timeout, self.quorum)).await;
+        self.health.record_sync(on_disk.cluster_time_ms, 0);
+        if let Some(members) = members {
+            self.stable.restore(members.all().into_iter().cloned().collect());
+        }
+        for (slot, on_disk) in on_disk.into_slots() {
+            let restore = move |machine: &mut StateMachine, now| {
+                machine.disk().restore(slot, on_disk, now);
+            };
+            if self.engine.call(restore).await.is_none() {
+                return state;
+            }
+        }
+        let known = log.slots();
+        self.engine.call(move |machine, _| machine.disk().enable_journal(known)).await;
+        *self.log.lock().await = Some(log);
+        state
+    }
+
+    /// Waits until this node may go `up`. A node that acknowledges only persisted data and can't write would take slots
+    /// from nodes that can. If those are too few to serve, it goes `up` anyway, because it can still serve reads.
+    pub(crate) async fn wait_until_may_go_up(&self, context: Arc<dyn NodeContext>) {
+        tokio::select! {
+            () = self.health.wait_until_writable() => {}
+            () = wait_for_outage(&*context) => {}
+        }
+    }
+
+    /// Writes and syncs changes until the node stops.
+    pub(crate) async fn journal(
+        self: Arc<Self>,
+        context: Arc<dyn NodeContext>,
+        snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
+    ) {
+        // Cancel-safe, and never returns.
+        tokio::select! {
+            () = self.sync_cluster_age(context) => {}
+            () = self.write_loop(snapshots) => {}
+        }
+    }
+
+    async fn write_loop(&self, snapshots: Option<watch::Receiver<Arc<Snapshot>>>) {
+        let mut ticker = interval(if self.sync_interval.is_zero() {
+            AGE_WRITE_INTERVAL
+        } else {
+            self.sync_interval
+        });
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut awaited_nodes = AwaitedNodes::default();
+        let mut backoff = RETRY_BACKOFF[0];
+        let mut age_written_at = Instant::now();
+        loop {
+            tokio::select! {
+                _ = ticker.tick() => {}
+                () = self.flush_requested.notified() => {}
+            }
+            if let Some(snapshots) = &snapshots {
+                awaited_nodes.observe(member_names(&snapshots.borrow()));
+            }
+            let mut log = self.log.lock().await;
+            let Some(open_log) = log.take() else { return };
+            let write_age = age_written_at.elapsed() >= AGE_WRITE_INTERVAL;
+            let members = Members { recent: awaited_nodes.names(), stable: self.stable.names() };
+            let Some((open_log, written)) = self.write_all(open_log, members, write_age).await
+            else {
+                return;
+            };
+            *log = Some(open_log);
+            drop(log);
+            age_written_at = if write_age { Instant::now() } else { age_written_at };
+            match written {
+                Ok(()) => backoff = RETRY_BACKOFF[0],
+                Err(WriteError { cause, .. }) => {
+                    tracing::error!(error = %cause, again_in = ?backoff, "data.failed");
+                    sleep(backoff).await;
+                    backoff = (2 * backoff).min(RETRY_BACKOFF[1]);
+                }
+            }
+        }
+    }
+
+    /// Writes all pending changes. Returns `None` if the engine has stopped.
+    async fn write_all(
+        &self,
+        mut log: DiskLog<BoxedLogFiles>,
+        members: Members,
+        mut write_age: bool,
+    ) -> Option<WriteOutcome> {
+        loop {
+            // After this write, the disk has at least everything that the node had at this cluster age.
+            let age_ms = self.health.clock.now_ms();
+            let first = log.priority_slots();
+            let taken = self.engine.call(move |machine, now| {
+                (machine.disk().take_batch(now, &first), machine.usage().stored_bytes)
+            });
+            let (batch, live) = taken.await?;
+            log.set_live_bytes(live);
+            let (more, number, awaited) = (batch.has_more, batch.number, batch.has_waiters);
+            if !batch.is_empty() || write_age {
+                let records = move || batch.into_records();
+                let (open_log, written) = self.write(log, records, age_ms, members.clone()).await?;
+                log = open_log;
+                if let Err(WriteError { slots, cause }) = written {
+                    let mark_unwritten = move |machine: &mut StateMachine, _| {
+                        machine.disk().record_write_failure(number, slots);
+                    };
+                    self.engine.call(mark_unwritten).await?;
+                    return Some((log, Err(WriteError { slots: vec![], cause })));
+                }
+            }
+            if awaited {
+                self.engine_sender.push(Event::JournalSynced(number)).await.ok()?;
+            }
+            // These slots are written in the next round, so that a wrong estimate can't keep the disk busy.
+            self.rewrite(log.slots_to_compact(age_ms)).await?;
+            if !more {
+                self.health.record_sync(age_ms, log.written_bytes());
+                return Some((log, Ok(())));
+            }
+            write_age = false;
+        }
+    }
+
+    async fn rewrite(&self, slots: Vec<Slot>) -> Option<()> {
+        if slots.is_empty() {
+            return Some(());
+        }
+        self.engine.call(move |machine, _| machine.disk().rewrite(slots)).await
+    }
+
+    /// Adopts the cluster's age. A node with a new disk joins without knowing it, and two clusters that merge may
+    /// differ in age.
+    async fn sync_cluster_age(&self, context: Arc<dyn NodeContext>) {
+        let mut ready = false;
+        loop {
+            ready = ready || context.ready().await.is_ok();
+            if let Some(age) = cluster_age(&*context).await {
+                self.health.clock.resume();
+                if self.health.clock.advance_to(age) > AGE_TOLERANCE_MS {
+                    // Relative to the new age, everything on disk would look too old.
+                    let rewrite_all = |machine: &mut StateMachine, _| {
+                        machine.disk().enable_journal([]);
+                    };
+                    self.engine.call(rewrite_all).await;
+                }
+            }
+            sleep(if ready { AGE_SYNC_INTERVAL } else { POLL_INTERVAL }).await;
+        }
+    }
+
+    /// Writes the remaining changes and closes the log. `members` are the current nodes. A failed write is an error
+    /// unless they have all the data (`handed_over`). Does nothing if the node is stopped while it still waits for
+    /// other nodes.
+    pub(crate) async fn stop(
+        &self,
+        members: BTreeSet<NodeName>,
+        handed_over: bool,
+    ) -> Result<(), DataDirError> {
+        let Some(log) = self.log.lock().await.take() else { return Ok(()) };
+        let present = members.into_iter().collect();
+        let members = Members { recent: present, stable: self.stable.names() };
+        let Some((log, mut written)) = self.write_all(log, members.clone(), false).await else {
+            return Ok(());
+        };
+        if written.is_ok() {
+            let end_record = || vec![Record::CleanShutdown];
+            let result = self.write(log, end_record, self.health.clock.now_ms(), members).await;
+            written = result.map_or(Ok(()), |(_, result)| result);
+        }
+        let Err(WriteError { cause, .. }) = written else { return Ok(()) };
+        tracing::error!(error = %cause, "data.failed");
+        if handed_over {
+            return Ok(());
+        }
+        Err(DataDirError::Incomplete { path: self.path.clone(), cause })
+    }
+
+    /// Writes and syncs records. Returns `None` if the runtime shuts down.
+    async fn write(
+        &self,
+        mut log: DiskLog<BoxedLogFiles>,
+        records: impl FnOnce() -> Vec<Record> + Send + 'static,
+        age_ms: u64,
+        members: Members,
+    ) -> Option<WriteOutcome> {
+        let (sender, receiver) = oneshot::channel();
+        let write = move || {
+            let written = log.write(records(), age_ms, &members);
+            let _closed = sender.send((log, written));
+        };
+        let mut done = self.storage.run(Box::new(write));
+        if timeout(HANG_THRESHOLD, &mut done).await.is_err() {
+            tracing::error!(after = ?HANG_THRESHOLD, "data.hangs");
+            self.health.record_hang();
+            self.engine.call(|machine, _| machine.disk().record_stall()).await;
+            done.await;
+        }
+        let (log, written) = receiver.await.ok()?;
+        match &written {
+            Ok(()) if self.health.record_success() => tracing::info!("data.written_again"),
+            Ok(()) => {}
+            Err(WriteError { cause, .. }) => self.health.record_failure(cause),
+        }
+        Some((log, written))
+    }
+}
+
+/// Waits until no node has served for [`OUTAGE_TIMEOUT`].
+async fn wait_for_outage(context: &dyn NodeContext) {
+    let serves =
+        |node: &NodeReport| node.state == NodeState::Up && node.serving != ServingState::No;
+    let mut since = Instant::now();
+    while since.elapsed() < OUTAGE_TIMEOUT {
+        sleep(AGE_WRITE_INTERVAL).await;
+        if context.cluster().await.iter().any(serves) {
+            since = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
+
+/// Returns the names of all current members, including the leaving ones.
+pub(crate) fn member_names(snapshot: &Snapshot) -> BTreeSet<NodeName> {
+    snapshot.members.iter().map(|member| member.id.name.clone()).collect()
+}

@@ -1,0 +1,296 @@
+//! Startup of a node that has data from a previous run. After an outage of all nodes, each waits until it sees the
+//! others, because they may have data that it lacks. The state machines then get the data as if it came from another
+//! node.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::node::maintenance::restart_quorum::RestartQuorum;
+use orbweb_api::{NodeContext, NodeReport, NodeState};
+use orbweb_membership::MemberState;
+use orbweb_ownership::replay::RecoveredState;
+use orbweb_protocol::disk::Members;
+use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::mutant::{Rule, without};
+use orbweb_storage::cluster_clock::ClusterClock;
+use orbweb_storage::health::DiskHealth;
+
+/// How often the other nodes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The poll interval of a node without a disk.
+const DISKLESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the cluster age is synchronized with the other nodes.
+pub(super) const AGE_SYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between log lines about missing nodes.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A node that was absent for this long before an outage of all nodes isn't waited for afterwards.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+
+/// The nodes that this node waits for after an outage of all nodes. The last nodes to lose power see the others
+/// disappear first, so a node stays in the set for a while after it was last seen.
+#[derive(Debug, Default)]
+pub struct AwaitedNodes(BTreeMap<NodeName, Instant>);
+
+impl AwaitedNodes {
+    /// Records the current members.
+    pub fn observe(&mut self, names: BTreeSet<NodeName>) {
+        let now = Instant::now();
+        self.0.extend(names.into_iter().map(|name| (name, now)));
+        self.0.retain(|_, seen| now.duration_since(*seen) < FORGET_AFTER);
+    }
+
+    /// Returns the names, sorted.
+    pub fn names(&self) -> Vec<NodeName> {
+        self.0.keys().cloned().collect()
+    }
+}
+
+/// The next step of a node that starts with data.
+#[derive(PartialEq, Eq, Debug)]
+pub enum RecoveryStep {
+    /// Wait for these nodes.
+    Wait(Vec<NodeName>),
+    /// Join the running cluster, which has aged by this many milliseconds since the data was written.
+    Join(u64),
+    /// All nodes were down, and the present ones restart the cluster. The newest data among them was written this many
+    /// milliseconds after this node's.
+    Bootstrap(u64),
+}
+
+/// Decides the next step for a node whose disk was last written at cluster age `lived_ms`, with these `members`.
+/// `may_wait` is true until the wait times out. After that, the node proceeds if the quorum `enough` is met.
+pub fn next_step(
+    me: &NodeName,
+    (age_ms, members): (u64, &Members),
+    reports: &[NodeReport],
+    (may_wait, quorum): (bool, RestartQuorum),
+) -> RecoveryStep {
+    let is_responsive_peer =
+        |report: &&NodeReport| report.name != *me && report.state != NodeState::Silent;
+    let others: Vec<&NodeReport> = reports.iter().filter(is_responsive_peer).collect();
+    let age_ahead = |nodes: &[&NodeReport]| {
+        let max_age = nodes.iter().filter_map(|report| report.lived_ms).max();
+        max_age.unwrap_or(0).saturating_sub(age_ms)
+    };
+    let is_running = |report: &&&NodeReport| report.state != NodeState::Joining;
+    let running: Vec<&NodeReport> = others.iter().filter(is_running).copied().collect();
+    if !running.is_empty() {
+        return RecoveryStep::Join(age_ahead(&running));
+    }
+    let seen: BTreeSet<&NodeName> = others.iter().map(|report| &report.name).chain([me]).collect();
+    let missing = |nodes: BTreeSet<&NodeName>| nodes.difference(&seen).copied().cloned().collect();
+    let recent: Vec<NodeName> = missing(members.recent.iter().collect());
+    if !without(Rule::WaitForOthers) {
+        if may_wait && !recent.is_empty() {
+            return RecoveryStep::Wait(recent);
+        }
+        if !quorum.is_met(&seen, &members.all()) {
+            return RecoveryStep::Wait(missing(members.all()));
+        }
+    }
+    RecoveryStep::Bootstrap(age_ahead(&others))
+}
+
+/// Returns the highest cluster age that any node reports, in milliseconds. Returns `None` if all nodes are still
+/// waiting for others.
+pub async fn cluster_age(context: &dyn NodeContext) -> Option<u64> {
+    let reports = context.cluster().await;
+    let is_running =
+        |report: &NodeReport| matches!(report.state, NodeState::Up | NodeState::Leaving);
+    let ages = reports.iter().filter_map(|report| report.lived_ms);
+    reports.iter().any(is_running).then(|| ages.max().unwrap_or(0))
+}
+
+/// Adopts the cluster age once the node has joined. Nodes without a disk need it too, because a node that returns with
+/// old data asks them how old that data is.
+pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, age: Arc<ClusterClock>) {
+    // The other nodes may still be waiting for more nodes. That time doesn't count towards the age.
+    age.pause_at(0);
+    while context.report().state == NodeState::Joining {
+        sleep(DISKLESS_POLL_INTERVAL).await;
+    }
+    age.resume();
+    while context.ready().await.is_err() {
+        sleep(DISKLESS_POLL_INTERVAL).await;
+    }
+    loop {
+        age.advance_to(cluster_age(&*context).await.unwrap_or(0));
+        sleep(AGE_SYNC_INTERVAL).await;
+    }
+}
+
+/// Recovered data that is ready for use.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The data, aged to the current cluster age.
+    pub on_disk: RecoveredState,
+    /// The next state of the node.
+    pub state: MemberState,
+    /// The cluster's previous members, if all nodes were down. A running cluster has more recent information.
+    pub members: Option<Members>,
+}
+
+/// Waits up to `wait` for the nodes whose data may be newer, and then until the quorum `enough` is met.
+pub async fn recover(
+    mut on_disk: RecoveredState,
+    context: Arc<dyn NodeContext>,
+    health: &DiskHealth,
+    (wait_timeout, quorum): (Duration, RestartQuorum),
+) -> Recovered {
+    let age = &health.clock;
+    let (started_at, mut logged_at) = (Instant::now(), None::<Instant>);
+    // Other nodes query this node for the age of its data.
+    age.pause_at(on_disk.cluster_time_ms);
+    health.record_sync(on_disk.cluster_time_ms, 0);
+    let me = context.report().name;
+    let (elapsed_ms, state, members, knows_cluster) = loop {
+        let reports = context.cluster().await;
+        apply_renames(&mut on_disk.members, &reports);
+        let may_wait = started_at.elapsed() < wait_timeout;
+        match next_step(
+            &me,
+            (on_disk.cluster_time_ms, &on_disk.members),
+            &reports,
+            (may_wait, quorum),
+        ) {
+            RecoveryStep::Wait(missing) => {
+                health.set_restore_blocker(Some(waiting_reason(&missing, may_wait)));
+                if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                    let remaining = wait_timeout.saturating_sub(started_at.elapsed());
+                    log_waiting(&missing, may_wait.then_some(remaining));
+                    logged_at = Some(Instant::now());
+                }
+            }
+            RecoveryStep::Join(elapsed_ms) => break (elapsed_ms, MemberState::Joining, None, true),
+            RecoveryStep::Bootstrap(elapsed_ms) => {
+                let members = Some(&on_disk.members).filter(|members| !members.all().is_empty());
+                // Several nodes first agree to restart together. A single node that knows its cluster has no peer to
+                // catch up from. A node with a new disk may still find a running cluster.
+                let alone = reports.len() == 1 && members.is_some();
+                let state = if alone { MemberState::Up } else { MemberState::Joining };
+                break (elapsed_ms, state, members.cloned(), members.is_some());
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    health.set_restore_blocker(None);
+    on_disk.add_downtime(elapsed_ms, quorum.replication_factor());
+    age.pause_at(on_disk.cluster_time_ms);
+    // A node with a new disk doesn't know yet whether its cluster is running or still waiting.
+    if knows_cluster {
+        age.resume();
+    }
+    let older = Duration::from_millis(elapsed_ms);
+    tracing::info!(slots = on_disk.slot_data().count(), ?older, "data.recovered");
+    Recovered { on_disk, state, members }
+}
+
+/// Explains why the node isn't ready. `may_wait` means that it will eventually proceed without these nodes.
+fn waiting_reason(missing: &[NodeName], may_wait: bool) -> String {
+    let names = missing.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
+    match may_wait {
+        true => format!("waits for {names}, for `data_wait` at most: their data may be newer"),
+        false => format!(
+            "waits for {names}: without them, it sees too few of its previous peers, which may still be serving \
+             elsewhere; if they are permanently lost, start it with `degraded = \"accept\"`"
+        ),
+    }
+}
+
+/// Applies the new names of nodes that were renamed since the last run, such as containers without a fixed name.
+fn apply_renames(members: &mut Members, reports: &[NodeReport]) {
+    for report in reports {
+        if let Some(former) = &report.former_name {
+            members.rename(former, &report.name);
+        }
+    }
+}
+
+fn log_waiting(missing: &[NodeName], at_most: Option<Duration>) {
+    match at_most {
+        Some(at_most) => tracing::info!(?missing, ?at_most, "data.waits"),
+        None => tracing::warn!(?missing, "data.too_few_nodes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use orbweb_config::Config;
+    use orbweb_protocol::ids::{Incarnation, NodeId};
+
+    fn report(name: &str, state: NodeState, age_ms: u64) -> NodeReport {
+        let id = NodeId { name: name.parse().expect("a name"), incarnation: Incarnation(1) };
+        let silent = NodeReport::unresponsive(id, String::new(), None);
+        NodeReport { state, lived_ms: Some(age_ms), ..silent }
+    }
+
+    const MAY_WAIT: bool = true;
+
+    fn name(text: &str) -> NodeName {
+        text.parse().expect("a name")
+    }
+
+    /// The next step of node `a`, whose disk lists these members.
+    fn step_of_a(
+        (present, stable): (&[&str], &[&str]),
+        reports: &[NodeReport],
+        may_wait: bool,
+    ) -> RecoveryStep {
+        let names = |nodes: &[&str]| nodes.iter().copied().map(name).collect();
+        let members = Members { recent: names(present), stable: names(stable) };
+        let quorum = RestartQuorum::from_config(&Config { copies: 2, ..Config::default() });
+        next_step(&name("a"), (1_000, &members), reports, (may_wait, quorum))
+    }
+
+    #[test]
+    fn a_node_waits_for_known_peers_and_adopts_the_highest_age() {
+        use NodeState::{Joining, Silent, Up};
+        let step = |reports: &[NodeReport], may_wait| {
+            step_of_a((&["a", "b", "c"], &[]), reports, may_wait)
+        };
+        let (a, b) = (report("a", Joining, 1_000), report("b", Joining, 1_500));
+        let reports = [a.clone(), b.clone()];
+        assert_eq!(step(&reports, MAY_WAIT), RecoveryStep::Wait(vec![name("c")]));
+        assert_eq!(step(&reports, !MAY_WAIT), RecoveryStep::Bootstrap(500), "b has a higher age");
+        let silent = [a.clone(), b.clone(), report("c", Silent, 0)];
+        assert_eq!(step(&silent, MAY_WAIT), RecoveryStep::Wait(vec![name("c")]));
+        let all = [a.clone(), b.clone(), report("c", Joining, 900)];
+        assert_eq!(step(&all, MAY_WAIT), RecoveryStep::Bootstrap(500));
+        assert_eq!(
+            step(&[a, report("b", Up, 9_000)], MAY_WAIT),
+            RecoveryStep::Join(8_000),
+            "b is running"
+        );
+    }
+
+    #[test]
+    fn nodes_that_all_have_new_names_find_each_other() {
+        let names = |nodes: &[&str]| -> Vec<NodeName> { nodes.iter().copied().map(name).collect() };
+        let present = names(&["a", "old-b", "old-c"]);
+        let mut members = Members { stable: present.clone(), recent: present };
+        let renamed = |now: &str, before: &str| {
+            let former_name = Some(name(before));
+            NodeReport { former_name, ..report(now, NodeState::Joining, 1_000) }
+        };
+        let reports = [report("a", NodeState::Joining, 1_000), renamed("b", "old-b")];
+        apply_renames(&mut members, &reports);
+        assert_eq!(members.recent, names(&["a", "b", "old-c"]));
+        apply_renames(&mut members, &[renamed("c", "old-c"), renamed("x", "y")]);
+        assert_eq!([&members.recent, &members.stable], [&names(&["a", "b", "c"]); 2]);
+    }
+
+    #[test]
+    fn a_node_that_was_partitioned_from_the_majority_keeps_waiting() {
+        let alone = [report("a", NodeState::Joining, 1_000)];
+        let missing = || RecoveryStep::Wait(vec![name("b"), name("c")]);
+        assert_eq!(step_of_a((&["a", "b", "c"], &[]), &alone, !MAY_WAIT), missing());
+        assert_eq!(step_of_a((&["a"], &["a", "b", "c"]), &alone, MAY_WAIT), missing());
+        assert_eq!(step_of_a((&["a"], &["a", "b"]), &alone, MAY_WAIT), RecoveryStep::Bootstrap(0));
+        let message = waiting_reason(&[name("b"), name("c")], !MAY_WAIT);
+        assert!(message.starts_with("waits for b, c: without them, it sees too few"), "{message}");
+    }
+}

@@ -1,0 +1,102 @@
+//! Resolves and validates the references from settings to hooks.
+use super::parse::check_secret;
+use super::{Hook, HookName};
+use crate::Config;
+use crate::error::Problem;
+use crate::secret::SecretString;
+use orbweb_runtime::files::text::read_text;
+
+impl Config {
+    /// The hook that a setting refers to.
+    pub fn hook(&self, name: &HookName) -> Option<&Hook> {
+        let name = name.get()?;
+        self.hooks.0.iter().find(|hook| hook.name == name)
+    }
+
+    /// All settings that refer to a hook, with their keys.
+    fn hook_names(&self) -> Vec<(String, &HookName)> {
+        let client = &self.client;
+        let mut names = vec![
+            ("client.connect_hook".to_owned(), &client.connect_hook),
+            ("client.refresh_hook".to_owned(), &client.refresh_hook),
+            ("client.rpc_hook".to_owned(), &client.rpc_hook),
+            ("client.send_hook".to_owned(), &client.send_hook),
+            ("gatewayworker.connect_hook".to_owned(), &self.gatewayworker.connect_hook),
+            ("events.hook".to_owned(), &self.events.hook),
+        ];
+        for app in &self.pusher.apps.0 {
+            let key = |field| format!("{field}` of the app `{}", app.id);
+            names.extend([
+                (key("webhooks"), &app.webhooks),
+                (key("user_webhooks"), &app.user_webhooks),
+            ]);
+        }
+        let named = self.channels.namespaces.iter();
+        let named = named.map(|(name, group)| (format!("namespaces.{name}"), group));
+        for (table, group) in named.chain([
+            ("channels".to_owned(), &self.channels.without_namespace),
+            ("inbox".to_owned(), &self.channels.inbox),
+        ]) {
+            names.extend([
+                (format!("{table}.subscribe_hook"), &group.subscribe_hook),
+                (format!("{table}.sub_refresh_hook"), &group.sub_refresh_hook),
+                (format!("{table}.publish_hook"), &group.publish_hook),
+            ]);
+        }
+        names
+    }
+
+    /// Contradictions between hooks and the settings that refer to them.
+    pub(crate) fn hook_conflicts(&self, problems: &mut Vec<String>) {
+        for (key, name) in self.hook_names() {
+            if name.get().is_some() && self.hook(name).is_none() {
+                problems
+                    .push(format!("`{key}` is \"{name}\", but none of the `hooks` has this name"));
+            }
+        }
+        for (key, name) in [
+            ("subscribe_hook", &self.channels.inbox.subscribe_hook),
+            ("sub_refresh_hook", &self.channels.inbox.sub_refresh_hook),
+        ] {
+            if name.get().is_some() {
+                problems.push(format!(
+                    "`inbox.{key}` is never called: the server subscribes each user"
+                ));
+            }
+        }
+        if let Some(hook) = self.hook(&self.client.connect_hook)
+            && hook.timeout >= self.client.auth_timeout
+        {
+            problems.push(format!(
+                "`timeout` of the hook {:?} must be shorter than `client.auth_timeout`, after which unauthenticated clients are disconnected",
+                hook.name
+            ));
+        }
+    }
+
+    /// Warns of cross-site WebSocket hijacking: browsers send cookies regardless of which site the page is from.
+    pub(crate) fn hook_warning(&self) -> Option<String> {
+        let hook = self.hook(&self.client.connect_hook)?;
+        let has_cookies = hook.http_headers.iter().any(|header| header == "cookie");
+        let allows_all_origins = self.client.allowed_origins.iter().any(|origin| origin == "*");
+        (has_cookies && allows_all_origins).then(|| {
+            format!(
+                "`client.allowed_origins` has \"*\", and the hook {:?} forwards cookies: any site can connect on behalf of its visitors",
+                hook.name
+            )
+        })
+    }
+
+    /// Reads the hook secrets that are in files.
+    pub fn read_hook_secrets(&mut self) -> Result<(), Problem> {
+        for hook in &mut self.hooks.0 {
+            let Some(path) = &hook.secret_file else { continue };
+            let unusable =
+                |reason| Problem::UnusableFile { key: "hooks", path: path.clone(), reason };
+            let secret = SecretString::new(&read_text(path).map_err(unusable)?);
+            check_secret(&secret).map_err(unusable)?;
+            hook.secret = Some(secret);
+        }
+        Ok(())
+    }
+}

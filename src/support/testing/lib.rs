@@ -1,0 +1,6 @@
+//! Helpers for the tests of all crates. No program depends on this crate.
+#![forbid(unsafe_code)]
+
+pub mod log_capture;
+pub mod stepped_clock;
+pub mod timing;

@@ -1,0 +1,53 @@
+//! Checks that a node's memory accounting is close to the resident memory of its process. This is a separate test
+//! binary, so that nothing else allocates or frees memory meanwhile. It reads `/proc`.
+#![cfg(target_os = "linux")]
+use orbweb_ownership::slot_data::SlotData;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{Epoch, Incarnation};
+use orbweb_protocol::message::{Message, OperationId};
+use orbweb_protocol::time::Millis;
+
+const OPTIONS: ChannelOptions = ChannelOptions {
+    history_size: 100,
+    history_ttl_ms: 60_000,
+    presence: false,
+    join_leave: false,
+};
+
+/// Resident bytes of this process, excluding file-backed pages.
+fn resident_bytes() -> usize {
+    let pages = std::fs::read_to_string("/proc/self/statm").expect("Linux");
+    let pages: Vec<usize> = pages.split(' ').map_while(|n| n.parse().ok()).collect();
+    (pages[1] - pages[2]) * rustix::param::page_size()
+}
+
+/// Each case needs more memory than the previous cases have freed.
+#[test]
+fn accounted_memory_is_close_to_resident_memory() {
+    for (streams, per_stream, bytes) in [(40_000, 1, 100), (10_000, 20, 100), (60, 50, 65_000)] {
+        let (before, mut slot_data) = (resident_bytes(), SlotData::default());
+        for number in 0..streams * per_stream {
+            let channel = Channel::parse(&format!("chat:{}", number % streams)).expect("a name");
+            let position = (Epoch { term: 1, owner: Incarnation(1) }, number + 1);
+            let operation = OperationId { gateway: Incarnation(9), number: number + 1 };
+            let message = Message { data: vec![b'x'; bytes].into(), ..Message::default() };
+            slot_data.append(
+                &channel,
+                OPTIONS,
+                position,
+                operation,
+                message.into(),
+                None,
+                Millis(1),
+            );
+        }
+        let (accounted, resident) = (slot_data.bytes(), resident_bytes() - before);
+        let ratio = accounted.max(resident) as f64 / accounted.min(resident) as f64;
+        assert!(
+            ratio < 1.25,
+            "{streams} streams of {per_stream} × {bytes} bytes: {accounted} bytes accounted, {resident} resident"
+        );
+        // Leak it. Otherwise the next case would reuse the memory that this one frees.
+        std::mem::forget(slot_data);
+    }
+}
