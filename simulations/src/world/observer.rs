@@ -220,13 +220,16 @@ impl World {
 
     fn observe_serving(&mut self, reporter: Incarnation) {
         let Some(node) = self.nodes.get(&reporter) else { return };
+        // A node may have restarted on its side since the partition began.
+        let is_alone = self.nodes_on_side_of(node).count() == 1;
         let (side, observer) = (self.sides.side_of(node.number), &mut self.observer);
         if self.now < observer.partitioned_at + STOPS_SERVING_MS {
             return;
         }
         let is_second = *observer.serving_side.get_or_insert(side) != side && self.config.majority;
-        let is_lone =
-            observer.outnumbered.contains(&reporter) && node.serving == Some(Serving::Degraded);
+        let is_lone = is_alone
+            && observer.outnumbered.contains(&reporter)
+            && node.serving == Some(Serving::Degraded);
         if is_second || is_lone {
             let how = if is_lone {
                 "alone, with less than half of the nodes"
