@@ -178,6 +178,12 @@ mod tests {
         assert_ne!(first.fingerprint, other.fingerprint, "{scenario}");
     }
 
+    /// The follower merges its table with the owner's before the owner has merged that of another replica.
+    #[test]
+    fn replicas_converge_if_they_merge_tables_in_different_orders() {
+        run(Scenario::Values, 700_167, 0).expect("the replicas converge");
+    }
+
     #[test]
     fn the_same_seed_gives_the_same_trace() {
         Scenario::STATE_MACHINE

@@ -3,7 +3,7 @@ use super::node_state::NodeState;
 use super::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation};
-use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_protocol::peer::{SlotSnapshot, TablePart};
 use orbweb_protocol::time::Millis;
 
 /// The result of merging a snapshot.
@@ -41,17 +41,31 @@ impl SlotState {
             node.journal.mark_for_rewrite(self.id);
         }
         node.journal.append_snapshot(&snapshot, from_owner);
+        let owner_history = match snapshot.extras.as_ref().and_then(|it| it.table_part.as_ref()) {
+            Some(TablePart::Last(version)) if from_owner => Some(version.history.clone()),
+            _ => None,
+        };
         let data = self.data_or_insert(&mut node.slots_with_data);
+        let values_before = data.values.fingerprint();
         let (before, bytes) = (data.digest(), data.bytes());
         let is_applied = data.merge_from(snapshot, from_owner, now);
         // The owner's changes must continue its table.
         let has_gap = from_owner && has_table && data.values.buffered_epoch() == Some(promised);
         let is_complete = is_applied && !has_gap;
         node.memory.usage.record_resize(data, bytes);
-        MergeResult {
+        let result = MergeResult {
             changed: data.digest() != before,
             is_complete,
             epoch: data.max_epoch_of(&channels),
+        };
+        // A merge by key keeps uncommitted changes, which the owner may have dropped from the table that this node
+        // reported before. So this node reports the merged table, too.
+        if data.values.fingerprint() != values_before
+            && owner_history.is_some_and(|history| data.values.extends(&history, promised.term))
+        {
+            self.handoff_mut().reported = None;
+            node.pending.orphan_report.schedule_soon(now);
         }
+        result
     }
 }

@@ -76,6 +76,11 @@ impl ValueHistory {
         })
     }
 
+    /// Whether it has the changes that another history has from before this term.
+    pub fn covers_before(&self, other: &Self, term: u64) -> bool {
+        self.covers_each(other, |changes| if changes.term < term { changes.last } else { 0 })
+    }
+
     fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
         let horizon = self.horizon_for(other);
         let is_covered =

@@ -11,6 +11,11 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
 
 impl ValueTable {
+    /// Whether this table has changes from before `term` that are missing from another history.
+    pub fn extends(&self, history: &ValueHistory, term: u64) -> bool {
+        self.history.as_ref().is_some_and(|ours| !history.covers_before(ours, term))
+    }
+
     /// Merges the complete table of another node.
     pub fn merge_table(&mut self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) {
         let TableVersion { history, committed } = version;

@@ -168,3 +168,21 @@ fn a_conflicting_transaction_is_rolled_back_atomically() {
         assert_eq!(terms, ["1", "3", "3", "2", "2"]);
     }
 }
+
+#[test]
+fn a_follower_that_kept_an_uncommitted_change_in_a_merge_extends_the_owner() {
+    let (mut follower, mut owner) =
+        (taken_over(&initial_table(), 2), taken_over(&initial_table(), 3));
+    write(&mut follower, &[(3, true)], true);
+    let other_replica = follower.clone();
+    write(&mut follower, &[(4, true)], false);
+    write(&mut owner, &[(5, true)], true);
+    let reported = follower.clone();
+    merge(&mut follower, &owner);
+    merge(&mut owner, &other_replica);
+    merge(&mut owner, &reported);
+    let history = |table: &ValueTable| table.version().expect("a history").history;
+    assert!(follower.extends(&history(&owner), 3), "only the follower has key 4");
+    merge(&mut owner, &follower);
+    assert!(owner == follower && !follower.extends(&history(&owner), 3));
+}
