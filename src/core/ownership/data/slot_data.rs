@@ -284,9 +284,9 @@ impl SlotData {
     }
 
     /// Marks everything in the streams, the records and the values as committed.
-    pub fn commit_all(&mut self) {
+    pub fn commit_all(&mut self, owned_in: Epoch) {
         self.users.for_each_mut(UserRecord::commit_all);
-        self.values.existing_mut().into_iter().for_each(ValueTable::commit_all);
+        self.values.existing_mut().into_iter().for_each(|table| table.commit_all(owned_in));
         self.streams.for_each_mut(|stream| stream.commit(u64::MAX));
         self.drop_all_removed(true);
     }

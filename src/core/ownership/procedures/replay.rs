@@ -170,7 +170,7 @@ impl RecoveredState {
             Record::Committed { slot } => {
                 let slot = self.slot(slot);
                 if slot.extend_to_file(file) {
-                    slot.data.commit_all();
+                    slot.data.commit_all(slot.promised);
                 }
             }
             Record::CleanShutdown => {}

@@ -117,7 +117,7 @@ impl Ownership {
                 && data.digest() == digest
                 && committed
             {
-                data.commit_all();
+                data.commit_all(epoch);
                 self.node.journal.commit_all(slot);
                 self.pulls.pending_snapshots.cancel(slot);
                 completed.push(FollowAck { slot, term, number: snapshot_id });

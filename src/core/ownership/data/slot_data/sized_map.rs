@@ -227,7 +227,7 @@ mod tests {
                     let (channel, stamp) = (numbered_channel("c", *channel), (epoch, number));
                     slot_data.append(&channel, OPTIONS, stamp, operation, message, key, now);
                 }
-                Step::Commit => slot_data.commit_all(),
+                Step::Commit => slot_data.commit_all(Epoch::NONE),
                 Step::Wait { ms, owned: is_owner } => {
                     self.now = now + *ms;
                     slot_data.expire(self.now, *is_owner);

@@ -126,11 +126,12 @@ impl ValueTable {
         }
     }
 
-    /// Records that the owner's log has no uncommitted change. That says nothing about a table that the owner has only
-    /// taken over.
-    pub fn commit_all(&mut self) {
+    /// Records that the log of the owner in epoch `owned_in` has no uncommitted change. That says nothing about the
+    /// changes of earlier owners.
+    pub fn commit_all(&mut self, owned_in: Epoch) {
         let epoch = self.epoch;
         let last = match &self.history {
+            Some(_) if epoch < owned_in => None,
             Some(history) => {
                 Some(Stamp { epoch, index: history.last(epoch) }).filter(|it| it.index > 0)
             }

@@ -186,3 +186,11 @@ fn a_follower_that_kept_an_uncommitted_change_in_a_merge_extends_the_owner() {
     merge(&mut owner, &follower);
     assert!(owner == follower && !follower.extends(&history(&owner), 3));
 }
+
+#[test]
+fn an_owner_with_an_empty_log_commits_no_change_of_an_earlier_owner() {
+    let (mut isolated, later) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut isolated, &[(1, false), (3, true)], false);
+    isolated.commit_all(epoch(3));
+    assert_eq!(keys_after_merging(&isolated, &later), [1, 2]);
+}
