@@ -18,6 +18,7 @@ use fields::LogFields;
 
 mod fields;
 mod rate_limiter;
+mod targets;
 
 pub use rate_limiter::LogRateLimiter;
 
@@ -64,7 +65,7 @@ pub fn stderr_writer() -> anyhow::Result<&'static NonBlockingWriter> {
 
 /// Installs the global `tracing` subscriber.
 pub fn start(level: &str, format: LogFormat) -> anyhow::Result<SetLevel> {
-    let filter = EnvFilter::try_new(level).context("`log.level`")?;
+    let filter = EnvFilter::try_new(targets::resolve(level)).context("`log.level`")?;
     let writer = stderr_writer()?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter);
     let builder = builder.with_ansi(io::stderr().is_terminal());
@@ -89,7 +90,7 @@ pub fn start(level: &str, format: LogFormat) -> anyhow::Result<SetLevel> {
 }
 
 fn level_setter<S: 'static>(handle: Handle<EnvFilter, S>) -> SetLevel {
-    Box::new(move |level| Ok(handle.reload(EnvFilter::try_new(level)?)?))
+    Box::new(move |level| Ok(handle.reload(EnvFilter::try_new(targets::resolve(level))?)?))
 }
 
 /// Prints a line to standard error, after the buffered log lines if the log is started.
