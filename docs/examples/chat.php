@@ -1,9 +1,9 @@
 <?php
-// The backend of the chat, with nothing but PHP: php -S 127.0.0.1:3000 chat.php
+// The chat backend. It needs only PHP: php -S 127.0.0.1:3000 chat.php
 
 $secret = trim(file_get_contents('secret'));
 
-/** Calls the server API: the message reaches everybody in the lobby. */
+/** Publishes to all subscribers of the lobby through the server API. */
 function publish(array $data): void
 {
     global $secret;
@@ -15,15 +15,15 @@ function publish(array $data): void
     ]]));
 }
 
-function is_from_a_node(string $body): bool
+function has_valid_signature(string $body): bool
 {
     global $secret;
-    parse_str(str_replace(',', '&', $_SERVER['HTTP_X_ORBWEB_SIGNATURE'] ?? 't=0&v1='), $signed);
-    $expected = hash_hmac('sha256', $signed['t'] . '.' . $body, $secret);
-    return hash_equals($expected, $signed['v1']) && abs(time() - (int) $signed['t']) < 60;
+    parse_str(str_replace(',', '&', $_SERVER['HTTP_X_ORBWEB_SIGNATURE'] ?? 't=0&v1='), $signature);
+    $expected = hash_hmac('sha256', $signature['t'] . '.' . $body, $secret);
+    return hash_equals($expected, $signature['v1']) && abs(time() - (int) $signature['t']) < 60;
 }
 
-function connect(): array
+function handle_connect(): array
 {
     session_start(['read_and_close' => true]);
     $user = $_SESSION['name'] ?? null;
@@ -32,15 +32,15 @@ function connect(): array
         : ['result' => ['user' => $user, 'channels' => ['chat:lobby']]];
 }
 
-function check(array $asked): array
+function handle_publish(array $request): array
 {
-    $text = trim($asked['data']['text'] ?? '');
+    $text = trim($request['data']['text'] ?? '');
     return $text === '' || strlen($text) > 500
-        ? ['error' => ['code' => 400, 'message' => 'write 1 to 500 letters']]
-        : ['result' => ['data' => ['from' => $asked['user'], 'text' => $text]]];
+        ? ['error' => ['code' => 400, 'message' => 'the message must have 1 to 500 characters']]
+        : ['result' => ['data' => ['from' => $request['user'], 'text' => $text]]];
 }
 
-function hear(array $events): array
+function handle_events(array $events): array
 {
     foreach ($events as $event) {
         if (in_array($event['type'], ['online', 'offline'])) {
@@ -57,16 +57,16 @@ if ($path === '/login') {
     header('Location: /', true, 303);
 } elseif (str_starts_with($path, '/hooks/')) {
     $body = file_get_contents('php://input');
-    if (!is_from_a_node($body)) {
+    if (!has_valid_signature($body)) {
         http_response_code(403);
         return;
     }
-    $asked = json_decode($body, true);
+    $request = json_decode($body, true);
     header('Content-Type: application/json');
     echo json_encode(match ($path) {
-        '/hooks/connect' => connect(),
-        '/hooks/publish' => check($asked),
-        '/hooks/news' => hear($asked['events']),
+        '/hooks/connect' => handle_connect(),
+        '/hooks/publish' => handle_publish($request),
+        '/hooks/events' => handle_events($request['events']),
     });
 } else {
     readfile(__DIR__ . '/chat.html');

@@ -101,7 +101,7 @@ async fn the_page_works_under_a_path_prefix_behind_a_proxy() {
         let (page_url, page) = get(&node, cookie, &resolve(&base_url, opened)).await;
         assert_eq!(page_url, base_url, "{opened}");
         assert_eq!(form(&page).as_deref(), Some("admin/logout"));
-        assert!(page.contains("ask(\"admin/key\")") && !page.contains("`/admin"));
+        assert!(page.contains("fetchJson(\"admin/key\")") && !page.contains("`/admin"));
     }
 }
 

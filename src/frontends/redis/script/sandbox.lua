@@ -10,18 +10,18 @@ local INDEX_MAX = 2 ^ 22
 load, loadstring, loadfile, dofile, print, coroutine, newproxy = nil
 collectgarbage, gcinfo, getfenv, setfenv, string.dump, string.gfind = nil
 
-local function caught(ok, ...)
+local function convert_error(ok, ...)
   if ok then return ok, ... end
   return false, host.caught((...))
 end
-function _G.pcall(...) return caught(pcall(...)) end
+function _G.pcall(...) return convert_error(pcall(...)) end
 
 -- Lua's own `xpcall` would call the handler while the limits aren't checked.
-local function handled(handler, ok, ...)
+local function call_handler(handler, ok, ...)
   if ok then return ok, ... end
   return false, (handler(host.caught((...))))
 end
-function xpcall(work, handler) return handled(handler, pcall(work)) end
+function xpcall(func, handler) return call_handler(handler, pcall(func)) end
 
 local function check_index(index)
   index = tonumber(index)
@@ -36,7 +36,7 @@ function table.insert(list, ...)
   return insert(list, ...)
 end
 local function ascending(a, b) return a < b end
-function table.sort(list, before) return sort(list, before or ascending) end
+function table.sort(list, comparator) return sort(list, comparator or ascending) end
 function string.rep(text, times) return text == '' and '' or rep(text, times) end
 
 -- `search` returns the first and last position of a match, followed by its captures.
@@ -60,35 +60,35 @@ function string.gmatch(text, pattern)
   end
 end
 
-local function expand(template, whole, ...)
-  local parts, from, found = {}, 1, { ... }
-  for at, sign in string.gmatch(template, '()%%(.)') do
-    local number = tonumber(sign)
-    parts[#parts + 1] = sub(template, from, at - 1)
-    parts[#parts + 1] = not number and sign or number == 0 and whole or found[number] or error('invalid capture index', 0)
-    from = at + 2
+local function expand(template, full_match, ...)
+  local parts, from, groups = {}, 1, { ... }
+  for position, escaped in string.gmatch(template, '()%%(.)') do
+    local number = tonumber(escaped)
+    parts[#parts + 1] = sub(template, from, position - 1)
+    parts[#parts + 1] = not number and escaped or number == 0 and full_match or groups[number] or error('invalid capture index', 0)
+    from = position + 2
   end
   return concat(parts) .. sub(template, from)
 end
 
-local function replaced(text, by, first, last, ...)
+local function replace_match(text, replacement, first, last, ...)
   if not first then return nil end
-  local whole, new = sub(text, first, last), nil
-  if type(by) == 'function' then new = by(captures(text, first, last, ...))
-  elseif type(by) == 'table' then new = by[captures(text, first, last, ...)]
-  else new = expand(by, whole, captures(text, first, last, ...)) end
-  return first, last, new or whole
+  local full_match, substitute = sub(text, first, last), nil
+  if type(replacement) == 'function' then substitute = replacement(captures(text, first, last, ...))
+  elseif type(replacement) == 'table' then substitute = replacement[captures(text, first, last, ...)]
+  else substitute = expand(replacement, full_match, captures(text, first, last, ...)) end
+  return first, last, substitute or full_match
 end
 
-function string.gsub(text, pattern, by, limit)
+function string.gsub(text, pattern, replacement, limit)
   local parts, count, from, copied, len = {}, 0, 1, 0, #tostring(text)
   limit = tonumber(limit) or len + 1
   if sub(pattern, 1, 1) == '^' and limit > 1 then limit = 1 end
   while count < limit and from <= len + 1 do
-    local first, last, new = replaced(text, by, search(text, pattern, from))
+    local first, last, substitute = replace_match(text, replacement, search(text, pattern, from))
     if not first then break end
     parts[#parts + 1] = sub(text, copied + 1, first - 1)
-    parts[#parts + 1] = new
+    parts[#parts + 1] = substitute
     count, copied, from = count + 1, last, last < first and first + 1 or last + 1
   end
   return concat(parts) .. sub(text, copied + 1), count

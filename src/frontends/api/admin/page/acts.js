@@ -1,89 +1,89 @@
-// Acts of a person: publish, disconnect, drain. Each asks first.
+// Operator actions: publish, disconnect, drain. Each needs confirmation in a dialog.
 import { call } from "./calls.js";
-import { at, things } from "./dom.js";
+import { byId, pluralize } from "./dom.js";
 import { search } from "./search.js";
 
 /**
- * @typedef {object} Act
+ * @typedef {object} Action
  * @property {string} title
  * @property {string} text
- * @property {string} yes
+ * @property {string} confirmLabel
  * @property {boolean} [danger]
- * @property {string} [input] The text to begin with, if the act takes one.
- * @property {(input: string) => Promise<string>} run Returns what was done, as a sentence.
+ * @property {string} [input] The initial value of the input field. Without it, the field is hidden.
+ * @property {(input: string) => Promise<string>} run Performs the action, and returns the success message.
  */
 
-/** @param {Act} act */
-function propose(act) {
-  const dialog = /** @type {HTMLDialogElement} */ (at("ask"));
-  const input = /** @type {HTMLTextAreaElement} */ (at("ask-input"));
-  const yes = /** @type {HTMLButtonElement} */ (at("ask-yes"));
-  at("ask-title").textContent = act.title;
-  at("ask-text").textContent = act.text;
-  at("ask-error").textContent = "";
-  input.hidden = act.input === undefined;
-  input.value = act.input ?? "";
-  yes.textContent = act.yes;
-  yes.className = act.danger ? "danger" : "";
-  yes.onclick = async (event) => {
+/** @param {Action} action */
+function confirmAction(action) {
+  const dialog = /** @type {HTMLDialogElement} */ (byId("ask"));
+  const input = /** @type {HTMLTextAreaElement} */ (byId("ask-input"));
+  const confirmButton = /** @type {HTMLButtonElement} */ (byId("ask-yes"));
+  byId("ask-title").textContent = action.title;
+  byId("ask-text").textContent = action.text;
+  byId("ask-error").textContent = "";
+  input.hidden = action.input === undefined;
+  input.value = action.input ?? "";
+  confirmButton.textContent = action.confirmLabel;
+  confirmButton.className = action.danger ? "danger" : "";
+  confirmButton.onclick = async (event) => {
     event.preventDefault();
-    yes.disabled = true;
+    confirmButton.disabled = true;
     try {
-      tell(await act.run(input.value));
+      showToast(await action.run(input.value));
       dialog.close();
     } catch (error) {
-      at("ask-error").textContent = error instanceof Error ? error.message : String(error);
+      byId("ask-error").textContent = error instanceof Error ? error.message : String(error);
     }
-    yes.disabled = false;
+    confirmButton.disabled = false;
   };
   dialog.showModal();
-  (act.input === undefined ? at("ask-no") : input).focus();
+  (action.input === undefined ? byId("ask-no") : input).focus();
 }
 
-let told = 0;
+let toastTimer = 0;
 
 /** @param {string} text */
-function tell(text) {
-  clearTimeout(told);
-  at("done").textContent = text;
-  told = window.setTimeout(() => at("done").replaceChildren(), 5000);
+function showToast(text) {
+  clearTimeout(toastTimer);
+  byId("done").textContent = text;
+  toastTimer = window.setTimeout(() => byId("done").replaceChildren(), 5000);
 }
 
 /** @param {string} node */
 export function drainNode(node) {
-  propose({
+  confirmAction({
     title: `Drain ${node}?`,
-    text: `${node} hands its slots over, sends its clients to other nodes, and ends. Your service manager may start it again.`,
-    yes: "Drain",
+    text: `${node} hands over its slots, moves its clients to other nodes, and exits. Your service manager may restart it.`,
+    confirmLabel: "Drain",
     danger: true,
     run: async () => {
       await call("drain_node", { node });
-      return `${node} leaves the cluster.`;
+      return `${node} is leaving the cluster.`;
     },
   });
 }
 
 /** @param {string} user */
 export function disconnectUser(user) {
-  propose({
+  confirmAction({
     title: `Disconnect ${user}?`,
-    text: "All connections of this user are closed, and the SDKs stay away. The user's tokens stay valid.",
-    yes: "Disconnect",
+    text: "All connections of this user are closed, and the SDKs don't reconnect. The user's tokens stay valid.",
+    confirmLabel: "Disconnect",
     danger: true,
     run: async () => {
       const { connections } = await call("disconnect", { user });
       search(user);
-      return `${things(connections, "connection")} closed.`;
+      return `${pluralize(connections, "connection")} closed.`;
     },
   });
 }
 
 /** @param {string} channel */
-export function sendTest(channel) {
-  propose({
+export function sendTestMessage(channel) {
+  confirmAction({
     title: `Send a test message to ${channel}?`,
-    text: "All subscribers get it. Write the message in JSON.",
-    yes: "Send",
+    text: "All subscribers receive it. Enter the message as JSON.",
+    confirmLabel: "Send",
     input: '{"text": "A test message"}',
     run: async (input) => {
       await call("publish", { channel, data: JSON.parse(input) });

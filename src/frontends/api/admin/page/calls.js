@@ -1,7 +1,7 @@
-// Calls the server API with the session's key, and names what it answers.
+// Calls the server API with the session's key, and defines the types of its responses.
 
 /**
- * @typedef {object} Report
+ * @typedef {object} NodeReport
  * @property {string} name
  * @property {string} incarnation
  * @property {"joining" | "up" | "leaving" | "silent"} state
@@ -30,7 +30,7 @@
 /** @typedef {{ time_ms: number, node: string, alarming: boolean, about: string, text: string }} ClusterEvent */
 
 /**
- * @typedef {object} Lists
+ * @typedef {object} TopLists
  * @property {{ channel: string, per_minute: number }[]} busiest
  * @property {{ channel: string, clients: number }[]} rooms
  * @property {{ channel: string, publications: number, bytes: number }[]} histories
@@ -52,43 +52,43 @@
  * @property {{ channels: Record<string, object> }} state
  */
 
-/** @typedef {{ nodes: Report[], events?: ClusterEvent[], mark: string }} Overview */
+/** @typedef {{ nodes: NodeReport[], events?: ClusterEvent[], mark: string }} Overview */
 /** @typedef {{ offset: number, data: unknown, info?: { user: string } }} Publication */
-/** @typedef {{ offset: number, publications: Publication[] }} Kept */
+/** @typedef {{ offset: number, publications: Publication[] }} ChannelHistory */
 /** @typedef {{ user: string, client: string, node: string }} Subscriber */
 
 /**
- * @typedef {object} FoundUser
+ * @typedef {object} UserResult
  * @property {string} user
  * @property {boolean} online
  * @property {number} [last_seen_ms_ago]
  * @property {Connection[]} connections
- * @property {Kept} [inbox]
+ * @property {ChannelHistory} [inbox]
  */
 
 /**
- * @typedef {object} FoundChannel
+ * @typedef {object} ChannelResult
  * @property {string} channel
  * @property {number} clients
  * @property {Record<string, number>} nodes
- * @property {Subscriber[]} subscribers Some of them.
+ * @property {Subscriber[]} subscribers A sample of the subscribers.
  * @property {number} [offset]
  * @property {Publication[]} [publications]
  */
 
 /**
- * @typedef {object} Found
+ * @typedef {object} SearchResult
  * @property {string} [owner]
  * @property {string[]} followers
- * @property {FoundUser} [user]
- * @property {FoundChannel} [channel]
- * @property {boolean} unused Whether a channel may have this name, and nobody is known to use it.
+ * @property {UserResult} [user]
+ * @property {ChannelResult} [channel]
+ * @property {boolean} unused Whether the name is a valid channel name that isn't known to be in use.
  * @property {string[]} similar
  * @property {string[]} hints
  * @property {string[]} [missing]
  */
 
-// Nodes give each other up to a second, and a channel whose owner just died waits for the next one.
+// Covers a request between nodes (up to a second) and the failover of a channel whose owner just died.
 const CALL_TIMEOUT_MS = 8000;
 
 /** @type {Set<string>} */
@@ -98,24 +98,24 @@ export const rights = new Set();
  * @param {string} path
  * @param {RequestInit} options
  */
-export async function ask(path, options = {}) {
+export async function fetchJson(path, options = {}) {
   const signals = [AbortSignal.timeout(CALL_TIMEOUT_MS), ...(options.signal ? [options.signal] : [])];
-  const answer = await fetch(path, { ...options, signal: AbortSignal.any(signals) });
-  // The session is over, or the key was removed: the form for a key is there now.
-  if (answer.status === 401) location.reload();
-  return await answer.json();
+  const response = await fetch(path, { ...options, signal: AbortSignal.any(signals) });
+  // The session has expired, or its key was removed. Reloading shows the login form.
+  if (response.status === 401) location.reload();
+  return await response.json();
 }
 
 /**
- * Calls a method of the server API. Throws what the node answers instead of a result.
+ * Calls a method of the server API. Throws if the node returns an error.
  * @param {string} method
  * @param {object} body
- * @param {AbortSignal} [signal] Ends the call early.
+ * @param {AbortSignal} [signal] Cancels the call.
  * @returns {Promise<any>}
  */
 export async function call(method, body = {}, signal = undefined) {
   const headers = { "content-type": "application/json" };
-  const reply = await ask(`admin/api/${method}`, { method: "POST", headers, body: JSON.stringify(body), signal });
+  const reply = await fetchJson(`admin/api/${method}`, { method: "POST", headers, body: JSON.stringify(body), signal });
   if (reply.error) throw new Error(reply.error.message);
   return reply.result;
 }

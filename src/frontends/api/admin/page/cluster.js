@@ -1,167 +1,167 @@
-// The first view: whether all is well, and each node as it is now.
+// The Cluster and Events views: the health summary, the current state of each node, and the event log.
 import { rights } from "./calls.js";
-import { at, bytes, count, duration, keep, make, roundTrip, show, things } from "./dom.js";
-import { drawRing, toneOf } from "./ring.js";
-/** @import { ClusterEvent, Report } from "./calls.js" */
-/** @import { Tone } from "./dom.js" */
+import { byId, formatBytes, formatCount, formatDuration, formatRtt, html, patchChildren, patchKeyedList, pluralize } from "./dom.js";
+import { drawRing, severityOf } from "./ring.js";
+/** @import { ClusterEvent, NodeReport } from "./calls.js" */
+/** @import { Severity } from "./dom.js" */
 /** @import { Member } from "./ring.js" */
 
-const GONE_MS = 60_000; // How long a node that has vanished is still shown.
-const DISK_BEHIND_S = 10; // A node that has written nothing for so long can't write.
+const DOWN_NODE_RETENTION_MS = 60_000; // How long a node that has disappeared is still shown.
+const DISK_LAG_MAX_S = 10; // A disk that lags by this many seconds isn't keeping up.
 
-/** Nodes that were there, by incarnation, with the time at which they were seen last. @type {Map<string, { node: Report, seen: number }>} */
-export const known = new Map();
+/** Recently seen nodes by incarnation, with the time when each was last seen. @type {Map<string, { node: NodeReport, lastSeenMs: number }>} */
+export const knownNodes = new Map();
 
 /**
- * The nodes of now, and those that have vanished a moment ago. A node that has left or come back isn't missed.
- * @param {Report[]} nodes
+ * Returns the current nodes and those that recently disappeared. A node that left or restarted doesn't count as down.
+ * @param {NodeReport[]} nodes
  * @param {ClusterEvent[]} events
  * @returns {Member[]}
  */
-function withGone(nodes, events) {
+function withDownNodes(nodes, events) {
   const now = Date.now();
   const left = new Set(events.filter((event) => !event.alarming).map((event) => event.about));
-  for (const node of nodes) known.set(node.incarnation, { node, seen: now });
+  for (const node of nodes) knownNodes.set(node.incarnation, { node, lastSeenMs: now });
   const names = new Set(nodes.map((node) => node.name));
-  for (const [key, { node, seen }] of known) {
+  for (const [key, { node, lastSeenMs }] of knownNodes) {
     const expected = names.has(node.name) || node.state === "leaving" || left.has(`gone ${key}`);
-    if ((seen < now && expected) || now - seen > GONE_MS) known.delete(key);
+    if ((lastSeenMs < now && expected) || now - lastSeenMs > DOWN_NODE_RETENTION_MS) knownNodes.delete(key);
   }
-  const all = [...known.values()].map(({ node, seen }) =>
-    seen === now ? node : { ...node, gone: true, slots_owned: 0, connections: 0 });
+  const all = [...knownNodes.values()].map(({ node, lastSeenMs }) =>
+    lastSeenMs === now ? node : { ...node, down: true, slots_owned: 0, connections: 0 });
   return all.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
 }
 
 /**
- * The faults of the cluster, the worst first.
+ * Returns the problems of the cluster, the most severe first.
  * @param {Member[]} nodes
- * @returns {{ tone: Tone, text: string }[]}
+ * @returns {{ severity: Severity, text: string }[]}
  */
-function faults(nodes) {
-  const there = nodes.filter((node) => !node.gone && node.state !== "silent");
-  /** @type {{ tone: Tone, text: string }[]} */
-  const found = [];
+function findProblems(nodes) {
+  const responsive = nodes.filter((node) => !node.down && node.state !== "silent");
+  /** @type {{ severity: Severity, text: string }[]} */
+  const problems = [];
   for (const node of nodes) {
-    if (node.gone) found.push({ tone: "bad", text: `${node.name} is gone. Its clients and channels move to other nodes.` });
-    else if (node.state === "silent") found.push({ tone: "bad", text: `${node.name} doesn't answer.` });
-    else if (node.serving === "no" && node.state === "up") found.push({ tone: "bad", text: `${node.name} refuses clients, because it sees too few nodes.` });
-    else if (node.state === "joining") found.push({ tone: "warn", text: `${node.name} joins and copies what it will own.` });
-    else if (node.state === "leaving") found.push({ tone: "warn", text: `${node.name} leaves and hands its slots over.` });
-    if (node.slots_astray) found.push({ tone: "bad", text: `${node.name} may hold the only copy of some data: don't stop it now.` });
-    if (node.memory_max_bytes && (node.memory_bytes ?? 0) > 0.9 * node.memory_max_bytes) found.push({ tone: "warn", text: `${node.name} is almost out of memory.` });
+    if (node.down) problems.push({ severity: "bad", text: `${node.name} is down. Its clients and channels fail over to other nodes.` });
+    else if (node.state === "silent") problems.push({ severity: "bad", text: `${node.name} doesn't respond.` });
+    else if (node.serving === "no" && node.state === "up") problems.push({ severity: "bad", text: `${node.name} refuses clients, because it sees too few nodes.` });
+    else if (node.state === "joining") problems.push({ severity: "warn", text: `${node.name} is joining and pulling the data of its slots.` });
+    else if (node.state === "leaving") problems.push({ severity: "warn", text: `${node.name} is leaving and handing over its slots.` });
+    if (node.slots_astray) problems.push({ severity: "bad", text: `${node.name} may have the only replica of some data: don't stop it yet.` });
+    if (node.memory_max_bytes && (node.memory_bytes ?? 0) > 0.9 * node.memory_max_bytes) problems.push({ severity: "warn", text: `${node.name} is almost out of memory.` });
   }
-  for (const node of there) {
-    const behind = node.data_behind_s ?? 0;
-    if (behind >= DISK_BEHIND_S) found.push({ tone: "bad", text: `${node.name} has written nothing to its disk for ${duration(behind)}: see its log.` });
-    for (const unreached of node.checkup?.unreached ?? []) found.push({ tone: "warn", text: `Seen from ${node.name}: ${unreached}.` });
+  for (const node of responsive) {
+    const lagS = node.data_behind_s ?? 0;
+    if (lagS >= DISK_LAG_MAX_S) problems.push({ severity: "bad", text: `${node.name} has written nothing to its disk for ${formatDuration(lagS)}: see its log.` });
+    for (const unreachable of node.checkup?.unreached ?? []) problems.push({ severity: "warn", text: `Seen from ${node.name}: ${unreachable}.` });
   }
-  const degraded = there.filter((node) => node.serving === "degraded").map((node) => node.name);
-  if (degraded.length) found.push({ tone: "warn", text: `Too few nodes are there, so new data has fewer copies than configured: ${degraded.join(", ")}.` });
-  if (new Set(there.flatMap((node) => node.copies_set ?? [])).size > 1) {
-    found.push({ tone: "warn", text: "Nodes are set to different numbers of copies: all go by the least." });
+  const degraded = responsive.filter((node) => node.serving === "degraded").map((node) => node.name);
+  if (degraded.length) problems.push({ severity: "warn", text: `Too few nodes are up, so new data has fewer replicas than configured: ${degraded.join(", ")}.` });
+  if (new Set(responsive.flatMap((node) => node.copies_set ?? [])).size > 1) {
+    problems.push({ severity: "warn", text: "Nodes have different values of `copies`, and the smallest applies." });
   }
-  const moving = there.reduce((sum, node) => sum + node.slots_claiming, 0);
-  if (moving) found.push({ tone: "warn", text: `New owners take over ${things(moving, "slot")}.` });
-  const lacking = there.reduce((sum, node) => sum + node.slots_under_replicated, 0);
-  const repairable = there.reduce((sum, node) => sum + node.slots_unrepaired, 0);
-  if (lacking) {
-    const next = repairable ? "copies are being made" : "start more nodes";
-    found.push({ tone: "warn", text: `There are too few copies of ${things(lacking, "slot")}: ${next}.` });
+  const claiming = responsive.reduce((sum, node) => sum + node.slots_claiming, 0);
+  if (claiming) problems.push({ severity: "warn", text: `New owners are taking over ${pluralize(claiming, "slot")}.` });
+  const underReplicated = responsive.reduce((sum, node) => sum + node.slots_under_replicated, 0);
+  const repairable = responsive.reduce((sum, node) => sum + node.slots_unrepaired, 0);
+  if (underReplicated) {
+    const remedy = repairable ? "repair is in progress" : "add nodes";
+    problems.push({ severity: "warn", text: `There are too few replicas of ${pluralize(underReplicated, "slot")}: ${remedy}.` });
   }
-  if (new Set(there.filter((node) => node.state === "up").map((node) => node.view_hash)).size > 1) {
-    found.push({ tone: "warn", text: "The nodes disagree about who is there. If this stays, look at the network between them." });
+  if (new Set(responsive.filter((node) => node.state === "up").map((node) => node.view_hash)).size > 1) {
+    problems.push({ severity: "warn", text: "The nodes disagree on the cluster membership. If this persists, check the network between them." });
   }
-  return found.sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad"));
+  return problems.sort((a, b) => Number(b.severity === "bad") - Number(a.severity === "bad"));
 }
 
 /** @param {Member[]} nodes */
-function showVerdict(nodes) {
-  const alone = nodes.length === 1 && nodes[0].serving === "standalone";
-  const fine = alone ? "One node serves alone, so there are no copies." : "All is well: every node serves, and all data has its copies.";
-  const [worst, ...others] = faults(nodes);
-  const verdict = at("verdict");
-  verdict.dataset.tone = worst?.tone ?? "good";
-  show(verdict, make("h1", {}, worst?.text ?? fine), make("ul", {}, ...others.map(({ text }) => make("li", {}, text))));
+function showSummary(nodes) {
+  const standalone = nodes.length === 1 && nodes[0].serving === "standalone";
+  const healthy = standalone ? "Healthy: one standalone node, so data is not replicated." : "Healthy: all nodes are serving, and all data is fully replicated.";
+  const [worst, ...others] = findProblems(nodes);
+  const summary = byId("verdict");
+  summary.dataset.severity = worst?.severity ?? "good";
+  patchChildren(summary, html("h1", {}, worst?.text ?? healthy), html("ul", {}, ...others.map(({ text }) => html("li", {}, text))));
 }
 
 /** @param {Member[]} nodes */
 function showTotals(nodes) {
-  /** @param {(node: Member) => number | undefined} of */
-  const sum = (of) => nodes.reduce((all, node) => all + (node.gone ? 0 : of(node) ?? 0), 0);
+  /** @param {(node: Member) => number | undefined} metric */
+  const sum = (metric) => nodes.reduce((total, node) => total + (node.down ? 0 : metric(node) ?? 0), 0);
   const totals = [
     ["nodes", sum((node) => Number(node.state !== "silent"))],
     ["clients", sum((node) => node.connections)],
     ["messages/s to clients", sum((node) => node.messages_per_s)],
     ["commands/s from clients", sum((node) => node.commands_per_s)],
   ];
-  show(at("totals"), ...totals.map(([label, number]) =>
-    make("div", {}, make("dt", {}, String(label)), make("dd", {}, count(Number(number))))));
+  patchChildren(byId("totals"), ...totals.map(([label, number]) =>
+    html("div", {}, html("dt", {}, String(label)), html("dd", {}, formatCount(Number(number))))));
 }
 
 /**
  * @param {Member} node
- * @param {Element} [before]
+ * @param {Element} [existing]
  */
-function showNode(node, before) {
-  const card = before ?? make("article", { class: "card node" });
-  const tone = toneOf(node);
-  card.setAttribute("data-tone", tone);
-  const state = node.gone ? "gone" : node.state === "silent" ? "doesn't answer" : node.serving === "no" && node.state === "up" ? "refuses clients" : node.state;
-  const title = make("h3", {}, node.name, make("small", { class: tone }, state));
-  if (node.gone || node.state === "silent") {
-    show(card, title);
+function renderNode(node, existing) {
+  const card = existing ?? html("article", { class: "card node" });
+  const severity = severityOf(node);
+  card.setAttribute("data-severity", severity);
+  const state = node.down ? "down" : node.state === "silent" ? "doesn't respond" : node.serving === "no" && node.state === "up" ? "refuses clients" : node.state;
+  const title = html("h3", {}, node.name, html("small", { class: severity }, state));
+  if (node.down || node.state === "silent") {
+    patchChildren(card, title);
     return card;
   }
-  const drain = make("button", { class: "quiet", "data-drain": node.name, "aria-label": `Drain ${node.name}` }, "Drain…");
-  const work = make("p", { class: "work" });
-  work.append(
-    make("span", {}, make("b", {}, count(node.connections)), node.connections === 1 ? " client" : " clients"),
-    make("span", {}, make("b", {}, count(node.messages_per_s ?? 0)), " messages/s"),
-    make("span", {}, make("b", {}, count(node.slots_owned)), " slots"),
+  const drain = html("button", { class: "secondary", "data-drain": node.name, "aria-label": `Drain ${node.name}` }, "Drain…");
+  const stats = html("p", { class: "stats" });
+  stats.append(
+    html("span", {}, html("b", {}, formatCount(node.connections)), node.connections === 1 ? " client" : " clients"),
+    html("span", {}, html("b", {}, formatCount(node.messages_per_s ?? 0)), " messages/s"),
+    html("span", {}, html("b", {}, formatCount(node.slots_owned)), " slots"),
   );
   for (const [protocol, connections] of Object.entries(node.ports ?? {})) {
-    work.append(make("span", {}, make("b", {}, count(connections)), ` by ${protocol}`));
+    stats.append(html("span", {}, html("b", {}, formatCount(connections)), ` via ${protocol}`));
   }
   if (node.memory_max_bytes !== undefined) {
     const used = node.memory_bytes ?? 0;
     const max = node.memory_max_bytes;
-    work.append(make("span", {}, make("b", {}, bytes(used)), ` of ${bytes(max)}`));
+    stats.append(html("span", {}, html("b", {}, formatBytes(used)), ` of ${formatBytes(max)}`));
   }
-  const trips = Object.entries(node.round_trips_us ?? {}).sort(([, a], [, b]) => b - a);
-  const far = trips.slice(0, 3).map(([name, us]) => `${roundTrip(us)} to ${name}`);
-  const more = [`up for ${duration(node.uptime_s)}`, `version ${node.version}`, ...far].join(" · ");
-  const parts = [title, work, make("p", { class: "more" }, more)];
+  const rtts = Object.entries(node.round_trips_us ?? {}).sort(([, a], [, b]) => b - a);
+  const highestRtts = rtts.slice(0, 3).map(([name, us]) => `${formatRtt(us)} to ${name}`);
+  const details = [`up for ${formatDuration(node.uptime_s)}`, `version ${node.version}`, ...highestRtts].join(" · ");
+  const parts = [title, stats, html("p", { class: "details" }, details)];
   if (rights.has("manage") && node.state === "up") parts.splice(1, 0, drain);
-  show(card, ...parts);
+  patchChildren(card, ...parts);
   return card;
 }
 
 /**
- * @param {Report[]} reports
+ * @param {NodeReport[]} reports
  * @param {ClusterEvent[]} events
  */
 export function showCluster(reports, events) {
-  const nodes = withGone(reports, events);
-  showVerdict(nodes);
+  const nodes = withDownNodes(reports, events);
+  showSummary(nodes);
   showTotals(nodes);
-  show(at("ring"), drawRing(nodes));
-  keep(at("nodes"), nodes, (node) => node.incarnation, showNode);
+  patchChildren(byId("ring"), drawRing(nodes));
+  patchKeyedList(byId("nodes"), nodes, (node) => node.incarnation, renderNode);
 }
 
 /** @param {ClusterEvent} event */
-function showEvent(event) {
+function renderEvent(event) {
   const when = new Date(event.time_ms);
   const today = when.toDateString() === new Date().toDateString();
-  const clock = when.toLocaleTimeString("en-GB");
+  const timeOfDay = when.toLocaleTimeString("en-GB");
   const day = when.toLocaleDateString("en-GB", { day: "numeric", month: "short" });
-  const time = make("time", { datetime: when.toISOString() }, today ? clock : `${day}, ${clock}`);
-  return make("li", { "data-tone": event.alarming ? "bad" : "good" }, time, make("span", {}, event.text));
+  const time = html("time", { datetime: when.toISOString() }, today ? timeOfDay : `${day}, ${timeOfDay}`);
+  return html("li", { "data-severity": event.alarming ? "bad" : "good" }, time, html("span", {}, event.text));
 }
 
 /** @param {ClusterEvent[]} events */
 export function showEvents(events) {
-  const none = make("li", {}, make("span", { class: "faint" }, "Nothing has happened yet."));
-  const rows = events.map(showEvent);
-  show(at("latest"), ...(rows.length ? rows.slice(0, 8).map((row) => row.cloneNode(true)) : [none.cloneNode(true)]));
-  show(at("all-events"), ...(rows.length ? rows : [none]));
+  const placeholder = html("li", {}, html("span", { class: "muted" }, "No events yet."));
+  const rows = events.map(renderEvent);
+  patchChildren(byId("latest"), ...(rows.length ? rows.slice(0, 8).map((row) => row.cloneNode(true)) : [placeholder.cloneNode(true)]));
+  patchChildren(byId("all-events"), ...(rows.length ? rows : [placeholder]));
 }

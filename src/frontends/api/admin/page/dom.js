@@ -1,14 +1,14 @@
-// Elements and figures. All texts are set as text: users choose their names.
+// Builds DOM elements and formats numbers. Strings become text nodes and never markup, because names are untrusted.
 
-const SVG = "http://www.w3.org/2000/svg";
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
 /** @typedef {Record<string, string | number | ((event: Event) => void)>} Attributes */
-/** @typedef {"good" | "warn" | "bad" | "wait"} Tone */
+/** @typedef {"good" | "warn" | "bad" | "wait"} Severity */
 
 /** @param {string} id */
-export function at(id) {
+export function byId(id) {
   const element = document.getElementById(id);
-  if (!element) throw new Error(`the page has no ${id}`);
+  if (!element) throw new Error(`the page has no element with the id ${id}`);
   return element;
 }
 
@@ -16,99 +16,99 @@ export function at(id) {
  * @template {Element} T
  * @param {T} element
  * @param {Attributes} attributes
- * @param {(Node | string)[]} inside
+ * @param {(Node | string)[]} children
  */
-function filled(element, attributes, inside) {
+function populate(element, attributes, children) {
   for (const [key, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(key, value);
     else element.setAttribute(key, String(value));
   }
-  element.append(...inside);
+  element.append(...children);
   return element;
 }
 
 /**
- * An element of HTML. Functions among the attributes listen to the event of that name.
- * @param {string} kind
+ * Creates an HTML element. An attribute whose value is a function becomes a listener for the event of that name.
+ * @param {string} tag
  * @param {Attributes} attributes
- * @param {(Node | string)[]} inside
+ * @param {(Node | string)[]} children
  */
-export function make(kind, attributes = {}, ...inside) {
-  return filled(document.createElement(kind), attributes, inside);
+export function html(tag, attributes = {}, ...children) {
+  return populate(document.createElement(tag), attributes, children);
 }
 
 /**
- * An element of SVG.
- * @param {string} kind
+ * Creates an SVG element.
+ * @param {string} tag
  * @param {Attributes} attributes
- * @param {(Node | string)[]} inside
+ * @param {(Node | string)[]} children
  */
-export function draw(kind, attributes, ...inside) {
-  return filled(document.createElementNS(SVG, kind), attributes, inside);
+export function svg(tag, attributes, ...children) {
+  return populate(document.createElementNS(SVG_NAMESPACE, tag), attributes, children);
 }
 
 /**
- * Changes what an element shows, and keeps the parts that stay the same: a new button would lose focus and clicks.
+ * Updates the children of an element, and reuses unchanged nodes: a replaced button would lose focus and clicks.
  * @param {Element} element
- * @param {(Node | string)[]} inside
+ * @param {(Node | string)[]} children
  */
-export function show(element, ...inside) {
-  const fresh = [...make("div", {}, ...inside).childNodes];
-  const before = [...element.childNodes];
-  fresh.forEach((node, index) => {
-    if (index < before.length) patch(before[index], node);
+export function patchChildren(element, ...children) {
+  const updated = [...html("div", {}, ...children).childNodes];
+  const existing = [...element.childNodes];
+  updated.forEach((node, index) => {
+    if (index < existing.length) patch(existing[index], node);
     else element.append(node);
   });
-  for (const node of before.slice(fresh.length)) node.remove();
+  for (const node of existing.slice(updated.length)) node.remove();
 }
 
-/** @param {ChildNode} before @param {ChildNode} fresh */
-function patch(before, fresh) {
-  if (before.isEqualNode(fresh)) return;
-  const alike = before instanceof Element && before.cloneNode(false).isEqualNode(fresh.cloneNode(false));
-  if (alike) show(before, ...fresh.childNodes);
-  else before.replaceWith(fresh);
+/** @param {ChildNode} existing @param {ChildNode} updated */
+function patch(existing, updated) {
+  if (existing.isEqualNode(updated)) return;
+  const sameTagAndAttributes = existing instanceof Element && existing.cloneNode(false).isEqualNode(updated.cloneNode(false));
+  if (sameTagAndAttributes) patchChildren(existing, ...updated.childNodes);
+  else existing.replaceWith(updated);
 }
 
 /**
- * Shows an item for each of `all`, and keeps the elements of those that stay.
+ * Renders one child for each item, and reuses the existing child with the same key.
  * @template T
  * @param {Element} list
- * @param {T[]} all
+ * @param {T[]} items
  * @param {(item: T) => string} keyOf
- * @param {(item: T, before?: Element) => Element} render
+ * @param {(item: T, existing?: Element) => Element} render
  */
-export function keep(list, all, keyOf, render) {
-  const before = new Map([...list.children].map((child) => [child.getAttribute("data-key"), child]));
-  const now = all.map((item) => {
-    const element = render(item, before.get(keyOf(item)));
+export function patchKeyedList(list, items, keyOf, render) {
+  const existing = new Map([...list.children].map((child) => [child.getAttribute("data-key"), child]));
+  const elements = items.map((item) => {
+    const element = render(item, existing.get(keyOf(item)));
     element.setAttribute("data-key", keyOf(item));
     return element;
   });
-  for (const child of [...list.children]) if (!now.includes(child)) child.remove();
-  now.forEach((element, index) => {
+  for (const child of [...list.children]) if (!elements.includes(child)) child.remove();
+  elements.forEach((element, index) => {
     if (list.children[index] !== element) list.insertBefore(element, list.children[index] ?? null);
   });
 }
 
-const figures = new Intl.NumberFormat("en");
+const numberFormat = new Intl.NumberFormat("en");
 
 /** @param {number} number */
-export function count(number) {
-  return figures.format(number);
+export function formatCount(number) {
+  return numberFormat.format(number);
 }
 
 /**
- * A number with its thing: "1 client", "2 clients".
+ * Formats a count with its noun: "1 client", "2 clients".
  * @param {number} number
- * @param {string} thing
+ * @param {string} noun
  */
-export function things(number, thing) {
-  return `${count(number)} ${thing}${number === 1 ? "" : "s"}`;
+export function pluralize(number, noun) {
+  return `${formatCount(number)} ${noun}${number === 1 ? "" : "s"}`;
 }
 
 /** @param {number} number */
-export function bytes(number) {
+export function formatBytes(number) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let unit = 0;
   while (number >= 1000 && unit < units.length - 1) {
@@ -119,7 +119,7 @@ export function bytes(number) {
 }
 
 /** @param {number} seconds */
-export function duration(seconds) {
+export function formatDuration(seconds) {
   if (seconds < 90) return `${Math.round(seconds)} s`;
   if (seconds < 90 * 60) return `${Math.round(seconds / 60)} min`;
   if (seconds < 36 * 3600) return `${Math.round(seconds / 3600)} h`;
@@ -127,11 +127,11 @@ export function duration(seconds) {
 }
 
 /** @param {number} us */
-export function roundTrip(us) {
+export function formatRtt(us) {
   return `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms`;
 }
 
 /** @param {string} name */
 export function linkTo(name) {
-  return make("a", { href: `#find/${encodeURIComponent(name)}` }, name);
+  return html("a", { href: `#find/${encodeURIComponent(name)}` }, name);
 }

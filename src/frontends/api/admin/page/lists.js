@@ -1,53 +1,53 @@
-// The view with the greatest of everything.
-import { at, bytes, count, duration, linkTo, make, show, things } from "./dom.js";
-/** @import { Lists } from "./calls.js" */
+// The Top view: rankings of channels, clients, refusals and processes.
+import { byId, formatBytes, formatCount, formatDuration, html, linkTo, patchChildren, pluralize } from "./dom.js";
+/** @import { TopLists } from "./calls.js" */
 
 /**
  * @template T
  * @param {string} title
- * @param {string} none
- * @param {T[]} all
+ * @param {string} emptyText
+ * @param {T[]} items
  * @param {(item: T) => number} size
- * @param {(item: T) => [Node, string, string?]} row What stands on the left and on the right, and below both.
+ * @param {(item: T) => [Node, string, string?]} row Returns the label, the value and an optional detail line.
  */
-function showList(title, none, all, size, row) {
-  const most = Math.max(1, ...all.map(size));
-  const rows = all.slice(0, 10).map((item) => {
-    const [left, right, below] = row(item);
-    const line = make("li", {}, left, make("span", { class: "figure" }, right), ...(below ? [make("small", {}, below)] : []));
-    line.style.setProperty("--share", String(size(item) / most));
-    return line;
+function renderList(title, emptyText, items, size, row) {
+  const maxSize = Math.max(1, ...items.map(size));
+  const rows = items.slice(0, 10).map((item) => {
+    const [label, value, detail] = row(item);
+    const listItem = html("li", {}, label, html("span", { class: "value" }, value), ...(detail ? [html("small", {}, detail)] : []));
+    listItem.style.setProperty("--share", String(size(item) / maxSize));
+    return listItem;
   });
-  return make("section", { class: "card" }, make("h3", {}, title),
-    rows.length ? make("ol", {}, ...rows) : make("p", { class: "faint" }, none));
+  return html("section", { class: "card" }, html("h3", {}, title),
+    rows.length ? html("ol", {}, ...rows) : html("p", { class: "muted" }, emptyText));
 }
 
-/** @param {NonNullable<Lists["processes"]>} processes */
-function showProcesses(processes) {
-  return showList("Busiest processes", "", processes, (it) => it.commands, (it) => [
-    make("span", {}, `${it.name || it.address} on ${it.node}`),
-    things(it.commands, "command"),
-    [it.protocol, it.library, it.name && it.address, it.key && `key ${it.key}`, `for ${duration(it.age_s)}`].filter(Boolean).join(", "),
+/** @param {NonNullable<TopLists["processes"]>} processes */
+function renderProcesses(processes) {
+  return renderList("Busiest processes", "", processes, (it) => it.commands, (it) => [
+    html("span", {}, `${it.name || it.address} on ${it.node}`),
+    pluralize(it.commands, "command"),
+    [it.protocol, it.library, it.name && it.address, it.key && `key ${it.key}`, `connected for ${formatDuration(it.age_s)}`].filter(Boolean).join(", "),
   ]);
 }
 
-/** @param {Lists} lists */
+/** @param {TopLists} lists */
 export function showLists(lists) {
-  const missing = lists.missing?.length ? `Not counted, because they don't answer: ${lists.missing.join(", ")}.` : "";
-  show(at("top-note"), missing);
-  show(at("lists"),
-    showList("Busiest channels", "Nothing is published now.", lists.busiest, (it) => it.per_minute,
-      (it) => [linkTo(it.channel), `${count(it.per_minute)} a minute`]),
-    showList("Largest rooms", "No channel has subscribers.", lists.rooms, (it) => it.clients,
-      (it) => [linkTo(it.channel), things(it.clients, "client")]),
-    showList("Slowest clients", "Nothing waits in the nodes for a client. What the network still carries isn't counted.", lists.slow_clients, (it) => it.unread_bytes,
+  const missing = lists.missing?.length ? `Not included, because these nodes don't respond: ${lists.missing.join(", ")}.` : "";
+  patchChildren(byId("top-note"), missing);
+  patchChildren(byId("lists"),
+    renderList("Busiest channels", "No recent publications.", lists.busiest, (it) => it.per_minute,
+      (it) => [linkTo(it.channel), `${formatCount(it.per_minute)} per minute`]),
+    renderList("Largest channels", "No channel has subscribers.", lists.rooms, (it) => it.clients,
+      (it) => [linkTo(it.channel), pluralize(it.clients, "client")]),
+    renderList("Slowest clients", "No client has a backlog on a node. Bytes in flight on the network aren't counted.", lists.slow_clients, (it) => it.unread_bytes,
       (it) => [
-        make("div", {}, it.user ? linkTo(it.user) : "anonymous", make("small", {}, `on ${it.node}${it.stuck ? ", takes nothing" : ""}`)),
-        `${bytes(it.unread_bytes)} waiting`,
+        html("div", {}, it.user ? linkTo(it.user) : "anonymous", html("small", {}, `on ${it.node}${it.stuck ? ", stalled" : ""}`)),
+        `${formatBytes(it.unread_bytes)} unread`,
       ]),
-    showList("Refused clients", "No client was refused.", lists.refusals, (it) => it.lately || it.count / 1e9,
-      (it) => [make("span", {}, it.cause), `${count(it.lately)} lately, ${count(it.count)} in all`, [it.fault, it.detail].filter(Boolean).join(": ")]),
-    showList("Biggest histories", "No channel keeps publications.", lists.histories, (it) => it.bytes,
-      (it) => [linkTo(it.channel), `${things(it.publications, "publication")}, ${bytes(it.bytes)}`]),
-    ...(lists.processes ? [showProcesses(lists.processes)] : []));
+    renderList("Refused clients", "No client was refused.", lists.refusals, (it) => it.lately || it.count / 1e9,
+      (it) => [html("span", {}, it.cause), `${formatCount(it.lately)} in the last 10 min, ${formatCount(it.count)} total`, [it.fault, it.detail].filter(Boolean).join(": ")]),
+    renderList("Largest histories", "No channel has publications in its history.", lists.histories, (it) => it.bytes,
+      (it) => [linkTo(it.channel), `${pluralize(it.publications, "publication")}, ${formatBytes(it.bytes)}`]),
+    ...(lists.processes ? [renderProcesses(lists.processes)] : []));
 }

@@ -1,123 +1,123 @@
-// The view that finds a user or a channel.
-import { disconnectUser, sendTest } from "./acts.js";
+// The Find view: looks up a user or a channel.
+import { disconnectUser, sendTestMessage } from "./acts.js";
 import { call, rights } from "./calls.js";
-import { at, bytes, count, duration, linkTo, make, things } from "./dom.js";
-/** @import { Connection, Found, FoundChannel, FoundUser, Publication } from "./calls.js" */
+import { byId, formatBytes, formatCount, formatDuration, html, linkTo, pluralize } from "./dom.js";
+/** @import { Connection, SearchResult, ChannelResult, UserResult, Publication } from "./calls.js" */
 
 /** @param {string} text */
-function shorten(text) {
+function truncate(text) {
   return text.length > 600 ? `${text.slice(0, 600)}…` : text;
 }
 
 /** @param {Connection} connection */
-function showConnection(connection) {
+function renderConnection(connection) {
   const device = [connection.app_name || "unnamed client", connection.app_version].filter(Boolean).join(" ");
-  const waits = connection.unread_bytes ? `, ${bytes(connection.unread_bytes)} waiting` : "";
-  const since = `${duration(connection.connected_ms_ago / 1000)} on ${connection.node}${waits}`;
+  const backlog = connection.unread_bytes ? `, ${formatBytes(connection.unread_bytes)} unread` : "";
+  const since = `${formatDuration(connection.connected_ms_ago / 1000)} on ${connection.node}${backlog}`;
   const channels = Object.keys(connection.state.channels).sort();
-  return make("li", { class: "card" },
-    make("div", { class: "pair" },
-      make("b", {}, device), make("span", {}, since)),
-    make("div", { class: "faint" }, `${connection.transport} · ${connection.client}`),
-    make("div", { class: "channels" }, ...channels.slice(0, 50).map(linkTo),
-      ...(channels.length > 50 ? [`and ${count(channels.length - 50)} more`] : [])));
+  return html("li", { class: "card" },
+    html("div", { class: "pair" },
+      html("b", {}, device), html("span", {}, since)),
+    html("div", { class: "muted" }, `${connection.transport} · ${connection.client}`),
+    html("div", { class: "channels" }, ...channels.slice(0, 50).map(linkTo),
+      ...(channels.length > 50 ? [`and ${formatCount(channels.length - 50)} more`] : [])));
 }
 
-/** @param {FoundUser} found */
-function showUser(found) {
-  const here = found.online || found.connections.length > 0;
-  const seen = found.last_seen_ms_ago === undefined ? "away" : `away for ${duration(found.last_seen_ms_ago / 1000)}`;
-  const title = make("div", { class: "title" },
-    make("h2", {}, found.user, " ", make("small", { class: here ? "good" : "faint" }, here ? "online" : seen)));
-  if (rights.has("manage") && found.connections.length) {
-    title.append(make("button", { class: "quiet", click: () => disconnectUser(found.user) }, "Disconnect…"));
+/** @param {UserResult} result */
+function renderUser(result) {
+  const online = result.online || result.connections.length > 0;
+  const offlineText = result.last_seen_ms_ago === undefined ? "offline" : `offline for ${formatDuration(result.last_seen_ms_ago / 1000)}`;
+  const title = html("div", { class: "title" },
+    html("h2", {}, result.user, " ", html("small", { class: online ? "good" : "muted" }, online ? "online" : offlineText)));
+  if (rights.has("manage") && result.connections.length) {
+    title.append(html("button", { class: "secondary", click: () => disconnectUser(result.user) }, "Disconnect…"));
   }
-  return make("section", { class: "rows" }, title,
-    make("p", { class: "faint" }, things(found.connections.length, "connection")),
-    make("ul", { class: "rows" }, ...found.connections.map(showConnection)),
-    ...(found.inbox ? [showKept("Last messages in the inbox", found.inbox.publications)] : []));
+  return html("section", { class: "rows" }, title,
+    html("p", { class: "muted" }, pluralize(result.connections.length, "connection")),
+    html("ul", { class: "rows" }, ...result.connections.map(renderConnection)),
+    ...(result.inbox ? [renderHistory("Latest messages in the inbox", result.inbox.publications)] : []));
 }
 
 /**
- * The end of a history.
+ * Renders the latest publications of a history.
  * @param {string} title
  * @param {Publication[]} publications
  */
-function showKept(title, publications) {
-  const rows = publications.map(({ offset, data, info }) => make("li", { class: "publication" },
-    make("span", { class: "faint" }, `№ ${count(offset)}`),
-    make("div", {}, make("code", {}, shorten(JSON.stringify(data))), info ? make("span", { class: "faint" }, ` from ${info.user}`) : "")));
-  const none = make("p", { class: "faint" }, "None are kept now.");
-  return make("div", { class: "card" }, make("h3", {}, title), rows.length ? make("ul", {}, ...rows) : none);
+function renderHistory(title, publications) {
+  const rows = publications.map(({ offset, data, info }) => html("li", { class: "publication" },
+    html("span", { class: "muted" }, `#${formatCount(offset)}`),
+    html("div", {}, html("code", {}, truncate(JSON.stringify(data))), info ? html("span", { class: "muted" }, ` from ${info.user}`) : "")));
+  const emptyText = html("p", { class: "muted" }, "The history is empty.");
+  return html("div", { class: "card" }, html("h3", {}, title), rows.length ? html("ul", {}, ...rows) : emptyText);
 }
 
-/** The users among some subscribers, each with the number of devices. @param {FoundChannel} found */
-function showSubscribers({ clients, subscribers }) {
+/** Renders the users in the sample of subscribers, each with its number of devices. @param {ChannelResult} result */
+function renderSubscribers({ clients, subscribers }) {
   /** @type {Map<string, number>} */
   const devices = new Map();
   for (const { user } of subscribers) devices.set(user, (devices.get(user) ?? 0) + 1);
-  const users = [...devices].map(([user, number]) => make("span", {},
+  const users = [...devices].map(([user, number]) => html("span", {},
     user ? linkTo(user) : "anonymous", number > 1 ? ` on ${number} devices` : ""));
   const more = Math.max(0, clients - subscribers.length);
-  return make("div", { class: "channels" }, ...users, ...(more ? [`and ${things(more, "more client")}`] : []));
+  return html("div", { class: "channels" }, ...users, ...(more ? [`and ${pluralize(more, "more client")}`] : []));
 }
 
 /** @param {string} channel */
 function testButton(channel) {
   if (!rights.has("publish")) return [];
-  return [make("button", { class: "quiet", click: () => sendTest(channel) }, "Send a test message…")];
+  return [html("button", { class: "secondary", click: () => sendTestMessage(channel) }, "Send a test message…")];
 }
 
-/** @param {FoundChannel} found */
-function showChannel(found) {
-  const title = make("div", { class: "title" }, make("h2", {}, found.channel), ...testButton(found.channel));
-  const nodes = Object.entries(found.nodes).map(([node, clients]) => `${count(clients)} on ${node}`).join(", ");
-  return make("section", { class: "rows" }, title,
-    make("div", {},
-      make("p", {}, things(found.clients, "subscriber"), nodes ? make("span", { class: "faint" }, `: ${nodes}`) : ""),
-      showSubscribers(found)),
-    ...(found.publications ? [showKept("Last publications", found.publications)] : []));
+/** @param {ChannelResult} result */
+function renderChannel(result) {
+  const title = html("div", { class: "title" }, html("h2", {}, result.channel), ...testButton(result.channel));
+  const nodes = Object.entries(result.nodes).map(([node, clients]) => `${formatCount(clients)} on ${node}`).join(", ");
+  return html("section", { class: "rows" }, title,
+    html("div", {},
+      html("p", {}, pluralize(result.clients, "subscriber"), nodes ? html("span", { class: "muted" }, `: ${nodes}`) : ""),
+      renderSubscribers(result)),
+    ...(result.publications ? [renderHistory("Latest publications", result.publications)] : []));
 }
 
 /**
  * @param {string} name
- * @param {Found} found
+ * @param {SearchResult} result
  */
-function showFound(name, found) {
+function showSearchResult(name, result) {
   const parts = [];
-  if (!found.user && !found.channel) {
-    const none = found.missing?.length ? `No node that answers knows ${name}.` : `Nobody uses the name ${name} now.`;
-    parts.push(make("div", { class: "title" }, make("h2", {}, none), ...(found.unused ? testButton(name) : [])));
+  if (!result.user && !result.channel) {
+    const emptyText = result.missing?.length ? `No responding node knows ${name}.` : `No active user or channel is named ${name}.`;
+    parts.push(html("div", { class: "title" }, html("h2", {}, emptyText), ...(result.unused ? testButton(name) : [])));
   }
-  if (found.similar.length) {
-    parts.push(make("section", {}, make("h3", {}, "Similar names"),
-      make("div", { class: "similar" }, ...found.similar.map(linkTo))));
+  if (result.similar.length) {
+    parts.push(html("section", {}, html("h3", {}, "Similar names"),
+      html("div", { class: "similar" }, ...result.similar.map(linkTo))));
   }
-  if (found.hints.length && (found.user || found.channel || !found.similar.length)) {
-    parts.push(make("section", { class: "hints" }, make("h3", {}, "Why messages may not arrive"),
-      make("ul", {}, ...found.hints.map((hint) => make("li", {}, hint)))));
+  if (result.hints.length && (result.user || result.channel || !result.similar.length)) {
+    parts.push(html("section", { class: "hints" }, html("h3", {}, "Why messages may not arrive"),
+      html("ul", {}, ...result.hints.map((hint) => html("li", {}, hint)))));
   }
-  if (found.user) parts.push(showUser(found.user));
-  if (found.channel) parts.push(showChannel(found.channel));
-  if ((found.user || found.channel) && found.owner) {
-    const copies = found.followers.length ? `${found.followers.join(" and ")} hold${found.followers.length === 1 ? "s" : ""} a copy` : "there is no copy";
-    parts.push(make("p", { class: "faint" }, `${found.owner} decides for this name, and ${copies}.`));
+  if (result.user) parts.push(renderUser(result.user));
+  if (result.channel) parts.push(renderChannel(result.channel));
+  if ((result.user || result.channel) && result.owner) {
+    const followers = result.followers.length ? `Replicated to ${result.followers.join(" and ")}.` : "Not replicated.";
+    parts.push(html("p", { class: "muted" }, `Owner: ${result.owner}. ${followers}`));
   }
-  at("found").replaceChildren(...parts);
+  byId("found").replaceChildren(...parts);
 }
 
 /** @param {string} name */
 export async function search(name) {
-  const field = /** @type {HTMLInputElement} */ (at("name"));
+  const field = /** @type {HTMLInputElement} */ (byId("name"));
   field.value = name;
   if (!name) {
-    at("found").replaceChildren();
+    byId("found").replaceChildren();
     return field.focus();
   }
   try {
-    const found = await call("find", { name });
-    if (field.value === name) showFound(name, found);
+    const result = await call("find", { name });
+    if (field.value === name) showSearchResult(name, result);
   } catch (error) {
-    at("found").replaceChildren(make("p", { class: "bad" }, String(error)));
+    byId("found").replaceChildren(html("p", { class: "bad" }, String(error)));
   }
 }

@@ -1,30 +1,30 @@
-// Shows the view that the address names, and keeps it fresh while somebody sees it.
+// The entry point: shows the view that the URL fragment selects, and polls while the page is visible.
 import { drainNode } from "./acts.js";
-import { ask, call, rights } from "./calls.js";
-import { known, showCluster, showEvents } from "./cluster.js";
-import { at, make, show } from "./dom.js";
+import { call, fetchJson, rights } from "./calls.js";
+import { knownNodes, showCluster, showEvents } from "./cluster.js";
+import { byId, html, patchChildren } from "./dom.js";
 import { showLists } from "./lists.js";
 import { search } from "./search.js";
 /** @import { ClusterEvent, Overview } from "./calls.js" */
 
 const VIEWS = ["cluster", "find", "top", "events"];
-const CLUSTER_EVERY_MS = 1000;
-const LISTS_EVERY_MS = 2500;
+const CLUSTER_POLL_INTERVAL_MS = 1000;
+const TOP_POLL_INTERVAL_MS = 2500;
 
-/** The view that the address names, and what to find there. */
-function view() {
+/** Parses the URL fragment into the name of a view and its argument. */
+function currentView() {
   const [name, argument = ""] = location.hash.slice(1).split("/", 2);
   try {
     return { name: VIEWS.includes(name) ? name : "cluster", argument: decodeURIComponent(argument) };
   } catch {
-    // Somebody has cut the address.
+    // The percent-encoding is invalid, for example because the URL was truncated.
     return { name: "find", argument: "" };
   }
 }
 
-function enter() {
-  const { name, argument } = view();
-  for (const each of VIEWS) at(each).hidden = each !== name;
+function showCurrentView() {
+  const { name, argument } = currentView();
+  for (const each of VIEWS) byId(each).hidden = each !== name;
   for (const link of document.querySelectorAll("nav a")) {
     if (link.getAttribute("href") === `#${name}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
@@ -33,78 +33,78 @@ function enter() {
   refreshNow();
 }
 
-/** Ends the question whose answer is awaited. */
-let awaited = new AbortController();
-let next = 0;
-/** The mark of the last answer. With it, the node waits for news before it answers. @type {string | undefined} */
-let mark;
+/** Cancels the request in flight. */
+let inFlight = new AbortController();
+let pollTimer = 0;
+/** The cursor of the last response. With it, the node waits for a change before it responds (long polling). @type {string | undefined} */
+let cursor;
 /** @type {ClusterEvent[]} */
 let events = [];
 
 /** @param {AbortSignal} signal */
-async function askForCluster(signal) {
+async function pollCluster(signal) {
   /** @type {Overview} */
-  const told = await call("overview", { mark }, signal);
-  mark = told.mark;
-  events = told.events ?? events;
-  showCluster(told.nodes, events);
+  const overview = await call("overview", { mark: cursor }, signal);
+  cursor = overview.mark;
+  events = overview.events ?? events;
+  showCluster(overview.nodes, events);
   showEvents(events);
 }
 
 async function refresh() {
-  clearTimeout(next);
-  awaited.abort();
-  const { name } = view();
+  clearTimeout(pollTimer);
+  inFlight.abort();
+  const { name } = currentView();
   if (document.hidden || name === "find") return;
-  awaited = new AbortController();
-  const { signal } = awaited;
+  inFlight = new AbortController();
+  const { signal } = inFlight;
   try {
     if (name === "top") showLists(await call("top", {}, signal));
-    else await askForCluster(signal);
-    at("lost").hidden = true;
+    else await pollCluster(signal);
+    byId("unreachable").hidden = true;
   } catch {
     if (signal.aborted) return;
-    mark = undefined;
-    showLost();
+    cursor = undefined;
+    showUnreachable();
   }
-  next = window.setTimeout(refresh, name === "top" ? LISTS_EVERY_MS : CLUSTER_EVERY_MS);
+  pollTimer = window.setTimeout(refresh, name === "top" ? TOP_POLL_INTERVAL_MS : CLUSTER_POLL_INTERVAL_MS);
 }
 
-/** Shows everything as it is now, without waiting for news. */
+/** Fetches the current state without waiting for a change. */
 function refreshNow() {
-  mark = undefined;
+  cursor = undefined;
   refresh();
 }
 
-/** Says that the page's own node is away, and where others are. */
-function showLost() {
-  const others = [...known.values()].map(({ node }) => node).filter((node) => {
-    // Nodes may serve this page at an address that only operators reach. That address isn't known.
-    const own = [...known.values()].some(({ node }) => new URL(node.client_url).origin === location.origin);
-    return own && new URL(node.client_url).origin !== location.origin && node.state === "up";
+/** Reports that the node that served this page is unreachable, and links to the other nodes. */
+function showUnreachable() {
+  const others = [...knownNodes.values()].map(({ node }) => node).filter((node) => {
+    // Nodes may serve this page on a separate admin address. They don't report it, so the page can't link to it.
+    const servedOnClientUrl = [...knownNodes.values()].some(({ node }) => new URL(node.client_url).origin === location.origin);
+    return servedOnClientUrl && new URL(node.client_url).origin !== location.origin && node.state === "up";
   });
-  const links = others.flatMap((node) => [" ", make("a", { href: new URL("/admin", node.client_url).href }, node.name)]);
-  at("verdict").dataset.tone = "";
-  show(at("verdict"), make("h1", {}, "Nobody knows here how the cluster is now."));
-  show(at("lost"), "The node of this page doesn't answer. The page tries again.", ...(links.length ? [" Other nodes:", ...links] : []));
-  at("lost").hidden = false;
+  const links = others.flatMap((node) => [" ", html("a", { href: new URL("/admin", node.client_url).href }, node.name)]);
+  byId("verdict").dataset.severity = "";
+  patchChildren(byId("verdict"), html("h1", {}, "The state of the cluster is unknown."));
+  patchChildren(byId("unreachable"), "The node that served this page doesn't respond. Retrying…", ...(links.length ? [" Other nodes:", ...links] : []));
+  byId("unreachable").hidden = false;
 }
 
-at("search").addEventListener("submit", (event) => {
+byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
-  const name = /** @type {HTMLInputElement} */ (at("name")).value.trim();
+  const name = /** @type {HTMLInputElement} */ (byId("name")).value.trim();
   const hash = `#find/${encodeURIComponent(name)}`;
   if (location.hash === hash) search(name);
   else location.hash = hash;
 });
-at("nodes").addEventListener("click", (event) => {
+byId("nodes").addEventListener("click", (event) => {
   const node = event.target instanceof HTMLElement && event.target.dataset.drain;
   if (node) drainNode(node);
 });
-window.addEventListener("hashchange", enter);
+window.addEventListener("hashchange", showCurrentView);
 document.addEventListener("visibilitychange", () => { if (!document.hidden) refreshNow(); });
 
-ask("admin/key").then((key) => {
+fetchJson("admin/key").then((key) => {
   for (const right of key.rights) rights.add(right);
-  at("who").textContent = key.name;
-}, () => {}).then(enter);
+  byId("key-name").textContent = key.name;
+}, () => {}).then(showCurrentView);
