@@ -26,7 +26,7 @@ expect.set_options(timeout=DEADLINE_S * 1000)
 
 
 @contextlib.asynccontextmanager
-async def browsers(*users_and_nodes):
+async def browsers(*users_and_nodes, locale="en-US"):
     """A browser with the demo page for each (user, node)."""
     async with async_playwright() as playwright, contextlib.AsyncExitStack() as stack:
         pages = []
@@ -35,7 +35,7 @@ async def browsers(*users_and_nodes):
                 executable_path=shutil.which("chromium"), args=FLAGS
             )
             stack.push_async_callback(browser.close)
-            page = await browser.new_page(viewport={"width": 1100, "height": 760})
+            page = await browser.new_page(viewport={"width": 1100, "height": 760}, locale=locale)
             page.errors = []
             page.on("pageerror", lambda error, page=page: page.errors.append(str(error)))
             await enter(page, node, user)
@@ -72,6 +72,21 @@ async def test_two_browsers_on_two_nodes_see_each_other():
             SCREENSHOTS.mkdir(parents=True, exist_ok=True)
             for name, page in (("alice", alice), ("bob", bob)):
                 await page.screenshot(path=SCREENSHOTS / f"demo-{name}.png")
+
+
+async def test_the_page_is_in_chinese_for_a_chinese_browser_and_in_english_otherwise() -> None:
+    async with cluster(1, args=["--dev"]) as c:
+        for locale, lang, title, status, label, send in (
+            ("zh-CN", "zh-Hans", "Orbweb 演示", "已连接", "消息", "发送"),
+            ("de-DE", "en", "Orbweb demo", "connected", "Message", "Send"),
+        ):
+            async with browsers(("alice", c[0]), locale=locale) as (alice,):
+                await expect(alice.locator("html")).to_have_attribute("lang", lang)
+                await expect(alice).to_have_title(f"alice · {title}")
+                await expect(alice.locator("#status")).to_have_text(status)
+                await alice.get_by_label(label, exact=True).fill(f"hello in {locale}")
+                await alice.get_by_role("button", name=send, exact=True).click()
+                await expect(alice.locator("#messages")).to_contain_text(f"hello in {locale}")
 
 
 async def test_a_direct_message_reaches_one_user_alone():
