@@ -21,7 +21,7 @@ from harness.settings import token
 
 pytestmark = pytest.mark.image
 
-COMPOSE = pathlib.Path(__file__).parents[2] / "docs" / "compose.yaml"
+COMPOSE = pathlib.Path(__file__).parents[2] / "docs" / "deploy" / "compose.yaml"
 TOKEN_SECRET = "t-image-0123456789abcdef0123456789abcdef"
 API_KEY = "k-image-0123456789abcdef"
 

@@ -131,13 +131,13 @@ async def test_metrics_come_in_the_older_format_of_prometheus_for_those_who_ask(
 
 
 async def test_a_part_of_the_program_can_be_logged_by_its_name():
-    async with cluster(2, more='[log]\nlevel = "error,orbweb::peers=info,orbweb::node::open_files=info"\n') as c:
+    async with cluster(2, more='[log]\nlevel = "error,orbweb::peers=info,orbweb::node::shortage=info"\n') as c:
         await c[0].says("link.up", "node.serves")
         events = set(re.findall(r" (orbweb::\S+): (\w+\.\w+)", c[0].log))
     assert ("orbweb::peers::lanes", "link.up") in events, c[0].log
-    assert ("orbweb::node::open_files", "node.serves") in events, c[0].log
+    assert ("orbweb::node::shortage", "node.serves") in events, c[0].log
     others = [part for part, _ in events if not part.startswith("orbweb::peers")]
-    assert set(others) == {"orbweb::node::open_files"}, events
+    assert set(others) == {"orbweb::node::shortage"}, events
 
 
 async def test_each_metric_is_explained():

@@ -12,7 +12,7 @@ import pytest
 from harness.latency import LATENCY
 from harness.node import BINARY
 
-COMMAND = pathlib.Path(__file__).parents[1] / "measure"
+COMMAND = pathlib.Path(__file__).parents[1] / "bench" / "measure"
 LATENCIES = r"p50 [\d.]+ ms, p99 [\d.]+ ms, max [\d.]+ ms"
 WAITS = r"p50 [\d.]+, p99 [\d.]+, max [\d.]+ ms of \d+ in [\d.]+ s"
 SECONDS = r"median [\d.]+ s, worst [\d.]+ s of 1"

@@ -17,7 +17,7 @@ from harness.node import free_port
 from harness.programs import program
 
 ROOT = pathlib.Path(__file__).parents[2]
-MONITORING = ROOT / "docs" / "monitoring"
+MONITORING = ROOT / "docs" / "deploy" / "monitoring"
 ALERTS = (MONITORING / "alerts.yaml").read_text()
 # Nothing refers to this hook, so it is never asked; but its metrics are there.
 HOOK = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'

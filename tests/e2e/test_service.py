@@ -15,7 +15,7 @@ from harness import DEADLINE_S, cluster, connect, token
 from harness.node import BINARY
 from harness.skips import NO_SYSTEMD
 
-UNIT = pathlib.Path(__file__).parents[2] / "docs" / "orbweb.service"
+UNIT = pathlib.Path(__file__).parents[2] / "docs" / "deploy" / "orbweb.service"
 
 
 class Manager:

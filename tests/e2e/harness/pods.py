@@ -14,7 +14,7 @@ from .hosts import SUBNET, Host, run
 from .node import Node, orbweb
 from .settings import API_KEY, TOKEN_SECRET
 
-MANIFESTS = pathlib.Path(__file__).parents[3] / "docs" / "kubernetes" / "orbweb.yaml"
+MANIFESTS = pathlib.Path(__file__).parents[3] / "docs" / "deploy" / "kubernetes" / "orbweb.yaml"
 DOMAIN = "default.svc.cluster.local"
 SERVER = f"{SUBNET}.254"
 RESOLVER = f"nameserver {SERVER}\nsearch {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"

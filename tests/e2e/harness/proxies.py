@@ -14,7 +14,7 @@ from .node import free_port
 from .programs import program
 from .waiting import DEADLINE_S, Ended, eventually
 
-EXAMPLES = pathlib.Path(__file__).parents[3] / "docs" / "proxies"
+EXAMPLES = pathlib.Path(__file__).parents[3] / "docs" / "deploy" / "proxies"
 HOST = "127.0.0.1"
 
 
