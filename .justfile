@@ -1,4 +1,4 @@
-# Shortcuts for what the scripts do; nothing needs them.
+# Optional shortcuts for the scripts.
 
 _list:
     @just --justfile .justfile --list
@@ -11,7 +11,7 @@ check:
 test *part:
     .ci/test {{ part }}
 
-# Readers of what comes from outside, on inputs that nobody would write: just fuzz guided 10 websocket
+# Fuzz the parsers of untrusted input: just fuzz guided 10 websocket
 fuzz *options:
     .ci/fuzz {{ options }}
 
@@ -19,11 +19,11 @@ fuzz *options:
 sim *options:
     .ci/sim run {{ options }}
 
-# The figures of a three-node cluster
+# Measure a three-node cluster
 bench *options:
     tests/bench/measure {{ options }}
 
-# Orbweb, as `.ci/dist` makes it, beside its peers, which tests/bench/peers/setup installs
+# Compare the binary of `.ci/dist` with other systems, which tests/bench/peers/setup installs
 peers *options:
     cargo bench --bench peers -- {{ options }}
 
@@ -31,7 +31,7 @@ peers *options:
 cluster nodes="3":
     cargo run --release -- demo --nodes {{ nodes }}
 
-# The image, built and used
+# Build and test the image
 docker:
     .ci/image
 
@@ -39,6 +39,6 @@ docker:
 ci *stages:
     .ci/run {{ stages }}
 
-# The search for faults, and the checks that take long
+# Randomised tests, and the checks that take long
 deep *stages:
     .ci/deep {{ stages }}

@@ -1,4 +1,4 @@
-# Orbweb as a container: one binary, no shell needed, not root.
+# Orbweb as a container: one binary, which needs no shell and doesn't run as root.
 #
 #   docker build -t orbweb .
 #   docker run --rm -p 8000:8000 orbweb
@@ -15,8 +15,8 @@ COPY --from=build /src/target/dist/orbweb /usr/local/bin/orbweb
 # For `data_dir`: mount a volume here.
 RUN install --directory --owner=10001 --group=10001 --mode=700 /var/lib/orbweb
 USER 10001:10001
-# Clients and HTTP; peers speak QUIC on the UDP port once a secret is given, and notice dead processes
-# sooner by TCP on the same number.
+# Port 8000 is for clients and HTTP. If a cluster secret is set, nodes use QUIC on UDP port 7400, and TCP on the
+# same port to detect dead processes sooner.
 ENV ORBWEB_LISTEN=0.0.0.0:8000
 EXPOSE 8000/tcp 7400/udp 7400/tcp
 STOPSIGNAL SIGTERM

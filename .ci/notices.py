@@ -1,4 +1,4 @@
-"""Prints the licences of all libraries that are part of the binary, as they ask for when it is passed on.
+"""Prints the licences of all libraries in the binary, as they require for redistribution.
 
 Called by `.ci/deb`, after a build: cargo has the sources by then.
 """
@@ -9,23 +9,23 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-# How names of files begin that hold a licence or a notice.
+# Name prefixes of files that contain a licence or a notice.
 KINDS = ("license", "licence", "copying", "copyright", "notice", "unlicense")
-# Packages that only the build needs, but whose C sources become part of the binary.
+# Build dependencies whose C sources are compiled into the binary.
 COMPILED_IN = ("lua-src",)
-# The licences of such sources that lie in a folder of their package.
+# Licences of vendored C sources, in a subdirectory of their package.
 NESTED = {"rustfs-mimalloc-sys": "c_src/mimalloc/LICENSE"}
 APACHE = "Its text is in /usr/share/common-licenses/Apache-2.0."
 
 
 def metadata(target: str) -> dict:
-    """All packages of the workspace and what needs what, on the given target."""
+    """All packages of the workspace and their dependency graph, for the given target."""
     command = ["cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", target]
     return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
 
 
 def linked(graph: dict, root: str) -> set[str]:
-    """The ids of all packages that `root` is built of, without tools of the build and the tests."""
+    """The ids of all packages that are linked into `root`, without build and dev dependencies."""
     nodes = {node["id"]: node["deps"] for node in graph["nodes"]}
     found, ahead = set(), [root]
     while ahead:
@@ -37,7 +37,7 @@ def linked(graph: dict, root: str) -> set[str]:
 
 
 def notices(package: dict) -> list[str]:
-    """The texts that go along with a package. Where it offers a choice, that is the MIT licence."""
+    """The licence texts of a package. If it offers a choice that includes the MIT licence, only that one."""
     folder = Path(package["manifest_path"]).parent
     files = sorted(file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(KINDS))
     mit = [file for file in files if "mit" in file.name.lower()]

@@ -1,8 +1,8 @@
-// Lets the shipped binary start on glibc 2.28 (2018), though `.ci/dist` links it with the one of the machine.
+// Lets the release binary start on glibc 2.28 (2018), although `.ci/dist` links it against the build machine's glibc.
 //
 // A binary needs the version of glibc in which the newest of its functions changed. The functions that Rust, Lua and
 // the allocator use have been moved or extended since 2.28, but the old versions are still there for old programs.
-// Each function here takes the place of glibc's newest version, and calls the old one or the kernel.
+// Each function here replaces glibc's newest version, and calls the old version or makes the system call.
 #define _GNU_SOURCE
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -39,19 +39,19 @@ OLDER(pthread_mutex_trylock, "GLIBC_2.2.5");
 OLDER(pthread_setname_np, "GLIBC_2.12");
 OLDER(pthread_setspecific, "GLIBC_2.2.5");
 
-// Once these weren't functions of the library, but part of each program.
+// glibc 2.28 doesn't export these.
 HIDDEN int stat64(const char *path, struct stat64 *out) { return syscall(SYS_stat, path, out); }
 HIDDEN int lstat64(const char *path, struct stat64 *out) { return syscall(SYS_lstat, path, out); }
 HIDDEN int fstat64(int file, struct stat64 *out) { return syscall(SYS_fstat, file, out); }
 HIDDEN pid_t gettid(void) { return syscall(SYS_gettid); }
 
-// Rust does without this one where it is missing.
+// Rust has a fallback if this symbol is null.
 __asm__(".globl posix_spawn_file_actions_addchdir_np\n"
         ".hidden posix_spawn_file_actions_addchdir_np\n"
         ".set posix_spawn_file_actions_addchdir_np, 0");
 
-// Since 2.34 the library runs a program's constructors, by one of which Rust learns its arguments. An older one
-// leaves that to a function that it is given.
+// Since 2.34, glibc runs a program's constructors itself. Rust gets its arguments from one of them. An older glibc
+// leaves that to a function that the program passes in.
 typedef void constructor(int count, char **arguments, char **environment);
 extern constructor *__init_array_start[] HIDDEN, *__init_array_end[] HIDDEN;
 
