@@ -49,7 +49,8 @@ impl Arguments {
     pub(super) fn node_binary(&self) -> anyhow::Result<PathBuf> {
         let binary = match &self.binary {
             Some(binary) => binary.clone(),
-            None => current_exe()?.with_file_name("orbweb"),
+            // This program is in `examples/`, below the directory of the binaries.
+            None => current_exe()?.with_file_name("../orbweb"),
         };
         ensure!(
             binary.is_file(),
@@ -98,7 +99,7 @@ pub(super) fn sdk_modules() -> anyhow::Result<PathBuf> {
 /// The Cargo target directory that this program was built in.
 pub(super) fn target_directory() -> anyhow::Result<PathBuf> {
     let exe = current_exe()?;
-    let target = exe.ancestors().nth(2).map(Path::to_owned);
+    let target = exe.ancestors().nth(3).map(Path::to_owned);
     target.with_context(|| format!("{} is not in a target directory", exe.display()))
 }
 

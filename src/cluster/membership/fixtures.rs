@@ -6,7 +6,8 @@ use orbweb_ownership::view::View;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 
-use crate::{LiveMember, MemberState, Snapshot, metadata};
+use crate::snapshot::LiveMember;
+use crate::{MemberState, Snapshot, metadata};
 
 /// A live `up` member without links.
 pub fn live_member(name: &str, incarnation: u128) -> LiveMember {

@@ -1,5 +1,5 @@
 //! Tests of membership in clusters on an in-memory network, with a paused clock.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,11 +7,9 @@ use std::time::Duration;
 use mesh::{Mesh, address_of, members, view};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::snapshot::LiveMember;
+use super::fixtures::live_member;
 use super::*;
 use orbweb_config::Partition;
-use orbweb_ownership::view::View;
-use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::reachability::PortStatus;
 
 mod mesh;
