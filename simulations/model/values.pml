@@ -1,10 +1,10 @@
-/* The replication of one slot's values with partition = "majority": five nodes, two copies.
-   Any node may claim at any time, and any message may be lost, so this covers partitions and pauses.
-   Checked: each acknowledged history continues the one that was acknowledged before it.
-   One node that is no replica may restart, and forget its promise and the replica set.
-   Not modelled: restarts of replicas, changes of the membership, leases, replies.
+/* A Promela model of the replication of one slot's values, with partition = "majority", five nodes and a replication
+   factor of 2. Any node may claim at any time, and any message may be lost, so this covers partitions and pauses.
+   Invariant: each acknowledged history extends the previously acknowledged one.
+   One node without a replica may restart, and forget its promise and the replica set.
+   Not modelled: restarts of replicas, membership changes, leases, the reply cache.
 
-   -DWITHOUT_x switches one rule off; the check must then fail. */
+   -DWITHOUT_x disables one rule; the check must then fail. */
 #define NODES 5
 #ifndef EPOCHS
 #define EPOCHS 2
@@ -20,15 +20,15 @@
 #define IS_MAJORITY(mask) (2 * COUNT((mask) & (voter == JOINING -> 15 : 31)) > NODES)
 #endif
 
-/* A table is the list of its writes, two bits each, with the epoch that last took it over. */
+/* A table is the list of its writes, two bits each, and the epoch that last took it over. */
 byte promised[NODES], table[NODES], length[NODES], taken_over[NODES];
-/* Replica sets are numbered as they are chosen, from 1. `known`: the latest one that a node has registered. */
+/* Replica sets are numbered from 1, in the order of their creation. `known` is the latest one that a node has registered. */
 byte set_nodes[SETS + 1], set_epoch[SETS + 1], known[NODES];
-/* For each owner: its follower, and whether a majority has registered the two. */
+/* For each owner: its follower, and whether a majority has registered the two as a replica set. */
 bit owns[NODES], is_registered[NODES];
 byte follower[NODES];
 byte epochs, sets, writes, acknowledged, acknowledged_length;
-/* Node 4 has kept running, has restarted, or has joined again. */
+/* The state of node 4: it has never restarted, has restarted and is joining, or has rejoined. */
 mtype = { RUNNING, JOINING, JOINED };
 mtype voter = RUNNING;
 hidden byte i, best, latest, informed;
@@ -48,8 +48,8 @@ inline copy(to, from) {
   table[to] = table[from]; length[to] = length[from]; taken_over[to] = taken_over[from]
 }
 
-/* The claimant hears from the nodes in `reached`. It serves only if a majority of them knows a set, and one of
-   them is in the latest set. */
+/* The nodes in `reached` respond to the claimant. It serves only if those that know a replica set are a majority, and
+   one of the responding nodes is in the latest set. */
 inline claim() {
   epochs++; best = node; latest = 0; informed = 0;
   for (i : 0 .. NODES - 1) {
@@ -75,7 +75,7 @@ inline claim() {
   fi
 }
 
-/* The owner chooses `other` as its follower, and the nodes in `reached` hear of it. */
+/* The owner chooses `other` as its follower, and the nodes in `reached` register the new replica set. */
 inline register_set() {
   sets++; set_nodes[sets] = BIT(node) | BIT(other); set_epoch[sets] = promised[node]; follower[node] = other;
   for (i : 0 .. NODES - 1) {
@@ -99,13 +99,13 @@ inline register_set() {
 #endif
 #define THREE_WITH_NODE if WITH(7) WITH(11) WITH(13) WITH(14) WITH(19) WITH(21) WITH(22) WITH(25) WITH(26) WITH(28) fi
 #define WITH(mask) :: mask & BIT(node) -> reached = mask
-/* Node 4 only votes: one more node with tables would add nothing but states. */
+/* Node 4 only votes: another node with a table would only enlarge the state space. */
 #define ANY(name) if :: name = 0 :: name = 1 :: name = 2 :: name = 3 fi
 #define DONE node = 0; other = 0; reached = 0
 
 active proctype cluster() {
   byte node, other, reached;
-  d_step { /* Node 0 owns the slot, and node 1 follows. */
+  d_step { /* Node 0 owns the slot, and node 1 is its follower. */
     epochs = 1; reached = 31; other = 1; promised[0] = 1; owns[0] = 1; taken_over[0] = 1; taken_over[1] = 1;
     register_set(); DONE
   }
@@ -123,7 +123,7 @@ end:
          voter = JOINED; DONE
        }
      }
-  :: atomic { /* A node gets the owner's table, by a copy or by the changes. */
+  :: atomic { /* A node replicates the owner's table, from a snapshot or from the log. */
        AN_OWNER; ANY(other);
        d_step {
          if :: promised[other] <= promised[node] -> promise(other, promised[node]); copy(other, node) :: else fi;
@@ -148,7 +148,7 @@ end:
          fi; DONE
        }
      }
-  :: atomic { /* The owner acknowledges its table, or shows it, while the follower's word holds. */
+  :: atomic { /* The owner acknowledges writes or serves reads, while its follower has the table and has promised no higher epoch. */
        AN_OWNER;
        d_step {
          if
