@@ -1,5 +1,5 @@
-# Alerts for Prometheus. `severity: page` is for what can't wait until morning. The text at each alert's `manual` says what
-# to do about it.
+# Prometheus alerting rules. `severity: page` marks alerts that can't wait until morning. Each alert's `manual` annotation
+# points to its runbook.
 groups:
   - name: orbweb
     rules:
@@ -8,67 +8,67 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} doesn't answer"
+          summary: "{{ $labels.instance }} doesn't respond to scrapes"
           manual: docs/monitoring.md#orbwebnodedown
       - alert: OrbwebNodeMissing
-        # Where Prometheus asks a platform for its targets, a node that is gone has no `up`. The others miss it.
+        # With service discovery, a dead node drops out of the targets and has no `up`. Its peers report it as missing.
         expr: max by (job, namespace, cluster) (orbweb_member_missing) > 0
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} nodes are gone and haven't come back; `orbweb status` names them"
+          summary: "{{ $value }} nodes disappeared without a graceful shutdown; `orbweb status` lists them"
           manual: docs/monitoring.md#orbwebnodemissing
       - alert: OrbwebRefuses
         expr: orbweb_serving_full + orbweb_serving_standalone + orbweb_serving_degraded == 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} sees too few nodes and acknowledges nothing"
+          summary: "{{ $labels.instance }} sees too few peers and acknowledges nothing"
           manual: docs/monitoring.md#orbwebrefuses
       - alert: OrbwebDegraded
         expr: orbweb_serving_degraded == 1
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} acknowledges with fewer copies than configured"
+          summary: "{{ $labels.instance }} acknowledges with fewer replicas than configured"
           manual: docs/monitoring.md#orbwebdegraded
       - alert: OrbwebCopiesMissing
         expr: orbweb_slot_under_replicated > 0
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} slots of {{ $labels.instance }} have too few copies"
+          summary: "{{ $value }} slots of {{ $labels.instance }} are under-replicated"
           manual: docs/monitoring.md#orbwebcopiesmissing
       - alert: OrbwebOnlyCopy
         expr: orbweb_slot_astray > 0
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} may hold the only copy of data in {{ $value }} slots: don't stop it"
+          summary: "{{ $labels.instance }} may have the only replica of data in {{ $value }} slots: don't stop it"
           manual: docs/monitoring.md#orbwebonlycopy
       - alert: OrbwebValuesWaiting
         expr: sum by (job, namespace, cluster) (orbweb_slot_values_waiting) > 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "the values of {{ $value }} slots are refused: start the nodes that `orbweb status` names, or run `orbweb give-up-values`"
+          summary: "the values of {{ $value }} slots are unavailable: start the nodes that `orbweb status` lists, or run `orbweb give-up-values`"
           manual: docs/monitoring.md#orbwebvalueswaiting
       - alert: OrbwebValuesAbandoned
         expr: sum by (job, namespace, cluster) (orbweb_slot_values_abandoned) > 0
         for: 0m
         labels: { severity: page }
         annotations:
-          summary: "{{ $value }} slots went on without their latest values: start the nodes that `orbweb status` names, or run `orbweb give-up-values`"
+          summary: "{{ $value }} slots resumed without their latest values: start the nodes that `orbweb status` lists, or run `orbweb give-up-values`"
           manual: docs/monitoring.md#orbwebvaluesabandoned
       - alert: OrbwebClaimsStuck
         expr: orbweb_slot_claiming > 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} can't take over {{ $value }} slots: their channels wait"
+          summary: "{{ $labels.instance }} can't finish claiming {{ $value }} slots: requests for their channels wait"
           manual: docs/monitoring.md#orbwebclaimsstuck
       - alert: OrbwebLinksMissing
-        # Each cluster has its own job, namespace or label `cluster`.
+        # Each cluster has its own job, namespace or `cluster` label.
         expr: >
           orbweb_link_up < on (job, namespace, cluster) group_left ()
           (count by (job, namespace, cluster) (orbweb_link_up) - 1)
@@ -82,7 +82,7 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has taken over slots {{ $value | humanize }} times in half an hour"
+          summary: "membership is flapping: {{ $labels.instance }} started {{ $value | humanize }} claims in 30 minutes"
           manual: docs/monitoring.md#orbwebnodescomeandgo
       - alert: OrbwebPublishSlow
         expr: >
@@ -91,14 +91,14 @@ groups:
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "one of 100 publications waits {{ $value | humanizeDuration }} for its answer"
+          summary: "p99 publish latency is {{ $value | humanizeDuration }}"
           manual: docs/monitoring.md#orbwebpublishslow
       - alert: OrbwebDeliverySlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(orbweb_gateway_delivery_seconds_bucket[5m]))) > 1
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "one of 100 publications needs {{ $value | humanizeDuration }} to the clients of {{ $labels.instance }}"
+          summary: "p99 delivery latency to the clients of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           manual: docs/monitoring.md#orbwebdeliveryslow
       - alert: OrbwebThreadBehind
         expr: increase(orbweb_gateway_overflows_total[10m]) > 0
@@ -112,14 +112,14 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} refuses publications with error 507"
+          summary: "{{ $labels.instance }} is low on memory and refuses publications with error 507"
           manual: docs/monitoring.md#orbwebmemoryshort
       - alert: OrbwebMemoryHigh
         expr: orbweb_memory_resident / orbweb_memory_max > 1
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} takes {{ $value | humanizePercentage }} of memory_max"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of memory_max"
           manual: docs/monitoring.md#orbwebmemoryhigh
       - alert: OrbwebDiskBehind
         expr: orbweb_data_behind_seconds > 60
@@ -133,21 +133,21 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the files open that it may"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit"
           manual: docs/monitoring.md#orbwebfilesfew
       - alert: OrbwebLogIncomplete
         expr: increase(orbweb_log_lines_lost_total[10m]) > 0
         for: 0m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} loses lines of its log"
+          summary: "{{ $labels.instance }} is dropping log lines"
           manual: docs/monitoring.md#orbweblogincomplete
       - alert: OrbwebFault
         expr: increase(orbweb_task_panics_total[1h]) > 0
         for: 0m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} has met a fault in Orbweb"
+          summary: "a task of {{ $labels.instance }} panicked because of a bug in Orbweb"
           manual: docs/monitoring.md#orbwebfault
       - alert: OrbwebHookFails
         expr: >
@@ -156,10 +156,10 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "your backend fails in {{ $value | humanizePercentage }} of the calls of the hook {{ $labels.hook }}"
+          summary: "{{ $value | humanizePercentage }} of the calls to your backend's hook {{ $labels.hook }} fail"
           manual: docs/monitoring.md#orbwebhookfails
       - alert: OrbwebClientsRefused
-        # Clients with a wrong token have a connection before they are refused.
+        # A client with an invalid token counts as an opened connection before it is refused.
         expr: >
           2 * (
             rate(orbweb_gateway_handshakes_refused_total[10m])
@@ -173,14 +173,14 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} refuses more clients than it takes"
+          summary: "{{ $labels.instance }} refuses more clients than it accepts"
           manual: docs/monitoring.md#orbwebclientsrefused
       - alert: OrbwebCertificateEnds
         expr: 'min by (instance) ({__name__=~"orbweb_(link|gateway)_certificate_seconds_left"}) < 7 * 86400'
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "a certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           manual: docs/monitoring.md#orbwebcertificateends
       - alert: OrbwebVersionsDiffer
         expr: >
@@ -189,5 +189,5 @@ groups:
         for: 6h
         labels: { severity: ticket }
         annotations:
-          summary: "nodes of {{ $value }} versions run together"
+          summary: "the cluster runs {{ $value }} different versions"
           manual: docs/monitoring.md#orbwebversionsdiffer
