@@ -13,7 +13,7 @@ pub(super) const CLIENTS: &[Setting<Config>] = &settings_of! { Config;
     client.allow_status:
         "Whether clients may subscribe to `@USER`, which reports whether that user is connected. Enabled by `dev`.";
     client.allowed_origins:
-        "Web origins whose pages may connect, in addition to the node's own. In an origin, `*` is a wildcard and `{a,b}` matches either alternative; \"*\" alone allows all origins. Letter case, default ports and the encoding of international domain names are ignored. Local files have the origin \"file://\", sandboxed pages \"null\". Requests without an Origin header don't come from browsers and are allowed. For [GatewayWorker clients](from-gatewayworker.md#who-may-connect), an empty list allows all origins.",
+        "Web origins whose pages may connect, in addition to the node's own. In an origin, `*` is a wildcard and `{a,b}` matches either alternative; \"*\" alone allows all origins. Letter case, default ports and the encoding of international domain names are ignored. Local files have the origin \"file://\", sandboxed pages \"null\". Requests without an Origin header don't come from browsers and are allowed. For [GatewayWorker clients](from-gatewayworker.md#authentication-and-allowed-origins), an empty list allows all origins.",
         // An entry that can never match causes a warning.
         "a list of origins such as https://example.org or https://*.example.org, \"null\", or \"*\"", |_| true;
     client.connections_max:

@@ -73,7 +73,7 @@ pub(super) const NODE: &[Setting<Config>] = &settings_of! { Config;
     data_dir:
         "A data directory used only by this node. If [all nodes go down](data.md) at once, they restore their data from it when they restart. Payloads are stored unencrypted. Default: none.";
     data_sync:
-        "Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is acknowledged before it is on disk](data.md#acknowledge-only-what-is-on-disks).",
+        "Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is acknowledged before it is on disk](data.md#fsync-before-every-acknowledgement).",
         "0s, or a duration from 10ms to 1m", |t| t.is_zero() || (Duration::from_millis(10)..=Duration::from_secs(60)).contains(t);
     data_wait:
         "How long a node that finds data in `data_dir` waits at startup for the other nodes of the cluster, whose data may be newer.",
