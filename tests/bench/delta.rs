@@ -1,5 +1,5 @@
 //! Measures the bytes that delta compression saves and the time that it costs, on typical application updates. Run it
-//! with `cargo bench -p orbweb-cores --bench delta`.
+//! with `cargo bench -p orbweb-centrifuge --bench delta`.
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a bench prints and may panic")]
 use std::time::Instant;
 

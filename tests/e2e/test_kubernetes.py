@@ -53,7 +53,7 @@ VALUES = {
     "serviceMonitor": {"enabled": True, "labels": {"release": "its-prometheus"}},
 }
 HEAD = """\
-# Three nodes on Kubernetes, made from the chart beside this file; ../kubernetes.md says how to use it.
+# Three nodes on Kubernetes, made from the chart beside this file; ../../kubernetes.md says how to use it.
 # Written by: ORBWEB_WRITE_MANUAL=1 .ci/test sdk tests/e2e/test_kubernetes.py
 """
 # What others call it, a slip, a name in the wrong case, and a word where a number belongs.

@@ -75,7 +75,7 @@ fn every_warning_and_error_event_is_documented() {
     let events: BTreeSet<String> = events.collect();
     assert!(events.len() > 20, "{events:?}");
     assert_eq!(
-        documented_names(&page("docs/log.md"), "## Events that ask for attention"),
+        documented_names(&page("docs/log.md"), "## Warnings and errors"),
         events,
         "docs/log.md"
     );
@@ -117,7 +117,7 @@ fn codes(enum_name: &str) -> Vec<(String, String)> {
 fn every_client_visible_code_is_documented() {
     let (sources, manual) = (sources(), page("docs/clients.md"));
     let mut seen = 0;
-    for (name, number) in ["ErrorCode", "Unsubscribe", "Disconnect"].into_iter().flat_map(codes) {
+    for (name, number) in ["ErrorCode", "UnsubscribeCode", "DisconnectCode"].into_iter().flat_map(codes) {
         let used = sources.iter().any(|source| source.contains(&name));
         let documented = manual.contains(&format!("\n| {number} |"));
         assert_eq!(documented, used, "docs/clients.md: {name}, {number}");

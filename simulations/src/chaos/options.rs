@@ -54,7 +54,7 @@ impl Arguments {
         };
         ensure!(
             binary.is_file(),
-            "{} doesn't exist; build it: cargo build --release --workspace",
+            "{} doesn't exist; build it: cargo build --release",
             binary.display()
         );
         Ok(binary.canonicalize()?)
@@ -68,7 +68,7 @@ impl Arguments {
     /// The command that replays the same schedule.
     pub(super) fn replay_command(&self, seed: u64) -> String {
         let duration = humantime::format_duration(self.lasting).to_string().replace(' ', "");
-        let mut command = format!("target/release/chaos --seed {seed} --for {duration}");
+        let mut command = format!("target/release/examples/chaos --seed {seed} --for {duration}");
         if !self.only.is_empty() {
             let only: Vec<String> = self.only.iter().map(ToString::to_string).collect();
             command += &format!(" --only {}", only.join(","));

@@ -21,7 +21,7 @@ fn imports(directory: &Path) -> Vec<(String, String)> {
             continue;
         }
         let source = fs::read_to_string(&path).expect("a source file");
-        for rest in source.split("ownership::").skip(1) {
+        for rest in source.split("crate::").skip(1) {
             let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next();
             imported.push((name.unwrap_or_default().to_owned(), path.display().to_string()));
         }

@@ -28,7 +28,7 @@ pub const PROTOCOL_MIN: u16 = 4;
 ///    field. `ClusterState::has_older_nodes` returns whether there are any, and `PeerFrame::downgrade` then removes the new
 ///    fields.
 /// 4. Validate its content in `src/core/ownership/validate.rs`.
-/// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
+/// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
 ///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
 pub const PROTOCOL_MAX: u16 = 5;
 /// The first version in which values have a history and a replica set.

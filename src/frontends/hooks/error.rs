@@ -26,8 +26,8 @@ pub enum HookError {
     /// The connection closed before the response arrived.
     #[error("the connection closed without a response: {0}")]
     ConnectionLost(String),
-    /// The backend responded with a status other than 200.
-    #[error("the backend responded with status {0}; expected 200 (redirects aren't followed)")]
+    /// The backend responded with a status other than 2xx.
+    #[error("the backend responded with status {0}; expected 2xx (redirects aren't followed)")]
     Status(u16),
     /// The response is truncated or too large.
     #[error("the response is truncated or larger than {RESPONSE_BYTES_MAX} bytes")]

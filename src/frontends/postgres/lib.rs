@@ -2,7 +2,7 @@
 //! transaction as its own data, so a message is sent if and only if that data is committed.
 //!
 //! - [`batch`]: the order in which rows are executed, and which ones are done, refused or retried.
-//! - [`span`]: the range of the table that is read next.
+//! - [`row_range`]: the range of the table that is read next.
 //! - [`session`]: the database connection; [`statements`]: its SQL statements.
 //! - [`lease`]: how long a node may execute rows without a response from the database.
 //! - [`settings`]: the location of the table; [`certificate`]: verifies the database's TLS certificate.

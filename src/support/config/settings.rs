@@ -3,7 +3,7 @@
 //!
 //! To add a setting, give `Config` a field with a default, and add an entry with its check and description.
 //! `ORBWEB_WRITE_MANUAL=1 cargo test manual` then writes it into `docs/configuration.md`. If a reload can apply the
-//! setting, list it in `RELOADABLE` in `node/reload.rs`. If it must be the same on all nodes, list it in `SHARED` in
+//! setting, list it in `RELOADABLE` in `node/reload.rs`. If it must be the same on all nodes, list it in `CLUSTER_WIDE` in
 //! `node/self_check.rs`.
 mod access;
 mod channels;

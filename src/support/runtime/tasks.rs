@@ -1,7 +1,7 @@
 //! Spawns and supervises the tasks and threads of a node, so that none exits unnoticed. Lints forbid spawning them in
 //! any other way.
 //!
-//! - A *critical* task never exits. If it does, the node can't continue: [`broken`] reports it, and the process exits.
+//! - A *critical* task never exits. If it does, the node can't continue: [`next_exit`] reports it, and the process exits.
 //! - A *background* task may finish on its own. If it panics, that counts as the exit of a critical task.
 //! - An *isolated* task serves a single client or call and may fail alone. Its panic is logged.
 pub mod local;
@@ -26,7 +26,7 @@ const EXITS_MAX: usize = 1_000;
 
 /// The exits that haven't been reported yet. A process runs one node, except in tests.
 static EXITS: Mutex<VecDeque<TaskExit>> = Mutex::new(VecDeque::new());
-/// Wakes the caller of [`broken`].
+/// Wakes the caller of [`next_exit`].
 static EXIT_NOTIFY: Notify = Notify::const_new();
 /// The critical tasks.
 static CRITICAL_TASKS: Mutex<Vec<(&'static str, AbortHandle)>> = Mutex::new(Vec::new());
