@@ -165,7 +165,7 @@ async fn only_idempotent_requests_are_retried_after_a_connection_closes() {
 async fn invalid_responses_are_errors() {
     let long: &'static str = "1".repeat(2 << 20).leak();
     for (reply, expected) in [
-        (Respond("302 Found", ""), "status 302; expected 200 (redirects aren't followed)"),
+        (Respond("302 Found", ""), "status 302; expected 2xx (redirects aren't followed)"),
         (Respond("500 Oops", ""), "status 500"),
         (Respond("200 OK", long), "larger than 1048576 bytes"),
         (Respond("200 OK", "<html>"), "invalid response"),
