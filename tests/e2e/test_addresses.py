@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own find out at which address the others reach them."""
+"""Nodes on separate hosts detect the address that they must advertise to their peers."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -10,7 +10,7 @@ from harness.hosts import Host, hosts, run
 
 pytestmark = pytest.mark.hosts
 
-# Makes a file the host's /etc/hosts, for the command after it. Only that command sees it.
+# Bind-mounts a file over /etc/hosts, only for the command that follows.
 WITH_NAMES = ["sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"']
 
 
@@ -22,8 +22,8 @@ async def nodes_on(
     listen: str,
     advertise: Sequence[str] = (),
 ) -> AsyncIterator[tuple[Cluster, int]]:
-    """Starts a node on each host. All join all, also themselves. `names` makes the text of a host's /etc/hosts, and
-    `advertise` the hosts that are advertised."""
+    """Starts a node on each host, with all nodes as seeds, including itself. `names` returns the content of a host's
+    /etc/hosts; `advertise` has the host names to advertise."""
     async with cluster(0) as c:
         for host, address in zip(machines, addresses, strict=True):
             path = c.folder / f"{host.name}.hosts"
@@ -42,14 +42,14 @@ async def nodes_on(
 
 
 async def told(c: Cluster) -> dict[str, str]:
-    """Name → the address that peers are told."""
+    """Maps each node's name to its advertised address."""
     for node in c:
         await node.ready()
     await c.settled()
     return {name: node["link_address"] for name, node in (await c[0].members()).items()}
 
 
-async def test_hosts_whose_own_name_is_on_loopback_are_told_by_their_real_address():
+async def test_hosts_whose_name_resolves_to_loopback_advertise_their_real_address():
     with hosts(2) as machines:
 
         def as_debian(host: Host) -> str:
@@ -62,7 +62,7 @@ async def test_hosts_whose_own_name_is_on_loopback_are_told_by_their_real_addres
             assert await told(c) == {host.name: f"{host.address}:{port}" for host in machines}
 
 
-async def test_hosts_with_ipv6_alone_form_a_cluster():
+async def test_ipv6_only_hosts_form_a_cluster():
     with hosts(2) as machines:
         run("ip", "address", "add", "fd77::fe/64", "dev", "switch", "nodad")
         addresses = []
@@ -79,7 +79,7 @@ async def test_hosts_with_ipv6_alone_form_a_cluster():
             assert await told(c) == expected
 
 
-async def test_a_first_node_without_a_default_route_is_told_by_its_real_address():
+async def test_a_first_node_without_a_default_route_advertises_its_real_address():
     with hosts(2) as machines:
         async with cluster(0) as c:
             for host in machines:
@@ -93,7 +93,7 @@ async def test_a_first_node_without_a_default_route_is_told_by_its_real_address(
             assert await told(c) == {host.name: f"{host.address}:{port}" for host in machines}
 
 
-async def test_a_node_whose_name_is_not_known_yet_answers_and_waits_for_it():
+async def test_a_node_is_live_but_not_ready_until_its_name_resolves():
     with hosts(1) as [host]:
         unknown = "127.0.0.1 localhost\n"
         async with nodes_on([host], [host.address], lambda _: unknown, "0.0.0.0", ["late"]) as (c, port):

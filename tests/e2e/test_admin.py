@@ -1,4 +1,4 @@
-"""The admin page in Chromium: real clusters, a node that dies while the page is open, odd names, and acts that ask."""
+"""The admin page in Chromium, with real clusters: node failures, names that contain HTML, and confirmation dialogs."""
 
 import asyncio
 import contextlib
@@ -19,16 +19,16 @@ from test_browser import FLAGS
 pytestmark = pytest.mark.browser
 
 SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screenshots"))
-# Those that the manual shows. With `ORBWEB_WRITE_MANUAL=1` they are renewed.
+# The screenshots in the manual. `ORBWEB_WRITE_MANUAL=1` regenerates them.
 MANUAL = {"cluster": "docs/img/admin.png", "user": "docs/img/admin-user.png"}
 PHONE = {"width": 390, "height": 844}
-# A browser that took this name for HTML would change the page's title.
+# If the page rendered this name as HTML, its title would change.
 ODD = "<img src=x onerror=document.title='broken'>"
 
 
 @contextlib.asynccontextmanager
 async def opened(node: Node) -> AsyncIterator[Page]:
-    """The admin page of a node, after the form for a key."""
+    """Opens a node's admin page and logs in with the API key."""
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         page = await browser.new_page(viewport={"width": 1180, "height": 860})
@@ -62,7 +62,7 @@ async def chatter(node: Node) -> None:
 
 
 async def shoot(page: Page, name: str) -> None:
-    """Screenshots for people: light on a desk, and dark on a phone. Nothing may be wider than the phone."""
+    """Takes screenshots: light mode on a desktop, dark mode on a phone. The page must fit the phone's width."""
     SCREENSHOTS.mkdir(parents=True, exist_ok=True)
     wide = page.viewport_size
     await page.screenshot(path=SCREENSHOTS / f"admin-{name}.png")
@@ -93,7 +93,7 @@ async def test_nothing_is_served_without_a_key() -> None:
                 assert answer.status == (401 if attempt < 10 else 429)
 
 
-async def test_a_death_a_join_and_a_drain_are_seen_on_the_page_of_another_node() -> None:
+async def test_the_page_shows_a_failure_a_join_and_a_drain_of_other_nodes() -> None:
     async with cluster(3, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as people, opened(c[0]) as page:
         verdict, nodes = page.locator("#verdict"), page.locator("#nodes")
         for number in range(6):
@@ -121,7 +121,7 @@ async def test_a_death_a_join_and_a_drain_are_seen_on_the_page_of_another_node()
         await expect(nodes.locator("h3")).to_have_text(["n1up", "n3up"])
 
 
-async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
+async def test_users_and_channels_are_found_and_actions_need_confirmation() -> None:
     room = "chat:lobby"
     async with (
         cluster(2, args=RARE_PINGS) as c,
@@ -166,7 +166,7 @@ async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
         await expect(found).to_contain_text("bob isn't connected")
 
         async def counted() -> bool:
-            # Publications are counted only since somebody looks.
+            # Publications are counted only after the list has been requested.
             await c[1].call("publish", channel=room, data=1)
             return await page.locator("#lists section").first.get_by_text(room).count() > 0
 
@@ -176,7 +176,7 @@ async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
 
 
 async def test_processes_are_counted_and_listed() -> None:
-    # The name of a client has no spaces.
+    # A Redis client name can't contain spaces.
     name = ODD.replace(" ", "/")
     async with redis_cluster(2) as c, opened(c[0]) as page:
         with contextlib.closing(await RedisClient.connect(c[1].redis_port)) as client:

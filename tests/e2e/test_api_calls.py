@@ -1,4 +1,4 @@
-"""Calls of the server API whose meaning is that of Centrifugo, on several nodes."""
+"""Server API calls with Centrifugo's semantics, across several nodes."""
 
 import pytest
 from cent import (
@@ -11,7 +11,7 @@ from cent import (
 from harness import Cluster, api, call, cluster, connect, token
 
 
-async def test_a_client_without_a_user_is_controlled_through_any_node(sdk: str) -> None:
+async def test_an_anonymous_client_is_controlled_through_any_node(sdk: str) -> None:
     settings = ("--set", "client.allow_anonymous=true")
     async with (
         cluster(3, args=settings) as c,
@@ -23,7 +23,7 @@ async def test_a_client_without_a_user_is_controlled_through_any_node(sdk: str) 
         only = {"user": "", "client": client}
         await server.subscribe(SubscribeRequest(channel="chat:a", **only))
         await one.events.next("subscribed", channel="chat:a", server=True)
-        # `cent` doesn't know `info`.
+        # `cent` doesn't support `info`.
         await call(c[2], "refresh", info={"name": "guest"}, **only)
         [present] = (await call(c[1], "presence", channel="chat:a"))["presence"].values()
         assert (present["client"], present["conn_info"]) == (client, {"name": "guest"})
@@ -36,12 +36,12 @@ async def test_a_client_without_a_user_is_controlled_through_any_node(sdk: str) 
 
 
 async def listed(c: Cluster) -> dict[str, object]:
-    """The clients without a user."""
+    """The anonymous connections."""
     return (await call(c[0], "connections", user=""))["connections"]
 
 
 @pytest.mark.parametrize(("prefix", "skip"), [("room", None), ("chat:room", True)])
-async def test_a_key_counts_without_a_history_also_after_the_death_of_the_owner(prefix: str, skip: bool | None) -> None:
+async def test_idempotency_keys_work_without_history_and_survive_a_failover(prefix: str, skip: bool | None) -> None:
     async with cluster(3) as c, api(c[0]) as server:
         channel = await c.key(c[2], prefix=prefix)
         async with await connect("python", c[1], token=token("alice")) as alice:
@@ -59,7 +59,7 @@ async def test_a_key_counts_without_a_history_also_after_the_death_of_the_owner(
 
 
 @pytest.mark.upgrade
-async def test_released_nodes_remember_such_keys_too(released: str) -> None:
+async def test_released_nodes_also_remember_idempotency_keys_without_history(released: str) -> None:
     async with cluster(1) as c, api(c[0]) as server:
         old = await c.add(binary=released)
         await c.settled()
@@ -77,7 +77,7 @@ async def test_released_nodes_remember_such_keys_too(released: str) -> None:
                 assert [got["data"] for got in client.events.seen("publication")] == ["once", "last"]
 
 
-async def test_a_connection_that_was_unsubscribed_alone_stays_out() -> None:
+async def test_an_individually_unsubscribed_connection_stays_unsubscribed() -> None:
     async with cluster(2) as c, api(c[1]) as server, await connect("python", c[0], token=token("alice")) as alice:
         client = alice.events.seen("connected")[0]["client"]
         news, games = ({"user": "alice", "channel": channel} for channel in ("chat:news", "chat:games"))

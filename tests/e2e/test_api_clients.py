@@ -1,4 +1,4 @@
-"""Real requests of backends in several languages, whose libraries differ in small things."""
+"""Real requests from backends in several languages, whose libraries differ in details."""
 
 import asyncio
 import json
@@ -13,7 +13,7 @@ from cent import (
 )
 from harness import API_KEY, Node, api, cluster, connect, token
 
-# Every field that PHP's library knows, as plain PHP encodes empty values.
+# Every field that the PHP library supports, with empty values as plain PHP encodes them.
 PHP = r"""
 [, $url, $key] = $argv;
 $calls = [
@@ -37,7 +37,7 @@ foreach ($calls as [$method, $params]) {
 
 
 async def php(node: Node) -> list[tuple[int, dict[str, object]]]:
-    """Runs the script against a node: status and answer of each call."""
+    """Runs the script against a node. Returns the status and the response of each call."""
     process = await asyncio.create_subprocess_exec(
         "php", "-r", PHP, "--", node.http, API_KEY, stdout=asyncio.subprocess.PIPE
     )
@@ -70,12 +70,12 @@ async def test_the_python_library_subscribes_and_reads_a_batch() -> None:
         assert (answers[0].offset, answers[1].num_clients) == (1, 1)
         await server.unsubscribe(UnsubscribeRequest(user="alice", channel="chat:a"))
         await alice.events.next("unsubscribed", channel="chat:a")
-        # Nobody has this id.
+        # No connection has this id.
         await server.unsubscribe(UnsubscribeRequest(user="alice", channel="chat:a", client="one"))
 
 
-async def test_lines_of_commands_with_the_key_in_the_address() -> None:
-    """Only Go's library uses this form. No log may show the key."""
+async def test_newline_delimited_commands_with_the_api_key_in_the_url() -> None:
+    """Only the Go library uses this format. The key must never be logged."""
     commands = [
         {"method": "publish", "params": {"channel": "chat:a", "data": {"n": 1}}},
         {"method": "publish", "params": {"channel": "nowhere:a", "data": {"n": 1}}},

@@ -12,7 +12,7 @@ from playwright.async_api import async_playwright, expect
 pytestmark = pytest.mark.browser
 
 SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screenshots"))
-# Runs Chromium as root in a container, without connections of its own.
+# Runs Chromium as root in a container, without background network traffic.
 FLAGS = [
     "--no-sandbox",
     "--disable-gpu",
@@ -89,7 +89,7 @@ async def test_the_page_is_in_chinese_for_a_chinese_browser_and_in_english_other
                 await expect(alice.locator("#messages")).to_contain_text(f"hello in {locale}")
 
 
-async def test_a_direct_message_reaches_one_user_alone():
+async def test_a_direct_message_reaches_only_its_recipient():
     async with cluster(3, args=["--dev"]) as c:
         people = zip(("alice", "bob", "carol"), c, strict=True)
         async with browsers(*people) as (alice, bob, carol):
@@ -103,7 +103,7 @@ async def test_a_direct_message_reaches_one_user_alone():
             await expect(carol.locator("#messages")).not_to_contain_text("for you alone")
 
 
-async def test_a_page_whose_node_dies_moves_on_to_another():
+async def test_a_page_reconnects_to_another_node_when_its_node_dies():
     async with cluster(3, args=["--dev"]) as c:
         async with browsers(("alice", c[0]), ("bob", c[1])) as (alice, bob):
             await expect(alice.locator("#nodes li")).to_have_count(3)
@@ -119,9 +119,9 @@ async def test_a_page_whose_node_dies_moves_on_to_another():
             await alice.screenshot(path=SCREENSHOTS / "demo-moved.png")
 
 
-async def test_a_page_hears_a_channel_without_any_sdk() -> None:
-    """An `EventSource` comes back by itself when its node dies, to another one behind the same address. It gets what it
-    missed, once."""
+async def test_a_page_receives_publications_without_an_sdk() -> None:
+    """When its node dies, an `EventSource` reconnects automatically to another node behind the same address. It
+    receives each missed publication once."""
     listen = """token => {
         window.heard = [];
         const request = encodeURIComponent(JSON.stringify({ token }));
@@ -155,7 +155,7 @@ async def test_a_page_hears_a_channel_without_any_sdk() -> None:
         await browser.close()
 
 
-async def test_the_documented_page_gets_a_new_token_when_the_old_one_ends() -> None:
+async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -> None:
     page_of_docs = pathlib.Path("docs/transports.md").read_text()
     (script,) = (part.split("```")[0] for part in page_of_docs.split("```js\n") if "uni_sse?" in part.split("```")[0])
     asked = 0
@@ -190,7 +190,7 @@ async def test_the_documented_page_gets_a_new_token_when_the_old_one_ends() -> N
         await browser.close()
 
 
-async def test_what_users_type_is_shown_as_text():
+async def test_user_input_is_rendered_as_text():
     async with cluster(1, args=["--dev"]) as c:
         async with browsers(("alice", c[0])) as (alice,):
             await say(alice, "<img src=x onerror=document.title='broken'>")
@@ -198,7 +198,7 @@ async def test_what_users_type_is_shown_as_text():
             assert await alice.title() != "broken"
 
 
-async def test_names_and_messages_may_be_anything() -> None:
+async def test_names_and_messages_may_have_any_content() -> None:
     async with cluster(1, args=["--dev"]) as c:
         async with browsers(("Ng, 愛麗絲", c[0]), ("Zoë", c[0])) as (alice, zoe):
             await zoe.fill("#dm-to", "Ng, 愛麗絲")
@@ -212,6 +212,6 @@ async def test_names_and_messages_may_be_anything() -> None:
                 await expect(page.locator("#messages")).to_contain_text("and on it goes")
 
 
-async def test_the_page_is_there_in_development_mode_only():
+async def test_the_page_is_served_only_in_development_mode():
     async with cluster(1) as c:
         assert await c[0].get_status_code("/demo") == 404

@@ -1,4 +1,4 @@
-"""Messages between processes: when a node stands still, and in a namespace that they share with clients of SDKs."""
+"""The message bus between processes: with a paused node, and in a namespace that is shared with SDK clients."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ async def payloads(client: RedisClient, count: int) -> list[bytes]:
     return [frame.value[-1] for frame in await client.frames(count)]
 
 
-async def test_messages_wait_for_a_node_that_stands_still_and_its_subscribers_are_not_counted():
+async def test_messages_are_queued_for_a_paused_node_and_its_subscribers_are_not_counted():
     async with redis_cluster(3) as c:
         listener = await subscriber(c[2], "PSUBSCRIBE", "*")
         counted = await subscriber(c[2], "SUBSCRIBE", "quiet")
@@ -57,7 +57,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
         pattern = await subscriber(c[2], "PSUBSCRIBE", "chat:*")
         publisher = await RedisClient.connect(c[0].redis_port)
 
-        # More than the node publishes at once. One is too long for a channel, and one is no JSON.
+        # More than the node publishes at once. One message is too large for a channel, and one isn't JSON.
         texts = [b"%d" % n for n in range(600)]
         long = b'"%s"' % (b"x" * 70_000)
         assert await publisher("PUBLISH", "long:room", "1") == 0
@@ -71,7 +71,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
         for client in (near, far, pattern):
             assert await payloads(client, len(sent)) == sent
 
-        # Each echo of the messages above would come before these.
+        # A duplicate of any message above would arrive before these.
         await alice.publish("chat:room", {"from": "alice"})
         await c[2].call("publish", channel="chat:room", data={"from": "api"})
         for client in (near, far):
@@ -89,7 +89,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
             client.close()
 
 
-async def test_workerman_and_redis_meet_in_a_shared_channel_without_history():
+async def test_workerman_and_redis_clients_share_a_channel_without_history():
     args = ("--set", "processes.shared_namespace=readonly", "--set", "workerman.channel_listen=0")
     name = "readonly:room"
 

@@ -1,4 +1,4 @@
-"""Clients that connect to nodes with TLS, without a proxy."""
+"""Clients that connect to nodes over TLS, without a proxy."""
 
 import asyncio
 import pathlib
@@ -12,7 +12,7 @@ from harness import DEADLINE_S, Node, Raw, eventually, token
 from harness.node import free_port, orbweb
 
 HOST = "127.0.0.1"
-# Kinds of keys, as operators have them: SEC1, PKCS#1 and PKCS#8.
+# The common private key formats: SEC1, PKCS#1 and PKCS#8.
 KEYS = {
     "EC PRIVATE KEY": "ecparam -name prime256v1 -genkey -noout -out",
     "RSA PRIVATE KEY": "genrsa -traditional -out",
@@ -25,7 +25,7 @@ def openssl(words: str, *more: str) -> None:
 
 
 def certify(folder: pathlib.Path, key: str = "EC PRIVATE KEY") -> dict[str, str]:
-    """The files of a node with a fresh certificate for this machine."""
+    """Generates a key and a certificate for localhost, and returns their paths."""
     files = {"cert": str(folder / "cert.pem"), "key": str(folder / "key.pem")}
     openssl(f"{KEYS[key]} {files['key']}")
     assert f"BEGIN {key}" in pathlib.Path(files["key"]).read_text()
@@ -34,7 +34,7 @@ def certify(folder: pathlib.Path, key: str = "EC PRIVATE KEY") -> dict[str, str]
         *("-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"),
         *("-addext", "basicConstraints=critical,CA:FALSE"),
     )
-    # The node may be looking just now, and then it must see whole files.
+    # The node may read the file at any moment, so replace it atomically.
     pathlib.Path(f"{files['cert']}.new").rename(files["cert"])
     return files
 
@@ -48,7 +48,7 @@ def trusting(files: dict[str, str]) -> ssl.SSLContext:
 
 
 class Secured(Node):
-    """A node that speaks TLS with clients. The test asks it as an operator does, on a port without TLS."""
+    """A node that serves clients over TLS. The test queries it on the plaintext admin port."""
 
     def __init__(self, folder: pathlib.Path, files: dict[str, str]) -> None:
         self.admin_port = free_port()
@@ -70,7 +70,7 @@ class Secured(Node):
 
 
 async def answer(port: int, request: bytes) -> bytes:
-    """Everything that a port answers, until it ends the connection."""
+    """Sends a request and reads the response until the node closes the connection."""
     reader, writer = await asyncio.open_connection(HOST, port)
     writer.write(request)
     async with asyncio.timeout(DEADLINE_S):
@@ -80,12 +80,12 @@ async def answer(port: int, request: bytes) -> bytes:
 
 
 def knock(port: int, context: ssl.SSLContext) -> None:
-    """Connects, and tells the node if that fails."""
+    """Performs a TLS handshake. If it fails, the node gets a TLS alert."""
     with socket.create_connection((HOST, port), DEADLINE_S) as io:
         context.wrap_socket(io, server_hostname="localhost").close()
 
 
-async def test_clients_stay_while_the_certificate_is_replaced(tmp_path: pathlib.Path) -> None:
+async def test_clients_stay_connected_while_the_certificate_is_replaced(tmp_path: pathlib.Path) -> None:
     files = certify(tmp_path)
     before = trusting(files)
     node = Secured(tmp_path, files)
@@ -101,7 +101,7 @@ async def test_clients_stay_while_the_certificate_is_replaced(tmp_path: pathlib.
                     await asyncio.to_thread(knock, node.port, before)
                 await eventually(lambda: "refuses the certificate" in node.log, what="a line about it")
                 await alice.call(subscribe={"channel": "news"})
-                # Longer than one record, and than what the sockets hold.
+                # Larger than one TLS record, and in total than the socket buffers.
                 text = "x" * 60_000
                 for number in range(20):
                     await node.call("publish", channel="news", data=[number, text])
@@ -119,7 +119,7 @@ async def test_clients_stay_while_the_certificate_is_replaced(tmp_path: pathlib.
         node.kill()
 
 
-async def test_clients_of_the_wrong_port_are_told(tmp_path: pathlib.Path) -> None:
+async def test_clients_of_the_wrong_port_get_an_error(tmp_path: pathlib.Path) -> None:
     node = Secured(tmp_path, certify(tmp_path))
     try:
         await node.start()
@@ -137,7 +137,7 @@ async def test_clients_of_the_wrong_port_are_told(tmp_path: pathlib.Path) -> Non
         node.kill()
 
 
-async def test_commands_reach_a_node_that_speaks_only_tls(tmp_path: pathlib.Path) -> None:
+async def test_cli_commands_reach_a_tls_only_node(tmp_path: pathlib.Path) -> None:
     files = certify(tmp_path)
     node = Node("n1", tmp_path, mesh=False, more=settings(files))
     config = ["--config", str(node.config_path)]
@@ -161,7 +161,7 @@ async def test_commands_reach_a_node_that_speaks_only_tls(tmp_path: pathlib.Path
             node.kill()
 
 
-def test_keys_of_all_kinds_are_read_and_wrong_files_are_named(tmp_path: pathlib.Path) -> None:
+def test_all_key_formats_are_read_and_errors_name_the_invalid_file(tmp_path: pathlib.Path) -> None:
     config = tmp_path / "orbweb.toml"
 
     def check(files: dict[str, str]) -> str:

@@ -1,4 +1,4 @@
-"""The commands of the binary as an operator types them."""
+"""The CLI commands, as an operator runs them."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ from harness.settings import API_KEY
 
 @contextlib.asynccontextmanager
 async def demo(*arguments):
-    """A demo without a terminal; its output is in `.text`."""
+    """Runs the demo without a terminal and collects its output in `.text`."""
     process = await asyncio.create_subprocess_exec(
         str(BINARY),
         "demo",
@@ -44,7 +44,7 @@ async def demo(*arguments):
 
 
 async def says(process, pattern, within=DEADLINE_S):
-    """Waits until the process has printed something."""
+    """Waits until the process's output matches `pattern`."""
     return await eventually(
         lambda: re.search(pattern, process.text), within, f"{pattern!r}, in:\n{process.text}"
     )
@@ -56,7 +56,7 @@ async def test_demo_runs_a_cluster_without_a_terminal_until_it_is_stopped():
         key = (await says(process, r"--api-key (\S+)"))[1]
         urls = re.findall(r"(http://\S+)/demo", process.text)
         assert len(urls) == 3
-        assert "press k" not in process.text, "nobody can press a key"
+        assert "press k" not in process.text, "it prompts for a key without a terminal"
         sockets = [url.replace("http", "ws") + "/connection/websocket" for url in urls]
         async with (
             await connect("python", sockets[0], user="alice") as alice,
@@ -76,7 +76,7 @@ async def test_demo_runs_a_cluster_without_a_terminal_until_it_is_stopped():
                     await session.get(url)
 
 
-async def test_alone_it_serves_one_node_and_says_where():
+async def test_without_arguments_it_runs_one_node_and_prints_its_address():
     port = free_port()
     process = await asyncio.create_subprocess_exec(
         str(BINARY),
@@ -124,7 +124,7 @@ async def test_status_and_its_exit_codes():
             c[0].resume()
 
 
-async def test_a_command_at_the_wrong_address_of_a_node_says_so(tmp_path):
+async def test_a_command_at_the_wrong_address_of_a_node_explains_the_error(tmp_path):
     admin, cert, key = free_port(), tmp_path / "cert.pem", tmp_path / "key.pem"
     made = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
     subprocess.run([*made, "-keyout", key, "-out", cert], check=True, capture_output=True)
@@ -147,7 +147,7 @@ async def test_a_command_at_the_wrong_address_of_a_node_says_so(tmp_path):
             await eventually(told, what=said)
 
 
-async def test_status_shows_which_version_links_speak():
+async def test_status_shows_the_protocol_version_of_links():
     async with cluster(3) as c:
 
         async def all_linked():
@@ -163,7 +163,7 @@ async def test_status_shows_which_version_links_speak():
 
 
 async def statuses(node):
-    """The status of a node at one time, as JSON and as a table."""
+    """Queries a node's status concurrently as JSON and as a table."""
     words, env = ("status", "--node", node.http), {"ORBWEB_API_KEY": API_KEY}
     both = (asyncio.to_thread(orbweb, *words, *more, env=env) for more in (["--json"], []))
     whole, table = await asyncio.gather(*both)
@@ -171,7 +171,7 @@ async def statuses(node):
 
 
 @pytest.mark.timing  # the state lasts for two seconds
-async def test_who_was_away_sees_itself_outside_as_the_others_do():
+async def test_a_resumed_node_agrees_with_its_peers_that_it_is_outside_the_view():
     async with cluster(3) as c:
         key = await c.key(c[2])
         c[2].pause()
@@ -180,7 +180,7 @@ async def test_who_was_away_sees_itself_outside_as_the_others_do():
         finally:
             c[2].resume()
 
-        # The others let it in again after two seconds. Until then, it also sees itself as outside.
+        # The peers readmit it after two seconds. Until then, its own view excludes it, too.
         async def agree():
             whole, table = await statuses(c[0])
             views = {node["name"]: node["view_hash"] for node in whole["nodes"]}
@@ -202,7 +202,7 @@ LISTS = {
     '["0123456789abcdef", "fedcba9876543210"]': 2,
     "0123456789abcdef,fedcba9876543210": 2,
     "0123456789abcdef fedcba9876543210": 2,
-    # As a compose file keeps it.
+    # A compose file passes the quotes on.
     '"0123456789abcdef"': 1,
     '["0123456789abcdef"': None,
     "[0123456789abcdef]": None,
@@ -210,7 +210,7 @@ LISTS = {
 
 
 @pytest.mark.parametrize("written", LISTS)
-def test_a_list_in_a_flag_or_variable_is_read_or_refused(written):
+def test_a_list_in_a_flag_or_variable_is_parsed_or_rejected(written):
     for arguments, env in (
         (["--set", f"api.keys={written}"], None),
         ([], {"ORBWEB_API_KEYS": written}),
@@ -218,12 +218,12 @@ def test_a_list_in_a_flag_or_variable_is_read_or_refused(written):
         shown = orbweb("config", "show", *arguments, env=env, check=False)
         if LISTS[written] is None:
             assert shown.returncode != 0 and "`api.keys`" in shown.stderr, shown
-            assert "0123456789" not in shown.stdout + shown.stderr, "it tells the key"
+            assert "0123456789" not in shown.stdout + shown.stderr, "the output leaks the key"
         else:
             assert shown.stdout.count('"********"') == LISTS[written], shown
 
 
-async def test_keys_given_by_flag_open_the_api():
+async def test_api_keys_from_a_flag_are_accepted():
     keys = '["0123456789abcdef", "fedcba9876543210"]'
     async with cluster(1, config="", mesh=False, args=["--set", f"api.keys={keys}"]) as c:
         for key in ("0123456789abcdef", "fedcba9876543210"):
@@ -232,7 +232,7 @@ async def test_keys_given_by_flag_open_the_api():
         assert await c[0].get_status_code("/api/status", **{"X-API-Key": keys}) == 401
 
 
-def test_config_check_names_what_is_wrong(tmp_path):
+def test_config_check_names_the_invalid_setting(tmp_path):
     path = tmp_path / "orbweb.toml"
     path.write_text('[client]\nping_intervall = "5s"\n[namespaces.chat]\nhistory_size = 5\n')
     checked = orbweb("config", "check", str(path), check=False)
@@ -242,7 +242,7 @@ def test_config_check_names_what_is_wrong(tmp_path):
     assert orbweb("config", "check", str(path)).returncode == 0
 
 
-async def test_a_token_of_the_command_line_lets_a_user_in():
+async def test_a_token_from_the_cli_authenticates_a_user():
     async with cluster(1) as c:
         config = ["--config", str(c[0].config_path)]
         made = await asyncio.to_thread(orbweb, "token", "--user", "alice", *config)
@@ -250,6 +250,6 @@ async def test_a_token_of_the_command_line_lets_a_user_in():
             await alice.events.next("subscribed", channel="#alice", server=True)
 
 
-def test_secrets_are_fresh_and_long():
+def test_generated_secrets_are_unique_and_long():
     one, other = (orbweb("secret").stdout.strip() for _ in range(2))
     assert one != other and len(one) >= 43

@@ -1,13 +1,13 @@
-"""Clients whose WebSocket library packs messages (`permessage-deflate`)."""
+"""WebSocket compression (`permessage-deflate`)."""
 
 from harness import Raw, cluster, connect, token
 
 PACKED = ("--set", "client.compression=true")
-# As publications are: longer than the shortest message that is packed, and much alike inside.
+# A typical publication: above the compression threshold, and repetitive.
 DATA = [{"name": f"player {number}", "score": 0, "alive": True} for number in range(100)]
 
 
-async def test_clients_get_and_send_packed_messages() -> None:
+async def test_clients_send_and_receive_compressed_messages() -> None:
     async with cluster(1, args=PACKED) as c, await connect("js", c[0], token=token("alice")) as alice:
         await alice.subscribe("chat:room")
         async with (
@@ -26,10 +26,10 @@ async def test_clients_get_and_send_packed_messages() -> None:
             await bob.call(publish={"channel": "chat:room", "data": DATA})
             await alice.events.next("publication", channel="chat:room", data=DATA)
             grown = await c[0].counter("orbweb_gateway_bytes_out_total") - sent
-            assert grown < 2 * len(str(DATA)), "one of three got it unpacked"
+            assert grown < 2 * len(str(DATA)), "only one of the three clients should get it uncompressed"
 
 
-async def test_a_packed_message_cannot_grow_beyond_the_limit() -> None:
+async def test_the_size_limit_applies_to_the_decompressed_message() -> None:
     async with (
         cluster(1, args=PACKED) as c,
         await Raw.dial(c[0].ws, compression="deflate") as client,
@@ -39,7 +39,7 @@ async def test_a_packed_message_cannot_grow_beyond_the_limit() -> None:
         assert await client.close_code() == 3100
 
 
-async def test_nothing_is_packed_unless_the_node_says_so() -> None:
+async def test_compression_is_off_by_default() -> None:
     async with cluster(1) as c, await Raw.dial(c[0].ws, compression="deflate") as client:
         assert "Sec-WebSocket-Extensions" not in client.socket.response.headers
         await client.connect(token=token("alice"))

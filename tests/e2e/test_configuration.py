@@ -1,4 +1,4 @@
-"""Nodes with a new configuration, and with the example that was once published."""
+"""Nodes with a generated configuration, and with the publicly known example secrets."""
 
 import asyncio
 import pathlib
@@ -24,7 +24,7 @@ async def test_nodes_that_share_a_new_configuration_form_a_cluster(tmp_path: pat
         return orbweb("token", "--user", user, "--config", path).stdout.strip()
 
     text = (tmp_path / "orbweb.toml").read_text()
-    # The harness asks the nodes with a key of its own.
+    # The harness uses its own API key.
     key = ["--set", f"api.keys={API_KEY}"]
     async with (
         cluster(2, secret=None, config=text, args=key) as c,
@@ -37,7 +37,7 @@ async def test_nodes_that_share_a_new_configuration_form_a_cluster(tmp_path: pat
         await bob.events.next("publication", data="hello")
 
 
-async def test_a_node_with_published_secrets_runs_and_says_so() -> None:
+async def test_a_node_with_publicly_known_secrets_runs_and_warns() -> None:
     async with cluster(1, config=PUBLISHED, mesh=False) as c:
         await eventually(lambda: c[0].log.count("config.questionable") >= 2, what="two warnings")
         warnings = [line for line in c[0].log.splitlines() if "config.questionable" in line]
@@ -47,8 +47,8 @@ async def test_a_node_with_published_secrets_runs_and_says_so() -> None:
         assert checked.returncode != 0 and "publicly known secrets" in checked.stderr, checked
 
 
-def test_a_node_whose_address_cannot_be_right_ends_as_wrongly_configured() -> None:
-    """systemd starts a node again after exit code 1, and not after 2."""
+def test_a_node_with_an_unreachable_address_exits_with_a_configuration_error() -> None:
+    """systemd restarts a node after exit code 1, but not after 2."""
     env = clean_environment() | {"ORBWEB_SECRET": orbweb("secret").stdout.strip()}
     ports = ["--listen", f"127.0.0.1:{free_port()}", "--mesh-listen", f"127.0.0.1:{free_port()}"]
     for command in (["serve"], ["config", "check"]):

@@ -15,13 +15,13 @@ from cent import (
 )
 from harness import Node, SdkError, api, call, cluster, connect, start_client, time_limit, token
 
-# SDKs stay disconnected after it.
+# SDKs don't reconnect after this close code.
 INVALID_TOKEN = 3500
 FORCED = 3503
 
 
 async def refused(sdk: str, node: Node, **claims: str | int) -> None:
-    """Checks that a token of Alice isn't accepted, and that the SDK gives up."""
+    """Checks that a token for Alice is rejected, and that the SDK doesn't reconnect."""
     async with await start_client(sdk, node, token=token("alice", **claims)) as client:
         ended = await client.events.next("disconnected")
         assert ended["code"] == INVALID_TOKEN
@@ -29,7 +29,7 @@ async def refused(sdk: str, node: Node, **claims: str | int) -> None:
 
 
 @pytest.mark.has_timing
-async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: str) -> None:
+async def test_a_revoked_token_stays_revoked_after_the_owner_dies(sdk: str) -> None:
     async with cluster(3) as c:
         owner = c.named(await c[0].owner("alice"))
         there, other = [node for node in c if node is not owner]
@@ -59,7 +59,7 @@ async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: 
         await (await connect(sdk, there, token=new)).close()
 
 
-async def test_a_call_that_names_no_token_is_refused() -> None:
+async def test_a_revocation_that_identifies_no_token_is_rejected() -> None:
     async with cluster(1) as c:
         with pytest.raises(SdkError, match="`expire_at` is in the past"):
             await call(c[0], "revoke_token", user="alice", uid="t", expire_at=1_000)
@@ -107,7 +107,7 @@ async def test_connections_are_listed_refreshed_and_closed_through_any_node(sdk:
         assert await call(c[0], "connections", user="alice") == {"connections": {}}
 
 
-async def test_subscriptions_of_single_connections_and_those_of_clients_end(sdk: str) -> None:
+async def test_the_api_unsubscribes_single_connections_and_client_side_subscriptions(sdk: str) -> None:
     async with (
         cluster(3) as c,
         api(c[2]) as server,
@@ -119,7 +119,7 @@ async def test_subscriptions_of_single_connections_and_those_of_clients_end(sdk:
         found = (await server.channels(ChannelsRequest(pattern="chat:*"))).channels
         assert {name: info.num_clients for name, info in found.items()} == {"chat:own": 2}
         nodes = (await server.info(InfoRequest())).nodes
-        assert sum(node.num_users for node in nodes) == 2, "one on each node"
+        assert sum(node.num_users for node in nodes) == 2, "the user counts once on each node"
         assert sum(node.num_subs for node in nodes) == 4
 
         listed = (await call(c[1], "connections", user="alice"))["connections"]

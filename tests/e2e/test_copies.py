@@ -1,4 +1,4 @@
-"""How many nodes hold what was acknowledged, and how nodes report that."""
+"""Replication: how many nodes store an acknowledged write, and how nodes report that."""
 
 import asyncio
 import time
@@ -13,23 +13,23 @@ from harness.recorder import REFUSED, Recorder
 from harness.settings import config
 from harness.traffic import Traffic
 
-# How long two nodes must have been up, with all copies, before one goes on alone.
+# How long two nodes must have been up and fully replicated before one may serve alone.
 STABLE_S = 10
-# How long slots have too few copies before the log says so.
+# How long slots are under-replicated before the node logs it.
 UNDER_REPLICATED_S = 10
-# Seconds from the death of one node until the other acknowledges: it waits for 3 s.
+# Bounds, in seconds, from the failure of one node until the other acknowledges a write. It waits for 3 s.
 ALONE_S = 3.0, 5.5
-# The streams that a restarted node gets copies of, and the channels that clients publish to meanwhile.
+# The streams of which a restarted node gets snapshots, and the channels that clients publish to meanwhile.
 STREAMS, STREAM_BYTES = 1000, 2000
 CHANNELS = [f"long:live-{number}" for number in range(8)]
 
 
 async def publish(node, channel, **more):
-    """The result of a publication by the server API."""
+    """Publishes through the server API and returns the result."""
     return await node.call("publish", channel=channel, data={"n": 1}, **more)
 
 
-async def test_a_publication_is_held_by_as_many_nodes_as_configured():
+async def test_a_publication_is_stored_on_as_many_nodes_as_configured():
     for copies in (2, 3):
         async with cluster(4, more=f"copies = {copies}\n") as c:
             for number in range(12):
@@ -39,7 +39,7 @@ async def test_a_publication_is_held_by_as_many_nodes_as_configured():
             await c.whole()
 
 
-async def test_a_restarted_node_is_ready_when_no_slot_of_any_node_lacks_a_copy():
+async def test_a_restarted_node_is_ready_only_when_all_slots_are_fully_replicated():
     recorder = Recorder()
     async with cluster(3, peers=True) as c, Bulk(c.nodes) as bulk:
         await bulk.broadcast([f"long:{n}" for n in range(STREAMS)], data="x" * STREAM_BYTES)
@@ -66,8 +66,8 @@ async def test_a_restarted_node_is_ready_when_no_slot_of_any_node_lacks_a_copy()
             assert not any((await traffic.arrived()).values())
 
 
-async def test_copies_are_changed_node_by_node_and_then_hold():
-    """From 2 to 3 and back, under load. When 3 holds, two of the three nodes may die at once."""
+async def test_a_rolling_restart_changes_the_replication_factor():
+    """From 2 to 3 and back, under load. Once 3 is in effect, two of the three nodes may fail at once."""
     recorder = Recorder()
     async with cluster(3, peers=True) as c:
         sdks = ("js", "python")
@@ -90,8 +90,8 @@ async def test_copies_are_changed_node_by_node_and_then_hold():
 
 
 async def change_copies(c, recorder, before, after):
-    """Restarts one node after the other with another number of copies, as soon as the last one is ready. The
-    least number holds."""
+    """Does a rolling restart with a new replication factor; each node restarts as soon as the previous one is ready.
+    The smallest configured factor is in effect."""
     for node in c:
         await recorder.reaches(recorder.acknowledged + 100)
         node.config_path.write_text(config(f"copies = {after}\n"))
@@ -114,7 +114,7 @@ async def change_copies(c, recorder, before, after):
     await c.whole()
 
 
-async def test_a_node_alone_says_that_it_is():
+async def test_a_single_node_reports_that_it_is_standalone():
     async with cluster(1) as c:
         assert (await publish(c[0], "chat:a"))["copies"] == 1
         assert (await c[0].members())["n1"]["serving"] == "standalone"
@@ -127,13 +127,13 @@ async def test_a_node_alone_says_that_it_is():
 
 
 @pytest.mark.has_timing
-async def test_a_degraded_node_says_so_until_it_has_company_again():
+async def test_a_node_reports_that_it_is_degraded_until_its_peer_returns():
     async with cluster(2, peers=True, more='degraded = "accept"\n') as c:
         assert (await publish(c[0], "chat:a"))["copies"] == 2
         await c.whole()
         killed = time.monotonic()
         c[1].kill()
-        # The node first waits for the other one to come back, and then goes on alone.
+        # The node first waits for its peer to return, and then serves alone.
         with time_limit(5):
             assert (await c[0].publish_until_acknowledged("chat:a", 1))["copies"] == 1
 
@@ -152,7 +152,7 @@ async def test_a_degraded_node_says_so_until_it_has_company_again():
         assert "warning: n1 is degraded: it acknowledges with fewer replicas" in status.stdout
         assert "warning: n1 has too few replicas of 1 slot: add nodes" in status.stdout
         await eventually(lambda: "slots.under_replicated" in c[0].log, what="the log tells of it")
-        assert time.monotonic() - killed >= UNDER_REPLICATED_S, "a short time is nobody's concern"
+        assert time.monotonic() - killed >= UNDER_REPLICATED_S, "brief under-replication must not be logged"
         await c[1].start()
         await c.whole()
         assert (await publish(c[0], "chat:a"))["copies"] == 2
@@ -160,7 +160,7 @@ async def test_a_degraded_node_says_so_until_it_has_company_again():
 
 
 @pytest.mark.has_timing
-async def test_the_second_node_goes_on_alone_with_all_that_the_first_had_alone():
+async def test_the_second_node_serves_alone_with_all_data_that_the_first_stored_standalone():
     """With the default, `degraded = "half"`."""
     async with cluster(1) as c:
         names = [f"chat:{number}" for number in range(16)]
@@ -210,7 +210,7 @@ async def test_the_second_node_goes_on_alone_with_all_that_the_first_had_alone()
         assert (await c[1].members())["n2"]["serving"] == "degraded"
 
 
-async def test_a_node_that_may_not_go_on_alone_refuses():
+async def test_a_node_that_may_not_serve_degraded_refuses_writes():
     async with cluster(2, peers=True, more='degraded = "refuse"\n') as c, api(c[0]) as server:
         await publish(c[0], "chat:a")
         c[1].kill()
@@ -221,7 +221,7 @@ async def test_a_node_that_may_not_go_on_alone_refuses():
         await publish(c[0], "chat:a")
         past = await server.history(HistoryRequest(channel="chat:a", limit=10))
         offsets = [publication.offset for publication in past.publications]
-        # A refused publication may be there or not; the acknowledged ones are.
+        # A refused publication may or may not be stored; the acknowledged ones must be.
         assert offsets == list(range(1, len(offsets) + 1)) and len(offsets) >= 2
 
 

@@ -1,4 +1,4 @@
-"""`orbweb demo`: a cluster in one go, with and without a terminal."""
+"""`orbweb demo`: a cluster from one command, with and without a terminal."""
 
 import asyncio
 import os
@@ -26,7 +26,7 @@ async def start(*arguments, keys=asyncio.subprocess.PIPE, **env):
 
 
 async def line_with(words, process):
-    """The next line that has these words."""
+    """Returns the next output line that contains `words`."""
     async with asyncio.timeout(DEADLINE_S):
         while line := (await process.stdout.readline()).decode():
             if words in line:
@@ -35,13 +35,13 @@ async def line_with(words, process):
 
 
 async def killed_and_back(process):
-    """Waits until a node was killed, and the same one is started again and ready."""
+    """Waits until a node has been killed, has restarted and is ready."""
     name = (await line_with("killed", process)).split()[0]
     assert (await line_with("restarted", process)).split()[0] == name
     assert (await line_with("ready again", process)).split()[0] == name
 
 
-async def test_a_key_kills_a_node_and_it_comes_back():
+async def test_a_key_press_kills_a_node_and_it_restarts():
     process = await start("--for", "1h")
     try:
         await line_with("status", process)
@@ -54,7 +54,7 @@ async def test_a_key_kills_a_node_and_it_comes_back():
             process.kill()
 
 
-async def test_a_key_of_a_terminal_needs_no_enter_and_the_terminal_is_as_before():
+async def test_a_key_press_needs_no_enter_and_the_terminal_is_restored():
     keyboard, terminal = pty.openpty()
     before = termios.tcgetattr(terminal)
     process = await start("--for", "1h", keys=terminal)
@@ -73,7 +73,7 @@ async def test_a_key_of_a_terminal_needs_no_enter_and_the_terminal_is_as_before(
         os.close(terminal)
 
 
-async def test_it_ends_by_itself_and_leaves_nothing_behind(tmp_path):
+async def test_it_exits_after_its_duration_and_removes_its_files(tmp_path):
     process = await start("--nodes", "2", "--for", "4s", keys=asyncio.subprocess.DEVNULL, TMPDIR=str(tmp_path))
     # The time may be up before the nodes are ready. The next test shows that the logs are in this directory.
     output = (await asyncio.wait_for(process.communicate(), DEADLINE_S))[0].decode()
@@ -81,8 +81,8 @@ async def test_it_ends_by_itself_and_leaves_nothing_behind(tmp_path):
     assert os.listdir(tmp_path) == []
 
 
-async def test_nodes_end_with_the_demo_even_if_it_is_killed(tmp_path):
-    # In this case its folder stays behind.
+async def test_nodes_exit_with_the_demo_even_if_it_is_killed(tmp_path):
+    # A killed demo can't remove its directory.
     process = await start("--nodes", "2", TMPDIR=str(tmp_path))
     url = re.search(r"http://\S+(?=/demo)", await line_with("/demo", process))[0]
     port = int(url.rsplit(":", 1)[1])

@@ -1,4 +1,4 @@
-"""The backend is told who comes and goes, whichever node dies, and whether or not it was there itself."""
+"""Webhook events report connects and disconnects to the backend, despite node failures and backend outages."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -20,7 +20,7 @@ SETTINGS = (
 
 @asynccontextmanager
 async def told() -> AsyncIterator[tuple[Backend, Cluster]]:
-    """A backend that is told everything, and three nodes."""
+    """Starts a backend that receives all event types, and three nodes."""
     backend = Backend()
     await backend.start()
     hook = f'[[hooks]]\nname = "news"\nurl = "http://127.0.0.1:{backend.port}/news"\ntimeout = "4s"\n'
@@ -33,13 +33,13 @@ async def told() -> AsyncIterator[tuple[Backend, Cluster]]:
 
 
 def events(backend: Backend, name: str) -> list[dict[str, Any]]:
-    """The events that were told of a user or channel, each once."""
+    """The received events of a user or channel, deduplicated."""
     heard: dict[str, Any] = {}
     for event in (event for body in backend.heard("news") for event in body["events"]):
         what = {key: value for key, value in event.items() if key != "time_ms"}
-        assert heard.setdefault(event["id"], what) == what, "each event has its own id"
+        assert heard.setdefault(event["id"], what) == what, "different events share an id"
     of = [event for event in heard.values() if name == (event.get("channel") or event.get("user"))]
-    assert [event["id"] for event in of] == sorted(event["id"] for event in of), "in order"
+    assert [event["id"] for event in of] == sorted(event["id"] for event in of), "events are out of order"
     return of
 
 
@@ -47,7 +47,7 @@ def news(backend: Backend, name: str) -> list[str]:
     return [event["type"] for event in events(backend, name)]
 
 
-async def test_all_ends_are_told_once_though_the_node_of_the_connection_dies() -> None:
+async def test_disconnected_offline_and_vacated_are_sent_once_when_the_clients_node_dies() -> None:
     async with told() as (backend, c):
         alice = await connect("python", c[0], token=token("alice"))
         await alice.subscribe("chat:room")
@@ -67,7 +67,7 @@ async def test_all_ends_are_told_once_though_the_node_of_the_connection_dies() -
         await alice.close()
 
 
-async def test_a_backend_that_was_away_hears_what_it_missed() -> None:
+async def test_a_backend_receives_the_events_that_it_missed_during_an_outage() -> None:
     async with told() as (backend, c):
         backend.answers["news"] = lambda _: web.Response(status=503)
         async with await connect("python", c[1], token=token("bob")):

@@ -21,7 +21,7 @@ BACKENDS = {
 
 @contextlib.asynccontextmanager
 async def chat(language: str, folder: pathlib.Path) -> AsyncIterator[tuple[str, str]]:
-    """The addresses of the backend and of its node, which are set up as the page says."""
+    """Starts the backend and its node as documented, and yields their addresses."""
     port, words = free_port(), BACKENDS[language]
     config = (EXAMPLES / "chat.toml").read_text()
     assert config.count("127.0.0.1:3000") == 3
@@ -42,7 +42,7 @@ async def chat(language: str, folder: pathlib.Path) -> AsyncIterator[tuple[str, 
 
 
 async def log_in(site: str, name: str) -> str:
-    """The cookie that a browser gets."""
+    """Logs in and returns the session cookie."""
     async with (
         aiohttp.ClientSession() as browser,
         browser.post(f"{site}/login", data={"name": name}, allow_redirects=False) as answer,
@@ -52,7 +52,7 @@ async def log_in(site: str, name: str) -> str:
 
 
 async def hear(client: Raw, sender: str) -> str:
-    """The next message of this sender in the lobby."""
+    """Receives the next message from this sender in the lobby."""
     while True:
         message = (await client.receive())["push"]
         if message.get("pub", {}).get("data", {}).get("from") == sender:
@@ -61,7 +61,7 @@ async def hear(client: Raw, sender: str) -> str:
 
 
 @pytest.mark.parametrize("language", BACKENDS)
-async def test_people_log_in_and_talk(language: str, tmp_path: pathlib.Path) -> None:
+async def test_users_log_in_and_chat(language: str, tmp_path: pathlib.Path) -> None:
     async with chat(language, tmp_path) as (site, node):
         cookies = [await eventually(lambda name=name: log_in(site, name)) for name in ("ann", "bob")]
         async with aiohttp.ClientSession() as session:

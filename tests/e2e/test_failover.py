@@ -1,5 +1,5 @@
-"""Nodes are killed: nothing that was acknowledged is lost, and clients of each SDK keep their
-place."""
+"""Failover: when nodes are killed, no acknowledged write is lost, and clients of each SDK keep their stream
+position."""
 
 import contextlib
 
@@ -11,7 +11,7 @@ from harness.feed import Feed, resumed
 
 @contextlib.asynccontextmanager
 async def client_of(sdk, cable, user, kind):
-    """A client that listens to its inbox (`kind` inbox) or to a channel named as its user."""
+    """A client that is subscribed to its inbox (`kind` is "inbox") or to the channel named `user`."""
     async with await connect(sdk, cable, token=token(user if kind == "inbox" else "alice")) as it:
         if kind == "inbox":
             await it.events.next("subscribed", channel=f"#{user}", server=True)
@@ -22,8 +22,8 @@ async def client_of(sdk, cable, user, kind):
 
 @pytest.mark.parametrize("position", ["never lost", "before", "during", "after"])
 @pytest.mark.parametrize("kind", ["subscription", "inbox"])
-async def test_a_killed_owner_costs_no_position_wherever_it_was_taken(sdk, kind, position):
-    """`position`: whether the client is cut off before, during or after the failover, or never."""
+async def test_a_client_keeps_its_position_when_the_owner_is_killed(sdk, kind, position):
+    """`position`: whether the client is disconnected before, during or after the failover, or never."""
     async with cluster(3) as c, Cable(c[0]) as cable, api(c[1]) as server:
         owner = c[2]
         key = await c.key(owner, "user-" if kind == "inbox" else "chat:")
@@ -45,7 +45,7 @@ async def test_a_killed_owner_costs_no_position_wherever_it_was_taken(sdk, kind,
             await feed.publish()
             if position == "never lost":
                 await feed.reached_exactly(alice)
-                assert len(alice.events.seen("connected")) == 1, "it cost the connection"
+                assert len(alice.events.seen("connected")) == 1, "the failover made the client reconnect"
                 return
             await cable.mend()
             await resumed(alice, channel)
@@ -83,7 +83,7 @@ async def test_nothing_acknowledged_is_lost_when_nodes_are_killed_and_paused():
     assert_timing(not report.slow_failovers(), report.slow_failovers())
 
 
-async def test_with_one_copy_the_recorder_finds_what_is_lost():
+async def test_with_one_replica_the_recorder_detects_lost_publications():
     """Shows that the tests above can fail."""
     report = await failover(Plan(kills=6, publications=20_000, copies=1))
     assert report.lost and report.gaps, report.table()

@@ -1,4 +1,4 @@
-"""`find` answers at night: why doesn't this user get messages, and who hears this channel?"""
+"""Troubleshooting with `find`: why a user gets no messages, and who is subscribed to a channel."""
 
 import asyncio
 import time
@@ -7,7 +7,7 @@ import pytest
 from harness import Raw, cluster, eventually, time_limit, token
 
 
-async def test_a_user_is_explained_by_what_other_nodes_refused():
+async def test_hints_for_a_user_include_refusals_by_other_nodes():
     async with cluster(2) as c:
         async with await Raw.dial(c[1].ws) as client:
             refused = await client.call(connect={"token": token("alice", lives=-90)})
@@ -27,7 +27,7 @@ async def test_a_user_is_explained_by_what_other_nodes_refused():
             assert await client.close_code() == 3503
         hints = (await c[0].call("find", name="alice"))["hints"]
         assert "n2 closed a connection of alice with code 3503" in hints[0], hints
-        # The log says who it was, too.
+        # The log names the user, too.
         await c[1].says("user alice: ")
         lines = [line for line in c[1].log.splitlines() if "client.refused" in line]
         assert any("user alice: " in line for line in lines), lines
@@ -49,11 +49,11 @@ async def test_subscribers_and_inboxes_are_shown():
 
 
 @pytest.mark.has_timing
-async def test_an_overview_waits_for_news_and_hears_them_at_once():
+async def test_overview_long_polls_and_returns_as_soon_as_an_event_occurs():
     async with cluster(3) as c:
 
         async def quiet() -> bool:
-            """Soon after a start, much happens."""
+            """Whether a poll returns no events. A cluster has many events just after it starts."""
             seen, began = await c[0].call("overview"), time.monotonic()
             again = await c[0].call("overview", mark=seen["mark"])
             return "events" not in again and time.monotonic() - began > 1.5
@@ -65,7 +65,7 @@ async def test_an_overview_waits_for_news_and_hears_them_at_once():
         c[2].kill()
         with time_limit(1):
             news = await waiting
-        # On a slow machine, the call may have ended before the node noticed the death.
+        # On a slow machine, the call may return before the node detects the failure.
         while not any("n3 died" in event["text"] for event in news.get("events", [])):
             news = await c[0].call("overview", mark=news["mark"])
         assert "n3 died: its process has exited." in [event["text"] for event in news["events"]]

@@ -1,4 +1,4 @@
-"""Applications of GatewayWorker: a worker and a GatewayClient in PHP, written from the protocol, with real nodes."""
+"""GatewayWorker applications on real nodes: a worker and a GatewayClient in PHP, written from the protocol."""
 
 import asyncio
 import contextlib
@@ -16,11 +16,11 @@ from harness.node import free_port
 from harness.php import Json, Socket, ask, browser, heard, php, told_of, worker
 
 Call = Callable[..., Awaitable[Json]]
-# With an address for each node, workers reach all of them. With one address, each reaches the node beside it.
+# With an address for each node, workers reach all nodes. With one address, each worker reaches only its local node.
 both_ways = pytest.mark.parametrize("one_address", [False, True], ids=["own-addresses", "one-address"])
 
 
-async def test_events_of_a_client_come_in_order_with_its_session() -> None:
+async def test_events_of_a_client_arrive_in_order_with_its_session() -> None:
     async with gateways(1) as c, worker(c) as app:
         async with browser(c[0], "chat?room=5") as ann:
             connected, opened = await app.events("onConnect", "onWebSocketConnect")
@@ -29,7 +29,7 @@ async def test_events_of_a_client_come_in_order_with_its_session() -> None:
             assert told["server"]["REQUEST_URI"] == "/chat?room=5"
             assert "HTTP_SEC_WEBSOCKET_KEY" in told["server"]
             assert await ask(ann, ["session", {"name": "Ann"}]) == [{"name": "Ann"}]
-            # The worker writes the session behind the callback.
+            # The worker writes the session after the callback returns.
             assert await ask(ann, ["getSession", "$me"]) == [{"name": "Ann"}]
             for number in range(100):
                 await ann.send(f"message {number}")
@@ -41,7 +41,7 @@ async def test_events_of_a_client_come_in_order_with_its_session() -> None:
 
 
 class Caller:
-    """Calls methods, and remembers which."""
+    """Calls methods and records their names."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -127,7 +127,7 @@ async def check_sessions(gateway: Caller, ann: str, bob: str, eve: str) -> None:
         await gateway.getClientSessionsByGroup("g"),
     ):
         assert of_group == sessions
-    # The client that asks the worker is there, too.
+    # This includes the client that sends the calls to the worker.
     everybody = await gateway.getAllClientSessions()
     assert len(everybody) == 4 and everybody.items() >= sessions.items()
     assert sorted(await gateway.getAllClientIdList()) == sorted(everybody)
@@ -175,7 +175,7 @@ async def check_ends(gateway: Caller, people: dict[str, Socket]) -> None:
 
 
 async def check_current_client(c: Cluster) -> set[str]:
-    """Calls the methods that concern the client of a callback, and returns their names."""
+    """Calls the methods that act on the callback's current client, and returns their names."""
     async with browser(c[0]) as ann, browser(c[1]) as bob, browser(c[2]) as eve:
         [other] = await ask(bob, ["id"])
         await ann.send(json.dumps([["setBusinessWorker", other], ["sendToCurrentClient", "hi"]]))
@@ -190,7 +190,7 @@ async def check_current_client(c: Cluster) -> set[str]:
 
 
 @both_ways
-async def test_a_question_sees_the_commands_before_it_and_messages_go_to_members_of_their_moment(
+async def test_queries_and_group_messages_are_ordered_with_joins_and_leaves(
     one_address: bool,
 ) -> None:
     async with gateways(2, one_address) as c, worker(c) as _, browser(c[0]) as ann, browser(c[1]) as bob:
@@ -210,7 +210,7 @@ async def test_a_question_sees_the_commands_before_it_and_messages_go_to_members
             assert await heard(bob) == str(number)
 
 
-async def test_clients_stay_while_their_worker_dies_and_comes_back() -> None:
+async def test_clients_stay_connected_while_their_worker_restarts() -> None:
     async with gateways(1) as c:
         async with worker(c) as app:
             ann = await browser(c[0])
@@ -228,7 +228,7 @@ async def test_clients_stay_while_their_worker_dies_and_comes_back() -> None:
 async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> None:
     async with gateways(3) as c, worker(c) as app, browser(c[0]) as ann, browser(c[1]) as bob:
         for _ in range(4):
-            # Two nodes tell of their clients in any order.
+            # The events of the two nodes arrive in any order.
             assert (await app.next())[0] in ("onConnect", "onWebSocketConnect")
         gone, _ = await ask(bob, ["id"], ["session", {"n": 1}])
         kept = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
@@ -240,10 +240,10 @@ async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> 
         await app.events("onMessage")
 
 
-async def test_a_client_that_comes_before_the_first_worker_waits_for_it() -> None:
+async def test_a_client_that_connects_before_the_first_worker_waits_for_it() -> None:
     async with gateways(1) as c:
         early = asyncio.create_task(asyncio.wait_for(browser(c[0]), DEADLINE_S))
-        # The node accepts in order, so it has seen the client when it answers here.
+        # The node accepts connections in order, so it has seen the client when it responds here.
         async with php("client.php", c[0]) as client:
             assert await client.call("getAllClientIdCount") == 0
         async with worker(c) as app, await early:
@@ -270,7 +270,7 @@ async def test_a_node_that_leaves_closes_its_clients() -> None:
         assert await c[1].exit_code() == 0
 
 
-async def test_clients_that_may_not_connect_hear_nothing() -> None:
+async def test_rejected_clients_receive_no_messages() -> None:
     backend, waits, goes_on = Backend(), asyncio.Event(), asyncio.Event()
 
     async def decide(asked: Json) -> Json:
@@ -314,7 +314,7 @@ allowed_origins = ["https://chat.example.org"]"""
         await backend.stop()
 
 
-async def test_gateways_in_php_are_known_at_all_nodes() -> None:
+async def test_php_gateways_are_registered_on_all_nodes() -> None:
     async with gateways(3) as c, contextlib.AsyncExitStack() as ends:
 
         async def register(node: int, line: Json) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -326,7 +326,7 @@ async def test_gateways_in_php_are_known_at_all_nodes() -> None:
         worker, _ = await register(1, {"event": "worker_connect"})
 
         async def told(*gateways: str) -> None:
-            """Waits until the worker is told of these, beside the nodes that run."""
+            """Waits until the worker's address list has exactly these gateways and the running nodes."""
             wanted = sorted([*gateways, *(node.php_address for node in c.running)])
             async with asyncio.timeout(DEADLINE_S):
                 while sorted(json.loads(await worker.readline())["addresses"]) != wanted:
@@ -344,7 +344,7 @@ async def test_gateways_in_php_are_known_at_all_nodes() -> None:
         await told()
 
 
-async def test_a_wrong_secret_opens_nothing() -> None:
+async def test_a_wrong_secret_is_rejected() -> None:
     async with gateways(1) as c:
         async with php("worker.php", c[0], "App:0", secret="wrong") as stranger:
             assert await stranger.next() == ["refused"]
@@ -355,14 +355,14 @@ async def test_a_wrong_secret_opens_nothing() -> None:
 
 
 async def pushed(raw: Raw, kind: str) -> tuple[str, Json]:
-    """The next push of a kind to a client with an SDK: its channel and content."""
+    """Receives an SDK client's next push of this kind, and returns its channel and content."""
     while kind not in (push := (await raw.receive()).get("push", {})):
         pass
     return push["channel"], push[kind]
 
 
 async def said_by_php(raw: Raw) -> tuple[str, Json]:
-    """The channel and the data of the next publication that has the tag of PHP."""
+    """The channel and the data of the next publication that is tagged as coming from GatewayWorker."""
     while True:
         channel, publication = await pushed(raw, "pub")
         if publication.get("tags") == {"from": "gatewayworker"}:
@@ -370,7 +370,7 @@ async def said_by_php(raw: Raw) -> tuple[str, Json]:
 
 
 @both_ways
-async def test_old_and_new_clients_share_a_room(one_address: bool) -> None:
+async def test_gatewayworker_and_sdk_clients_share_a_room(one_address: bool) -> None:
     async with (
         gateways(3, one_address, namespace="chat") as c,
         worker(c) as _,
@@ -390,7 +390,7 @@ async def test_old_and_new_clients_share_a_room(one_address: bool) -> None:
             return True
 
         await eventually(present, what="all are seen in the room")
-        # If a message came twice, it would be in the place of a later one.
+        # A duplicate would arrive instead of the next expected message.
         for number in range(20):
             await client.call("sendToGroup", "lobby", f"old {number}")
             assert [await heard(ann), await heard(bob)] == [f"old {number}"] * 2
@@ -405,7 +405,7 @@ async def test_old_and_new_clients_share_a_room(one_address: bool) -> None:
             assert [await heard(old), await heard(old)] == ['{"an":"array"}', "plain"]
 
 
-async def test_each_room_has_a_node_that_publishes_after_one_has_died() -> None:
+async def test_each_room_still_has_a_publishing_node_after_a_node_dies() -> None:
     rooms = [f"room{number}" for number in range(12)]
     async with (
         gateways(3, namespace="readonly") as c,
@@ -417,7 +417,7 @@ async def test_each_room_has_a_node_that_publishes_after_one_has_died() -> None:
         for room in rooms:
             assert "error" not in await eve.call(subscribe={"channel": f"readonly:{room}"})
         for turn in ("before", "after"):
-            # A GatewayClient remembers for a while which nodes there are.
+            # A GatewayClient caches the list of nodes for a while.
             async with php("client.php", c[0]) as client:
                 for room in rooms:
                     assert await client.call("sendToGroup", room, turn) is None
@@ -429,7 +429,7 @@ async def test_each_room_has_a_node_that_publishes_after_one_has_died() -> None:
                 await c.settled()
 
 
-async def test_a_uid_is_a_user_for_both() -> None:
+async def test_a_uid_is_the_same_user_for_gatewayworker_and_sdk_clients() -> None:
     async with (
         gateways(2, namespace="chat") as c,
         worker(c) as _,
@@ -449,7 +449,7 @@ async def test_a_uid_is_a_user_for_both() -> None:
         assert described["client"].replace("-", "").endswith(who)
         assert described["node"] == c[0].name and list(described["state"]["channels"]) == ["#ann"]
         await call(c[1], "publish", channel="#ann", data=7)
-        # Messages of different senders may overtake each other.
+        # Messages from different senders may be reordered.
         assert await heard(old) == "7"
         await client.call("sendToUid", "ann", "from PHP")
         assert await heard(old) == "from PHP"
@@ -460,7 +460,7 @@ async def test_a_uid_is_a_user_for_both() -> None:
         assert old.close_code == 3503
 
 
-async def test_a_namespace_for_groups_must_be_there() -> None:
+async def test_the_namespace_for_groups_must_exist() -> None:
     settings = {"listen": f"127.0.0.1:{free_port()}", "namespace": "none"}
     args = [f"--set=gatewayworker.{key}={value}" for key, value in settings.items()]
     async with cluster(1, start=False, args=args) as c:

@@ -1,4 +1,4 @@
-"""Applications of GatewayWorker whose workers reach only the node beside them, while nodes come and go."""
+"""GatewayWorker applications whose workers reach only their local node, while nodes fail and restart."""
 
 import contextlib
 import re
@@ -8,11 +8,11 @@ from harness import eventually
 from harness.gatewayworker import gateways
 from harness.php import ask, browser, heard, php, worker
 
-# A node knows the session of another one's client.
+# Logged when a node stores the session of another node's client.
 KEPT = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
 
 
-async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> None:
+async def test_remote_workers_take_over_when_a_node_dies_and_restarts() -> None:
     async with (
         gateways(3, one_address=True) as c,
         worker(c, "App:0", at=1) as far,
@@ -20,13 +20,13 @@ async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> Non
     ):
         await far.events("onConnect", "onWebSocketConnect")
         async with worker(c, "App:1", at=0) as near, browser(c[0]) as bob:
-            # A worker beside the client's node comes first.
+            # A worker on the client's own node is preferred.
             await near.events("onConnect", "onWebSocketConnect")
             [gone, _] = await ask(bob, ["id"], ["session", {"n": 1}])
             [there, _] = await ask(ann, ["id"], ["joinGroup", gone, "g"])
             await eventually(lambda: any(KEPT.search(node.log) for node in c))
             c[0].kill()
-            # The other worker hears of the client, though it never had any event of it.
+            # The other worker gets `onClose`, although it has had no earlier event of this client.
             assert await far.events("onClose") == [["onClose", gone, "", {"n": 1}]]
             results = await ask(ann, ["isOnline", gone], ["isOnline", there], ["getClientIdCountByGroup", "g"])
             assert results == [0, 1, 0]
@@ -39,7 +39,7 @@ async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> Non
             async def others_are_known() -> bool:
                 return await client.call("getAllClientIdCount") == 1
 
-            # Until then, nobody can serve clients of this node.
+            # Until then, no worker can serve this node's clients.
             await eventually(others_are_known)
             eve = await browser(c[0])
             [[_, back, *_], _] = await far.events("onConnect", "onWebSocketConnect")
@@ -50,7 +50,7 @@ async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> Non
             assert await client.call("getClientIdByUid", "ann") == [there]
 
 
-async def test_nodes_at_one_address_have_shortcuts_to_each_other() -> None:
+async def test_nodes_at_one_address_have_direct_links_to_each_other() -> None:
     async with gateways(3, one_address=True) as c, worker(c, at=1) as app, browser(c[2]) as ann:
 
         async def all_have_two() -> bool:

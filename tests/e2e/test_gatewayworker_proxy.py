@@ -1,4 +1,4 @@
-"""Clients of GatewayWorker behind nginx, which the manual's example configures."""
+"""GatewayWorker clients behind nginx, configured with the manual's example."""
 
 import pathlib
 import re

@@ -1,4 +1,4 @@
-"""A backend that is asked about clients, in the shapes of Centrifugo's HTTP proxies."""
+"""Hooks: the node calls a backend about its clients, in the format of Centrifugo's HTTP proxies."""
 
 import asyncio
 import base64
@@ -20,11 +20,11 @@ from harness import Cluster, Raw, SdkError, cluster, connect, eventually, start_
 from harness.backend import ALLOW, Backend
 
 SECRET = "h-e2e-0123456789abcdef0123456789abcdef"
-# The hooks of clients, and those of the channels of `chat`.
+# The hooks that are set under `client`. The others are set for the namespace `chat`.
 OF_CLIENTS = ("connect", "refresh", "rpc", "send")
 @asynccontextmanager
 async def served(*events: str, **options: dict[str, Any]) -> AsyncIterator[tuple[Backend, Cluster]]:
-    """A backend, and a node that asks it about these events."""
+    """Starts a backend, and a node that calls it for these events."""
     backend = Backend()
     await backend.start()
     keys = {event: f"client.{event}_hook" if event in OF_CLIENTS else f"namespaces.chat.{event}_hook" for event in events}
@@ -36,7 +36,7 @@ async def served(*events: str, **options: dict[str, Any]) -> AsyncIterator[tuple
         await backend.stop()
 
 
-async def test_the_backend_says_who_a_client_is(sdk: str) -> None:
+async def test_the_connect_hook_authenticates_a_client(sdk: str) -> None:
     async with served("connect") as (backend, c):
         backend.answers["connect"] = {
             "result": {
@@ -62,12 +62,12 @@ async def test_the_backend_says_who_a_client_is(sdk: str) -> None:
             assert (present["user"], present["conn_info"]) == ("56", {"name": "Ann"})
             [known] = (await c[0].call("connections", user="56"))["connections"].values()
             assert known["state"]["meta"] == {"plan": "gold"}
-        # A client with a token needs nobody's word.
+        # A client with a token doesn't trigger the hook.
         async with await connect(sdk, c[0], token=token("bob")):
             assert len(backend.heard("connect")) == 1
 
 
-async def test_the_sites_own_login_works_without_tokens() -> None:
+async def test_a_sites_session_cookie_authenticates_without_tokens() -> None:
     every = {
         "http_headers": ["Cookie", "X-Forwarded-For"],
         "emulated_headers": ["Authorization"],
@@ -81,15 +81,15 @@ async def test_the_sites_own_login_works_without_tokens() -> None:
         headers = request.headers
         assert (headers["Cookie"], headers["Authorization"], headers["X-Key"]) == ("session=7", "Bearer x", "k")
         assert "X-Other" not in headers and "X-User" not in headers
-        assert headers["X-Forwarded-For"] == "127.0.0.1", "the client's word doesn't count"
-        # As the manual shows it.
+        assert headers["X-Forwarded-For"] == "127.0.0.1", "an address that the client supplies must be ignored"
+        # Verifies the signature as the manual shows it.
         signed = dict(part.split("=") for part in headers["X-Orbweb-Signature"].split(","))
         expected = hmac.new(SECRET.encode(), f"{signed['t']}.".encode() + body, hashlib.sha256).hexdigest()
         assert hmac.compare_digest(signed["v1"], expected) and abs(time.time() - int(signed["t"])) < 60
 
 
 def certify(folder: pathlib.Path) -> tuple[str, ssl.SSLContext]:
-    """The file of a fresh certificate for localhost, and TLS with it."""
+    """Generates a certificate for localhost. Returns its path and a server TLS context that uses it."""
     key, certificate = str(folder / "key.pem"), str(folder / "cert.pem")
     words = f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {key} -out {certificate} -days 2"
     names = ("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost")
@@ -152,12 +152,12 @@ async def test_the_backend_decides_who_subscribes(sdk: str) -> None:
             with pytest.raises(SdkError) as refused:
                 await ann.subscribe("chat:closed")
             assert refused.value.code == 403
-            # A token says it without the backend.
+            # A subscription token authorizes without the hook.
             await ann.subscribe("chat:third", token=token("ann", channel="chat:third"))
             assert len(backend.heard("subscribe")) == 2
 
 
-async def test_the_backend_changes_publications_and_forbids_some(sdk: str) -> None:
+async def test_the_backend_modifies_or_rejects_publications(sdk: str) -> None:
     def decide(asked: dict[str, Any]) -> dict[str, Any]:
         if "spam" in asked["data"]["text"]:
             return {"error": {"code": 1000, "message": "no spam"}}
@@ -175,7 +175,7 @@ async def test_the_backend_changes_publications_and_forbids_some(sdk: str) -> No
 
 
 @pytest.mark.parametrize("channel", ["room", "chat:room"])
-async def test_a_key_of_the_backend_counts_without_a_history(channel: str) -> None:
+async def test_an_idempotency_key_from_the_backend_works_without_history(channel: str) -> None:
     backend = Backend()
     await backend.start()
     settings = ("--set", "channels.publish_hook=publish", "--set", "namespaces.chat.publish_hook=publish")
@@ -196,7 +196,7 @@ async def test_a_key_of_the_backend_counts_without_a_history(channel: str) -> No
         await backend.stop()
 
 
-async def test_the_backend_answers_methods_and_gets_messages(sdk: str) -> None:
+async def test_the_backend_handles_rpcs_and_receives_messages(sdk: str) -> None:
     async with served("rpc", "send") as (backend, c):
         backend.answers["rpc"] = lambda asked: {"result": {"data": [asked["method"], asked["data"]]}}
         async with await connect(sdk, c[0], token=token("ann")) as ann:
@@ -208,7 +208,7 @@ async def test_the_backend_answers_methods_and_gets_messages(sdk: str) -> None:
         async with await Raw.dial(c[0].ws) as client:
             await client.connect(token=token("ann"))
             await client.send({"send": {"data": {"seen": 7}}})
-            # The next command is carried out behind it.
+            # The next command is executed after it.
             await client.call(rpc={"method": "price", "data": 1})
         assert [event for event, _ in backend.asked][-2:] == ["send", "rpc"]
         assert backend.heard("send")[0]["data"] == {"seen": 7}
@@ -239,7 +239,7 @@ async def test_a_slow_backend_slows_only_its_client_and_keeps_the_order() -> Non
     async with served("subscribe") as (backend, c), await Raw.dial(c[0].ws) as ann:
         backend.answers["subscribe"] = wait
         await ann.connect(token=token("ann"))
-        # The second command needs what the first one gives.
+        # The second command depends on the first.
         await ann.send(
             {"id": 2, "subscribe": {"channel": "chat:a"}},
             {"id": 3, "publish": {"channel": "chat:a", "data": 1}},
@@ -250,7 +250,7 @@ async def test_a_slow_backend_slows_only_its_client_and_keeps_the_order() -> Non
             await bob.subscribe("chat:b")
             await bob.publish("chat:b", "quick")
             await bob.events.next("publication", data="quick")
-        # Messages of others reach her meanwhile.
+        # Meanwhile she still receives messages from others.
         await c[0].call("send", users=["ann"], data="hello")
         assert (await ann.receive())["push"]["pub"]["data"] == "hello"
         released.set()
@@ -278,7 +278,7 @@ async def test_a_page_subscribes_to_many_channels_at_once(sdk: str) -> None:
 
 
 @pytest.mark.timing  # its backend must answer within 500 ms
-async def test_a_page_with_many_channels_waits_for_a_backend_that_does_one_thing_at_a_time() -> None:
+async def test_a_page_with_many_channels_waits_for_a_single_threaded_backend() -> None:
     channels, worker = [f"chat:{number}" for number in range(30)], asyncio.Lock()
 
     async def work(_: dict[str, Any]) -> dict[str, Any]:
@@ -286,7 +286,7 @@ async def test_a_page_with_many_channels_waits_for_a_backend_that_does_one_thing
             await asyncio.sleep(0.03)
         return ALLOW
 
-    # All at once, the last answers would take twice the timeout.
+    # If all requests were sent at once, the last responses would take twice the timeout.
     async with served("subscribe", subscribe={"timeout": "500ms"}) as (backend, c), await Raw.dial(c[0].ws) as ann:
         backend.answers["subscribe"] = work
         await ann.connect(token=token("ann"))
@@ -298,7 +298,7 @@ async def test_a_page_with_many_channels_waits_for_a_backend_that_does_one_thing
         assert len(backend.heard("subscribe")) == len(channels)
 
 
-async def test_each_mistake_of_a_backend_is_in_the_log() -> None:
+async def test_each_invalid_response_of_a_backend_is_logged() -> None:
     mistakes: list[tuple[Any, str]] = [
         (web.Response(status=500), "status 500"),
         (web.json_response({"error": {"message": "no"}}), "`error.code` must be"),
@@ -314,14 +314,14 @@ async def test_each_mistake_of_a_backend_is_in_the_log() -> None:
             await c[0].says(why)
 
 
-async def test_clients_without_websocket_are_decided_about_in_the_same_way() -> None:
+async def test_hooks_also_apply_to_http_transports() -> None:
     cookies = {"http_headers": ["Cookie"]}
     async with served("connect", "publish", every=cookies) as (backend, c):
         backend.answers["connect"] = {"result": {"user": "56", "channels": ["chat:a"], "data": {"hello": 1}}}
         async with await connect("js", c[0], transport="http_stream") as streaming:
             await streaming.publish("chat:a", 1)
             await streaming.events.next("publication", channel="chat:a", data=1)
-        # A client that only receives gets the channels that the backend names.
+        # A unidirectional client is subscribed to the channels that the backend returns.
         url, cookie = f"{c[0].http}/connection/uni_sse", {"Cookie": "session=7"}
         async with aiohttp.ClientSession() as session, session.get(url, headers=cookie) as events:
             line = (await events.content.readline()).decode()
@@ -341,7 +341,7 @@ async def test_clients_without_websocket_are_decided_about_in_the_same_way() -> 
         (None, "didn't respond within 500ms"),
     ],
 )
-async def test_without_a_sound_answer_clients_are_refused(answer: web.Response | None, why: str) -> None:
+async def test_without_a_valid_response_clients_are_refused(answer: web.Response | None, why: str) -> None:
     hook = {"timeout": "500ms"} if answer is None else {}
     too_late = asyncio.Event()
     async with served("publish", publish=hook) as (backend, c), await Raw.dial(c[0].ws) as ann:
@@ -351,13 +351,13 @@ async def test_without_a_sound_answer_clients_are_refused(answer: web.Response |
         too_late.set()
         assert (refused["error"]["code"], refused["error"]["temporary"]) == (100, True)
         await eventually(lambda: backend.asked)
-        # Neither repeated nor sent elsewhere.
+        # The request is neither retried nor redirected.
         assert [event for event, _ in backend.asked] == ["publish"]
         await c[0].says("hook.failed", why)
         assert await c[0].counter("orbweb_hook_calls_total", hook="publish", result="failed") == 1
 
 
-async def test_clients_come_in_again_after_the_backend_was_away(sdk: str) -> None:
+async def test_clients_connect_again_after_a_backend_outage(sdk: str) -> None:
     async with served("connect") as (backend, c):
         await backend.stop()
         async with await start_client(sdk, c[0]) as client:
@@ -374,7 +374,7 @@ async def test_clients_come_in_again_after_the_backend_was_away(sdk: str) -> Non
             await c[0].says("hook.answers_again")
 
 
-async def test_a_wrong_channel_in_an_answer_keeps_no_client_out_for_good() -> None:
+async def test_an_invalid_channel_in_a_response_is_a_temporary_error() -> None:
     wrong, right = ({"result": {"user": "56", "channels": [name]}} for name in ("none:x", "chat:a"))
     async with served("connect") as (backend, c):
         answers = iter([wrong])
@@ -385,16 +385,16 @@ async def test_a_wrong_channel_in_an_answer_keeps_no_client_out_for_good() -> No
 
 
 def soon(_: dict[str, Any]) -> dict[str, Any]:
-    """An answer that expires soon, but only after the node has read it."""
+    """A result that expires soon, but only after the node has read it."""
     return {"result": {"user": "56", "expire_at": int(time.time()) + 5}}
 
 
-async def test_without_a_hook_for_refreshing_the_backend_decides_anew() -> None:
+async def test_without_a_refresh_hook_expiry_calls_the_original_hook_again() -> None:
     async with served("connect", "subscribe") as (backend, c):
         backend.answers["subscribe"] = soon
         async with await connect("js", c[0]) as page:
             await page.subscribe("chat:a")
-            # The page has no tokens, and is asked for none.
+            # The page has no tokens, and the node requests none.
             await eventually(lambda: len(backend.heard("subscribe")) > 1)
             assert len(backend.heard("connect")) == 1
         backend.answers["connect"] = soon
@@ -402,7 +402,7 @@ async def test_without_a_hook_for_refreshing_the_backend_decides_anew() -> None:
             await eventually(lambda: len(backend.heard("connect")) > 2)
 
 
-async def test_the_backend_renews_connections_and_subscriptions() -> None:
+async def test_the_backend_refreshes_connections_and_subscriptions() -> None:
     def renew(asked: dict[str, Any]) -> dict[str, Any]:
         over = len(backend.heard("refresh")) > 1 and backend.heard("sub_refresh")
         return {"result": {"expired": True}} if over else soon(asked)

@@ -1,4 +1,4 @@
-"""Three hosts with addresses of their own; one is cut off and comes back."""
+"""Network partitions and firewalls, on three hosts with separate addresses."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,7 @@ async def unready(node):
 
 
 @pytest.mark.parametrize("way", ["unplugged", "filtered"])
-async def test_a_host_that_was_cut_off_comes_back(way):
+async def test_a_partitioned_host_rejoins(way):
     async with cluster_on_hosts() as (c, machines):
         away = machines[2]
         kept, lost = await c.key(c[0]), await c.key(c[2])
@@ -71,7 +71,7 @@ async def test_a_host_that_was_cut_off_comes_back(way):
             await eventually(without_it, 5, "the others go on without it")
             await publish_all(alice, kept, range(5, 20))
             if way == "filtered":
-                # It still answers, and knows that it may not serve: one of three is less than half.
+                # It still responds, and knows that it has no quorum: one of three is less than half.
                 await unready(c[2])
 
             if way == "unplugged":
@@ -87,7 +87,7 @@ async def test_a_host_that_was_cut_off_comes_back(way):
 @pytest.mark.parametrize(
     "way", [{}, {"mute": False}, {"deaf": False}], ids=["cut off", "deaf", "mute"]
 )
-async def test_an_owner_that_others_replaced_shows_nothing_of_the_past(way):
+async def test_a_replaced_owner_serves_no_stale_reads(way):
     async with (
         cluster_on_hosts() as (c, machines),
         await connect("python", c[0], token=token("alice")) as alice,
@@ -102,24 +102,24 @@ async def test_an_owner_that_others_replaced_shows_nothing_of_the_past(way):
             await alice.subscribe(channel)
             gone_on = time.monotonic()
             await reads.more(60)
-            # Before it is alone, it may still see one of the others and take the other one for dead, together
-            # with the clients there.
+            # Until it is fully isolated, it may still see one peer and consider the other dead, along with that peer's
+            # clients.
             await unready(c[2])
             machines[2].mend_peers()
             await c.settled(within=30)
             mended = time.monotonic()
             await reads.more()
             await reads.stop()
-        assert ["before"] in reads.histories(until=cut), "it answered as the owner"
+        assert ["before"] in reads.histories(until=cut), "it served no reads while it was the owner"
         for got in reads.histories(gone_on):
             assert got == ["before", "after"]
         for users in reads.users(gone_on):
             assert users == {"alice"}
-        assert reads.histories(mended) and reads.users(mended), "it answers again"
+        assert reads.histories(mended) and reads.users(mended), "it serves no reads after the partition has healed"
 
 
-async def test_with_majority_a_lock_has_one_holder_while_a_host_is_cut_off():
-    # The smaller part would have enough nodes for all copies.
+async def test_with_majority_a_lock_has_one_holder_during_a_partition():
+    # The minority side has enough nodes for the replication factor.
     async with cluster_on_hosts(args=("--set", "partition=majority", "--set", "copies=1")) as (c, machines):
         lock = {"key": "lock", "if_absent": True}
         machines[2].cut_peers()
@@ -139,7 +139,7 @@ def block_tcp_of_peers(c, machines):
         host.block_tcp(*(node.mesh_port for node in c))
 
 
-async def test_a_process_that_dies_on_a_host_is_noticed_at_once():
+async def test_a_process_crash_on_a_host_is_detected_immediately():
     async with cluster_on_hosts() as (c, _):
         await c.lined()
         key = await c.key(c[2])
@@ -150,7 +150,7 @@ async def test_a_process_that_dies_on_a_host_is_noticed_at_once():
 
 
 @pytest.mark.parametrize("blocked", ["from the start", "later"])
-async def test_where_tcp_between_peers_is_dropped_gossip_notices_deaths(blocked):
+async def test_gossip_detects_failures_when_tcp_between_peers_is_dropped(blocked):
     options = {"before": block_tcp_of_peers} if blocked == "from the start" else {}
     async with cluster_on_hosts(**options) as (c, machines):
         if blocked == "later":
@@ -164,7 +164,7 @@ async def test_where_tcp_between_peers_is_dropped_gossip_notices_deaths(blocked)
         await c.settled()
 
 
-async def test_two_hosts_that_cannot_reach_each_other_go_through_the_third():
+async def test_two_hosts_that_cannot_reach_each_other_relay_through_the_third():
     async with cluster_on_hosts() as (c, machines):
         channel = await c.key(c[2])
         machines[0].cut_peers(machines[2])
@@ -191,7 +191,7 @@ async def test_two_hosts_that_cannot_reach_each_other_go_through_the_third():
             assert len(got) == 5
 
 
-async def test_the_doctor_finds_a_firewall_that_takes_only_answers():
+async def test_doctor_detects_a_firewall_that_allows_only_established_connections():
     async with cluster_on_hosts() as (c, machines):
 
         async def told() -> str:
@@ -199,7 +199,7 @@ async def test_the_doctor_finds_a_firewall_that_takes_only_answers():
             return (await asyncio.to_thread(orbweb, *asked, check=False)).stdout
 
         assert "ok     ports: " in await told()
-        # The links stay, so nothing else is to be seen.
+        # The existing links stay up, so there is no other symptom.
         machines[0].take_only_answers()
         said = await told()
         one = c[0].name

@@ -1,5 +1,5 @@
-"""The image that the Dockerfile makes, and the commands of docs/deploy/compose.yaml. `.ci/image` runs these tests in
-a network of their own, so that port 8000 is free."""
+"""The image that the Dockerfile builds, and the commands of docs/deploy/compose.yaml. `.ci/image` runs these tests in
+their own network namespace, so that port 8000 is free."""
 
 import asyncio
 import contextlib
@@ -32,7 +32,7 @@ def image_config():
 
 
 def in_container(*words, **env):
-    """A command line that runs words in the container as the image says: user, environment."""
+    """The command line that runs `words` in the container, with the image's user and environment."""
     run = shlex.split(os.environ["ORBWEB_CONTAINER_RUN"])
     return [
         *run,
@@ -49,7 +49,7 @@ async def status_code(url):
 
 
 def pid_of(name):
-    """The process with this name: this test runs in a process namespace of its own."""
+    """The pid of the process with this name. The test runs in its own PID namespace."""
     for folder in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             if (folder / "comm").read_text().strip() == name:
@@ -57,7 +57,7 @@ def pid_of(name):
     raise LookupError(f"no process {name}")
 
 
-def test_the_image_is_not_root_and_says_how_it_is_used():
+def test_the_image_is_not_root_and_declares_entrypoint_ports_and_health_check():
     config = image_config()
     assert config["User"].split(":")[0] not in ("", "0", "root")
     assert config["Entrypoint"] == ["orbweb"] and config["Cmd"] == ["serve"]
@@ -65,7 +65,7 @@ def test_the_image_is_not_root_and_says_how_it_is_used():
     assert config["Healthcheck"]["Test"][:2] == ["CMD", "orbweb"]
 
 
-async def test_a_container_serves_a_client_is_healthy_and_stops_in_order():
+async def test_a_container_serves_a_client_is_healthy_and_stops_gracefully():
     config = image_config()
     env = {"ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET}
     health = in_container(*config["Healthcheck"]["Test"][1:], **env)
@@ -97,12 +97,12 @@ async def test_a_container_serves_a_client_is_healthy_and_stops_in_order():
         process.kill()
 
 
-def test_the_image_has_a_folder_for_data_that_its_user_can_write():
+def test_the_image_has_a_data_directory_that_its_user_can_write():
     subprocess.run(in_container("test", "-w", "/var/lib/orbweb"), check=True)
 
 
 async def test_the_commands_of_the_compose_file_form_a_cluster(tmp_path):
-    """Runs them as processes of the same binary. Host names and ports become loopback addresses, volumes folders."""
+    """Runs them as local processes. Host names and ports become loopback addresses; volumes become directories."""
     given = {
         "ORBWEB_SECRET": orbweb("secret").stdout.strip(),
         "ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET,
@@ -129,7 +129,7 @@ async def test_the_commands_of_the_compose_file_form_a_cluster(tmp_path):
             env = {key: filled(value) for key, value in service["environment"].items()}
             volume, mounted = service["volumes"][0].split(":")
             assert (volume, mounted) == (name, env["ORBWEB_DATA_DIR"])
-            # The settings that the image and the container's own network would give it.
+            # The settings that the image and the container's network would provide.
             env |= {
                 "ORBWEB_LISTEN": f"127.0.0.1:{outside}",
                 "ORBWEB_MESH_LISTEN": f"127.0.0.1:{mesh[name]}",

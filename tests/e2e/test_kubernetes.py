@@ -1,5 +1,5 @@
-"""The manifests and the chart in docs/deploy/kubernetes: they are sound, they say the same, and pods that run as they
-say form a cluster."""
+"""The manifests and the Helm chart in docs/deploy/kubernetes: they are valid, they match, and pods that run as they
+specify form a cluster."""
 
 import asyncio
 import json
@@ -20,9 +20,9 @@ from harness.programs import program
 from harness.skips import NO_HELM
 
 CHART = MANIFESTS.with_name("chart")
-# The oldest and the newest that are checked.
+# The oldest and the newest Kubernetes version to validate against.
 VERSIONS = ("1.27", "1.37")
-# Everything that the chart can do. Each text that begins with "its-" must come out again.
+# Enables every feature of the chart. Each string that begins with "its-" must appear in the output.
 VALUES = {
     "image": "its-image",
     "imagePullPolicy": "Always",
@@ -56,7 +56,7 @@ HEAD = """\
 # Three nodes on Kubernetes, made from the chart beside this file; ../../kubernetes.md says how to use it.
 # Written by: ORBWEB_WRITE_MANUAL=1 .ci/test sdk tests/e2e/test_kubernetes.py
 """
-# What others call it, a slip, a name in the wrong case, and a word where a number belongs.
+# Names from other charts, a typo, a name in the wrong case, and a string instead of a number.
 WRONG = ("replicaCount=5", "enabled=false", "storage.enable=true", "adminport=9000", "replicas=two")
 HELM = program("helm")
 needs_helm = pytest.mark.skipif(HELM is None, reason=NO_HELM)
@@ -71,23 +71,23 @@ def helm(*words: str, values: dict[str, Any] | None = None) -> str:
 
 
 def everything() -> list[dict[str, Any]]:
-    """The objects that the chart makes with all values."""
+    """The objects that the chart renders with all values set."""
     return list(yaml.safe_load_all(helm("template", "orbweb", str(CHART), values=VALUES)))
 
 
 @needs_helm
-def test_the_chart_and_the_manifests_say_the_same() -> None:
+def test_the_manifests_match_the_chart() -> None:
     helm("lint", "--strict", str(CHART))
     lines = helm("template", "orbweb", str(CHART)).splitlines()
     text = HEAD + "\n".join(line for line in lines if line and not line.startswith("# Source: ")) + "\n"
     if os.environ.get("ORBWEB_WRITE_MANUAL"):
         MANIFESTS.write_text(text)
-    assert MANIFESTS.read_text() == text, "the chart has changed: the second line of the manifests says what to do"
+    assert MANIFESTS.read_text() == text, "the chart has changed: run the command in line 2 of the manifests"
 
 
 @needs_helm
 @pytest.mark.parametrize("version", VERSIONS)
-def test_kubernetes_would_take_everything_in_the_chart(version: str) -> None:
+def test_all_objects_of_the_chart_pass_schema_validation(version: str) -> None:
     import kubernetes_validate
 
     objects = everything()
@@ -98,7 +98,7 @@ def test_kubernetes_would_take_everything_in_the_chart(version: str) -> None:
 
 
 @needs_helm
-def test_each_value_has_an_effect_and_others_are_refused() -> None:
+def test_each_value_has_an_effect_and_unknown_values_are_rejected() -> None:
     made = json.dumps(everything())
     assert [it for it in re.findall(r"its-\w+", json.dumps(VALUES)) if it not in made] == []
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
@@ -112,7 +112,7 @@ def test_each_value_has_an_effect_and_others_are_refused() -> None:
 
 
 @needs_helm
-def test_a_chart_around_this_one_can_switch_it_on_and_off(tmp_path: pathlib.Path) -> None:
+def test_a_parent_chart_can_enable_and_disable_this_one(tmp_path: pathlib.Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts" / "orbweb")
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     used = {"name": "orbweb", "version": chart["version"], "repository": "", "condition": "orbweb.enabled"}
@@ -124,8 +124,8 @@ def test_a_chart_around_this_one_can_switch_it_on_and_off(tmp_path: pathlib.Path
 
 
 @needs_helm
-def test_another_number_of_pods_changes_none_of_them() -> None:
-    """Otherwise Kubernetes would stop pods that stay at the same moment as those that go."""
+def test_scaling_does_not_change_the_pod_spec() -> None:
+    """Otherwise Kubernetes would restart the remaining pods while it stops the surplus ones."""
 
     def pods(replicas: int) -> dict[str, Any]:
         made = helm("template", "orbweb", str(CHART), "--set", f"replicas={replicas}")
@@ -137,8 +137,8 @@ def test_another_number_of_pods_changes_none_of_them() -> None:
 
 
 @needs_helm
-def test_kubectl_can_tell_all_ports_apart() -> None:
-    """It merges them by their numbers alone."""
+def test_port_numbers_are_unique() -> None:
+    """kubectl merges ports by number only."""
     objects = everything()
     ports = [each["spec"]["ports"] for each in objects if each["kind"] == "Service"]
     ports.append(only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]["ports"])
@@ -148,7 +148,7 @@ def test_kubectl_can_tell_all_ports_apart() -> None:
 
 
 @needs_helm
-def test_all_who_ask_for_health_know_the_port_for_operators() -> None:
+def test_probes_and_the_service_monitor_use_the_admin_port() -> None:
     objects = everything()
     pod = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
     assert {"name": "ORBWEB_ADMIN_LISTEN", "value": "0.0.0.0:9000"} in pod["env"]
@@ -160,7 +160,7 @@ def test_all_who_ask_for_health_know_the_port_for_operators() -> None:
 
 
 @needs_helm
-def test_the_alerts_know_the_nodes_by_the_name_of_their_job() -> None:
+def test_the_job_label_matches_the_alerts() -> None:
     objects = everything()
     monitor = only(objects, "ServiceMonitor")["spec"]
     services = [each for each in objects if each["kind"] == "Service"]
@@ -170,7 +170,7 @@ def test_the_alerts_know_the_nodes_by_the_name_of_their_job() -> None:
 
 
 @pytest.mark.hosts
-async def test_pods_find_each_other_by_one_name_and_leave_without_a_loss() -> None:
+async def test_pods_discover_each_other_by_one_dns_name_and_leave_without_data_loss() -> None:
     with hosts(4) as machines:
         async with cluster(0) as c, kubernetes(c) as k8s:
             pods = [k8s.pod(number, machines[number]) for number in range(3)]
@@ -182,7 +182,7 @@ async def test_pods_find_each_other_by_one_name_and_leave_without_a_loss() -> No
                 await asyncio.gather(*(pod.ready(30) for pod in starting))
 
             async def stop(*stopping: Node) -> None:
-                """At the same moment, as Kubernetes stops surplus pods."""
+                """Stops the pods simultaneously, as Kubernetes does when it scales down."""
                 for pod in stopping:
                     pod.terminate()
                 for pod in stopping:
@@ -207,6 +207,6 @@ async def test_pods_find_each_other_by_one_name_and_leave_without_a_loss() -> No
             for channel in channels:
                 kept = await pods[0].call("history", channel=channel, limit=10)
                 assert [it["data"] for it in kept["publications"]] == [channel]
-            # Nobody else is there when the last one starts again.
+            # The last pod restarts with no peer running.
             await stop(pods[0])
             await start(pods[0])

@@ -1,4 +1,4 @@
-"""Input that breaks a limit gets its code; the node and the other connections are unharmed."""
+"""Input that exceeds a limit gets its error code; the node and the other connections are unaffected."""
 
 import asyncio
 import contextlib
@@ -12,15 +12,15 @@ from harness import Cable, Raw, api, assert_timing, cluster, connect, eventually
 from harness.bulk import BATCH_MAX, Bulk
 from harness.latency import latency
 
-# How many channels one node gets. `ORBWEB_MANY_CHANNELS=100000` takes half a minute unoptimised, and
-# `tests/bench/measure memory` has as many.
+# The number of channels on one node. `ORBWEB_MANY_CHANNELS=100000` takes half a minute in a debug build;
+# `tests/bench/measure memory` uses that many.
 MANY_CHANNELS = int(os.environ.get("ORBWEB_MANY_CHANNELS", "20000"))
-# The longest time from publish to delivery for 99 of 100, on an unoptimised node beside others.
+# The maximum p99 latency from publish to delivery, for a debug build on a shared machine.
 P99_S_MAX = 0.5
 
 @contextlib.asynccontextmanager
 async def node_with_a_witness(**options):
-    """One node, and a connection that must survive everything that happens beside it."""
+    """Starts one node with a bystander connection, which must survive whatever the test does."""
     async with cluster(1, **options) as c:
         async with await connect("python", c[0], token=token("witness")) as witness:
             await witness.subscribe("chat:witness")
@@ -45,7 +45,7 @@ async def test_a_command_of_64_kib_passes_and_a_longer_one_is_refused():
             assert await raw.close_code() == 3100
 
 
-async def test_channel_names_have_255_bytes():
+async def test_channel_names_have_at_most_255_bytes():
     async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
         assert "error" not in await raw.call(subscribe={"channel": "x" * 255})
@@ -57,7 +57,7 @@ async def test_channel_names_have_255_bytes():
 
 
 @pytest.mark.has_timing
-async def test_who_does_not_authenticate_in_time_is_closed():
+async def test_a_client_that_does_not_authenticate_in_time_is_closed():
     async with node_with_a_witness(more='client.auth_timeout = "1s"\n') as node:
         async with await Raw.dial(node.ws) as raw:
             with time_limit(5):
@@ -65,7 +65,7 @@ async def test_who_does_not_authenticate_in_time_is_closed():
 
 
 @pytest.mark.has_timing
-async def test_a_slow_reader_is_closed_with_3008():
+async def test_a_slow_consumer_is_closed_with_3008():
     async with node_with_a_witness() as node, api(node) as server:
         flood = PublishRequest(channel="chat:flood", data="x" * 60_000)
         async with await Raw.dial(node.ws, max_queue=1) as raw:
@@ -73,21 +73,21 @@ async def test_a_slow_reader_is_closed_with_3008():
             await raw.call(subscribe={"channel": "chat:flood"})
             raw.socket.transport.pause_reading()
             before = node.memory_bytes()
-            # The kernel's buffers take the first publications, so these don't count as the node's.
+            # The kernel's socket buffers absorb the first publications, so these don't count toward the backlog.
             for _ in range(400):
                 await server.publish(flood)
                 if await node.counter("orbweb_gateway_closed_slow_total") == 1:
                     break
             raw.socket.transport.resume_reading()
             assert await node.counter("orbweb_gateway_closed_slow_total") == 1
-            # The close frame is behind all that is unread, and the node drops the connection after half a second.
+            # The close frame is queued behind the unread data, and the node drops the connection after half a second.
             code = await raw.close_code()
             assert code in (3008, None)
             assert_timing(code == 3008, "the close frame didn't arrive")
             assert node.memory_bytes() - before < 64 * 1024 * 1024
 
 
-async def test_who_never_reads_costs_no_more_than_its_outbox():
+async def test_a_client_that_never_reads_uses_no_more_memory_than_its_backlog():
     async with node_with_a_witness() as node, api(node) as server:
         flood = PublishRequest(channel="chat:flood", data="x" * 60_000)
         async with await Raw.dial(node.ws, max_queue=1) as raw:
@@ -118,7 +118,7 @@ async def test_a_connection_has_at_most_128_channels():
 
 
 async def answers(raw, count):
-    """The next replies; pushes in between are dropped."""
+    """Receives the next `count` replies, and discards pushes."""
     found = []
     while len(found) < count:
         answer = await raw.receive()
@@ -127,7 +127,7 @@ async def answers(raw, count):
     return found
 
 
-async def test_requests_beyond_256_have_their_turn_when_the_others_are_answered():
+async def test_requests_beyond_256_in_flight_wait_until_earlier_ones_complete():
     async with cluster(3) as c, await Raw.dial(c[0].ws) as raw:
         channel, other = await c.key(c[2]), await c.key(c[1])
         async with await connect("python", c[0], token=token("witness")) as witness:
@@ -147,7 +147,7 @@ async def test_requests_beyond_256_have_their_turn_when_the_others_are_answered(
             assert len(witness.events.seen("connected")) == 1
 
 
-async def test_many_who_speak_at_once_within_their_limits_are_all_answered():
+async def test_many_concurrent_publishers_within_their_limits_all_get_replies():
     async def speak(raw, channel):
         publish = {"channel": channel, "data": 1}
         await raw.send(*({"id": number, "publish": publish} for number in range(1000, 1256)))
@@ -169,7 +169,7 @@ async def test_many_who_speak_at_once_within_their_limits_are_all_answered():
 
 
 async def fill(node, channel, count):
-    """Publishes 1, 2, 3, … by the server API."""
+    """Publishes 1, 2, 3, … through the server API."""
     async with Bulk([node]) as bulk:
         await bulk.broadcast([channel], data=1)
         commands = [{"publish": {"channel": channel, "data": n}} for n in range(2, count + 1)]
@@ -177,7 +177,7 @@ async def fill(node, channel, count):
 
 
 async def pages_of(read):
-    """All of a stream, page by page; `read` takes a position."""
+    """Reads a whole stream, page by page; `read` takes a position."""
     pages, since = [], None
     while not pages or pages[-1]:
         page = await read(since)
@@ -186,7 +186,7 @@ async def pages_of(read):
     return pages[:-1]
 
 
-async def test_a_history_has_at_most_300_publications_and_goes_on_behind_them():
+async def test_history_is_paginated_at_300_publications():
     async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
         await fill(node, "long:room", 700)
         await raw.connect(token=token("alice"))
@@ -206,7 +206,7 @@ async def test_a_history_has_at_most_300_publications_and_goes_on_behind_them():
 
 
 @pytest.mark.parametrize("missed", [300, 301])
-async def test_who_missed_more_than_300_publications_is_told_so(missed):
+async def test_a_client_recovers_at_most_300_missed_publications(missed):
     async with node_with_a_witness() as node, Cable(node) as cable:
         async with await connect("python", cable, token=token("alice")) as alice:
             await alice.subscribe("long:room")
@@ -221,7 +221,7 @@ async def test_who_missed_more_than_300_publications_is_told_so(missed):
             assert got == [*(range(1, 301) if missed == 300 else []), "now"]
 
 
-async def test_a_batch_has_1000_commands_and_a_broadcast_10000_channels():
+async def test_a_batch_has_at_most_1000_commands_and_a_broadcast_10000_channels():
     def batch(count):
         command = {"publish": {"channel": "long:batch", "data": 1}}
         return {"commands": [command] * count, "parallel": True}
@@ -241,7 +241,7 @@ async def test_a_batch_has_1000_commands_and_a_broadcast_10000_channels():
 
 
 @pytest.mark.has_timing
-async def test_a_node_has_no_limit_of_channels_and_serves_each_of_very_many():
+async def test_a_node_has_no_channel_limit_and_serves_very_many_channels():
     channels = [f"long:{n}" for n in range(MANY_CHANNELS)]
     async with node_with_a_witness() as node, Bulk([node]) as bulk:
         await bulk.broadcast(channels, data="first")
@@ -265,7 +265,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", BROKEN)
-async def test_who_breaks_the_protocol_is_closed_with_3501(name):
+async def test_a_protocol_violation_closes_the_connection_with_3501(name):
     async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
         for frame in BROKEN[name]:
             if frame == "CONNECT":
@@ -275,7 +275,7 @@ async def test_who_breaks_the_protocol_is_closed_with_3501(name):
         assert await raw.close_code() == 3501
 
 
-async def test_a_command_that_is_not_known_is_an_error():
+async def test_an_unknown_command_is_an_error():
     async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
         for unknown in ({}, {"of_a_later_version": {}}):
@@ -293,7 +293,7 @@ async def test_subscribing_twice_is_an_error():
 
 
 @pytest.mark.parametrize("owner", ["here", "elsewhere"])
-async def test_commands_of_a_frame_are_carried_out_in_order(owner):
+async def test_commands_of_a_frame_are_executed_in_order(owner):
     async with cluster(2) as c, await Raw.dial(c[0].ws) as raw:
         channel = await c.key(c[0] if owner == "here" else c[1])
         await raw.send(
@@ -317,13 +317,13 @@ async def test_commands_of_a_frame_are_carried_out_in_order(owner):
 
 
 @pytest.mark.has_timing
-async def test_pings_come_and_silence_is_closed_with_3012():
+async def test_a_client_that_ignores_pings_is_closed_with_3012():
     more = 'client.ping_interval = "6s"\nclient.pong_timeout = "5s"\n'
     async with node_with_a_witness(more=more) as node:
         async with await Raw.dial(node.ws) as raw:
             reply = await raw.connect(token=token("alice"))
             assert (reply["ping"], reply["pong"]) == (6, True)
-            # The client reads without answering.
+            # The client reads, but sends no pong.
             with time_limit(15):
                 assert await raw.close_code() == 3012
 
@@ -336,7 +336,7 @@ async def test_other_paths_and_plain_requests_are_refused():
             await Raw.dial(node.http.replace("http", "ws") + "/healthz")
 
 
-async def test_half_a_handshake_holds_nobody_up():
+async def test_an_incomplete_handshake_does_not_block_other_requests():
     async with node_with_a_witness() as node:
         _, writer = await asyncio.open_connection(node.host, node.port)
         writer.write(b"GET /connection/websocket HTTP/1.1\r\nHost: x\r\nUpgr")

@@ -1,4 +1,4 @@
-"""The interfaces for an operator's own tools: log lines as JSON, and the metrics that README lists."""
+"""The interfaces for monitoring tools: JSON logs, and the metrics that the manual lists."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ from harness.programs import program
 README = pathlib.Path(__file__).parents[2] / "README.md"
 
 
-async def test_each_line_of_a_log_in_json_is_an_object_with_an_event():
+async def test_each_json_log_line_is_an_object_with_an_event():
     process = await asyncio.create_subprocess_exec(
         str(BINARY),
         "serve",
@@ -49,7 +49,7 @@ async def test_each_line_of_a_log_in_json_is_an_object_with_an_event():
 
 @contextlib.contextmanager
 def log_that_takes_nothing(why: str) -> Iterator[tuple[int, int | None]]:
-    """A file for the log of a process, and where to read it if that is possible."""
+    """Yields a file descriptor that accepts no log output, and its read end if there is one."""
     if why == "its disk is full":
         log = os.open("/dev/full", os.O_WRONLY)
         yield log, None
@@ -61,7 +61,7 @@ def log_that_takes_nothing(why: str) -> Iterator[tuple[int, int | None]]:
         yield log, None
         os.close(log)
         return
-    # A file of its own that doesn't wait, beside that of the process, which does.
+    # A separate non-blocking descriptor fills the pipe; the process's descriptor stays blocking.
     filler = os.open(f"/proc/self/fd/{log}", os.O_WRONLY | os.O_NONBLOCK)
     with contextlib.suppress(BlockingIOError):
         while True:
@@ -98,7 +98,7 @@ async def test_a_node_serves_without_its_log_if(why: str) -> None:
                 if reader is None:
                     await eventually(lost)
                 else:
-                    assert await lost() == 0, "lines can still wait"
+                    assert await lost() == 0, "lines were dropped although the queue has space"
             if reader is not None:
                 os.close(log)
                 text = await asyncio.to_thread(read_until, reader, b"node.listening")
@@ -118,7 +118,7 @@ def read_until(file: int, word: bytes) -> bytes:
     return text
 
 
-async def test_metrics_come_in_the_older_format_of_prometheus_for_those_who_ask() -> None:
+async def test_metrics_use_the_prometheus_text_format_on_request() -> None:
     promtool = program("promtool") or "promtool"
     async with cluster(1, mesh=False) as c, aiohttp.ClientSession() as session:
         for accept, kind in {"text/plain;version=0.0.4": "text/plain", "*/*": "application/openmetrics-text"}.items():
@@ -130,7 +130,7 @@ async def test_metrics_come_in_the_older_format_of_prometheus_for_those_who_ask(
                 assert done.returncode == 0, done.stderr
 
 
-async def test_a_part_of_the_program_can_be_logged_by_its_name():
+async def test_log_levels_can_be_set_per_module():
     async with cluster(2, more='[log]\nlevel = "error,orbweb::peers=info,orbweb::node::shortage=info"\n') as c:
         await c[0].says("link.up", "node.serves")
         events = set(re.findall(r" (orbweb::\S+): (\w+\.\w+)", c[0].log))
@@ -140,14 +140,14 @@ async def test_a_part_of_the_program_can_be_logged_by_its_name():
     assert set(others) == {"orbweb::node::shortage"}, events
 
 
-async def test_each_metric_is_explained():
-    # Nothing refers to it, so it is never asked.
+async def test_each_metric_is_documented():
+    # No setting refers to this hook, so it is never called.
     hook = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'
     async with cluster(2, more=hook) as c, await connect("python", c[1], token=token("alice")) as alice:
         await alice.subscribe("chat:room")
         await c[0].call("publish", channel="chat:room", data=1)
         lines = (await c[0].metrics()).splitlines()
-    # Each has a help text, and a row in the manual under the name that Prometheus gives it.
+    # Each metric has a help text, and a row in the manual under its Prometheus name.
     heads = [line.split(" ", 3)[2:] for line in lines if line.startswith("# HELP ")]
     assert len(heads) > 50, heads
     assert [head for head in heads if len(head) < 2 or " " not in head[1]] == []

@@ -1,5 +1,5 @@
-"""Questions of clients don't disturb others: all members of a room ask at once, and clients ask the same
-again and again. Nor do calls of the server API that go through all channels."""
+"""Heavy reads don't delay other clients: all members of a room query at once, clients repeat one query in a loop, and
+server API calls scan all channels."""
 
 import asyncio
 import contextlib
@@ -15,12 +15,12 @@ from measure_reads import CONFIG, fill, watched
 
 MEMBERS = 450
 PUBLICATIONS = 5_000
-# The limit for an unoptimised node on a busy machine. A single question that holds up the cores takes longer.
+# The limit for a debug build on a busy machine. A single query that blocks the state machines takes longer.
 P99_US_MAX = 250_000
 
 
 @pytest.mark.timing
-async def test_all_members_of_a_room_ask_at_once_and_nobody_else_notices() -> None:
+async def test_concurrent_queries_of_all_members_of_a_room_do_not_delay_other_clients() -> None:
     run: dict[str, Any] = {}
     async with cluster(3, more=CONFIG.format(publications=PUBLICATIONS)) as c:
         quiet, room, deep = [await c.key(c[0], name) for name in ("quiet-", "crowd:", "deep:")]
@@ -48,7 +48,7 @@ async def test_all_members_of_a_room_ask_at_once_and_nobody_else_notices() -> No
 
 
 @pytest.mark.has_timing
-async def test_a_pattern_with_many_stars_for_long_names_holds_up_nobody() -> None:
+async def test_matching_many_wildcards_against_long_names_does_not_block_clients() -> None:
     users, channels = 20, 120
     async with cluster(1, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
 
@@ -58,7 +58,7 @@ async def test_a_pattern_with_many_stars_for_long_names_holds_up_nobody() -> Non
             return client
 
         for n in range(users):
-            # Each name nearly fits, so the comparison goes to its end.
+            # Each name almost matches, so the comparison can't stop early.
             await client(f"user-{n}", channels=["a" * 150 + f"{n:03}{at:03}" for at in range(channels)])
         other, longest = await client("other"), 0.0
         searches = [c[0].call("channels", pattern="*a" * 127), c[0].call("find", name="a*" * 120)]

@@ -1,4 +1,4 @@
-"""Which clients a node lets in. Both sides learn why a client is refused."""
+"""Admission control: which clients a node accepts. The client and the log both get the reason for a refusal."""
 
 import asyncio
 import contextlib
@@ -8,16 +8,16 @@ from collections.abc import Awaitable, Callable
 from harness import RARE_PINGS, Node, cluster, eventually, token
 from harness.guests import Guest, Guests
 
-# The soft and the hard limit: the node must raise the first, and live with the second.
+# The soft and the hard limit of open files: the node must raise the first, and stay within the second.
 FILES = ["prlimit", "--nofile=64:256"]
 
 
 def refusals(node: Node) -> list[str]:
-    """The log's lines about refused clients."""
+    """The log lines about refused clients."""
     return [line for line in node.log.splitlines() if "client.refused" in line]
 
 
-async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others() -> None:
+async def test_a_node_at_its_open_file_limit_keeps_serving_and_refuses_new_clients() -> None:
     async with cluster(2, start=False, args=RARE_PINGS) as c, Guests() as guests:
         c[0].prefix = FILES
         for node in c:
@@ -27,7 +27,7 @@ async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others(
         await c[0].says("files.few")
 
         async def healthy() -> None:
-            """Health checks, metrics and the API are answered, and the link works."""
+            """Health checks, metrics and the API respond, and the link works."""
             assert await c[0].get_status_code("/healthz") == 200
             assert await c[0].counter("orbweb_gateway_connections") == len(guests.present)
             await c[0].call("publish", channel=theirs, data=1)
@@ -43,14 +43,14 @@ async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others(
         for answer in refused:
             assert answer and answer.status == 503 and int(answer.headers["retry-after"]) > 0
             assert "open file limit" in answer.text
-        # Connections that say nothing take no place from others either.
+        # Idle connections that send no request don't lock others out either.
         silent = [await asyncio.open_connection(c[0].host, c[0].port) for _ in range(60)]
         await eventually(healthy_again(healthy))
         for _, writer in silent:
             writer.transport.abort()
         assert len(refusals(c[0])) <= 3, refusals(c[0])
         assert await c[0].counter("orbweb_gateway_refused_files_total") == len(refused)
-        # A client that leaves makes room.
+        # A client that disconnects frees capacity.
         for guest in guests.present[:10]:
             guest.leave()
         del guests.present[:10]
@@ -64,7 +64,7 @@ async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others(
 
 
 def healthy_again(healthy: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[bool]]:
-    """A check for `eventually`: a node may take a moment to close silent connections."""
+    """A check for `eventually`: a node may take a moment to close idle connections."""
 
     async def check() -> bool:
         with contextlib.suppress(TimeoutError):
@@ -75,7 +75,7 @@ def healthy_again(healthy: Callable[[], Awaitable[None]]) -> Callable[[], Awaita
     return check
 
 
-async def test_addresses_behind_a_trusted_proxy_have_limits_of_their_own() -> None:
+async def test_addresses_behind_a_trusted_proxy_are_limited_separately() -> None:
     more = 'client.trusted_proxies = ["127.0.0.0/8"]\nper_address.connections_max = 2\n'
     async with cluster(1, more=more) as c, Guests() as guests:
 
@@ -90,13 +90,13 @@ async def test_addresses_behind_a_trusted_proxy_have_limits_of_their_own() -> No
 
         assert [await come("10.0.0.1") for _ in range(3)] == [101, 101, 503]
         assert await come("10.0.0.2") == 101
-        assert await come("10.0.0.2, 10.0.0.1") == 503, "what a client claims doesn't count"
+        assert await come("10.0.0.2, 10.0.0.1") == 503, "an address that the client supplies must be ignored"
         assert await c[0].counter("orbweb_gateway_refused_address_connections_total") == 2
         [line] = await eventually(lambda: refusals(c[0]))
         assert "address_connections" in line and "10.0.0.1" in line
 
 
-async def test_a_user_has_limits_over_all_connections() -> None:
+async def test_per_user_limits_apply_across_connections() -> None:
     more = "per_user.connections_max = 2\nper_user.publications_per_second = 2\n"
     async with cluster(1, more=more) as c, Guests() as guests:
         for _ in range(2):
@@ -107,11 +107,11 @@ async def test_a_user_has_limits_over_all_connections() -> None:
         assert closed["close"] == 3504 and "per_user.connections_max" in closed["reason"]
         third.leave()
         publish = {"id": 2, "publish": {"channel": "#alice", "data": 1}}
-        # No client may publish there anyway. The node says so as long as the rate allows an answer.
+        # No client may publish there. The node returns that error until the rate limit applies.
         assert (await guests.present[0].call(publish))["error"]["code"] == 103
 
         async def is_limited() -> bool:
-            """Each connection alone stays within the rate: the checks are a second apart."""
+            """Each single connection stays within the rate limit: the checks are a second apart."""
             replies = await asyncio.gather(*(twice(guest) for guest in guests.present))
             return any(111 in codes for codes in replies)
 
@@ -122,7 +122,7 @@ async def test_a_user_has_limits_over_all_connections() -> None:
         assert await c[0].counter("orbweb_gateway_refused_user_connections_total") == 1
 
 
-async def test_origins_are_compared_as_browsers_write_them() -> None:
+async def test_origins_are_normalized_as_browsers_send_them() -> None:
     entries = '["https://Bücher.example:443", "https://*.Example.org", "wss://never.example"]'
     async with cluster(1, more=f"client.allowed_origins = {entries}\n") as c:
         node = c[0]
@@ -147,7 +147,7 @@ async def test_origins_are_compared_as_browsers_write_them() -> None:
         assert re.search("config.questionable.*wss://never.example.*never match", node.log)
 
 
-async def test_handshakes_as_proxies_and_tools_send_them() -> None:
+async def test_handshake_variants_of_proxies_and_tools() -> None:
     async with cluster(1) as c:
         two_lines = ("Connection: keep-alive", "Connection: Upgrade")
         for handshake in ({"headers": two_lines}, {"query": "?cf_ws_frame_ping_pong=true"}):

@@ -1,4 +1,4 @@
-"""A node leaves: balancers notice before it goes, scripts wait for its end, and signals that come twice."""
+"""Draining a node: load balancers notice before it stops, scripts wait for its exit, and repeated signals."""
 
 import asyncio
 import contextlib
@@ -17,14 +17,14 @@ from harness.node import Node, orbweb
 KEY = {"ORBWEB_API_KEY": API_KEY}
 NOTICE_S = 1.0
 NOTICE = ("--set", f"drain_notice={NOTICE_S}s")
-# How often the balancer asks each node whether it is ready.
+# The interval of the load balancer's readiness checks.
 CHECK_S = 0.1
 CALLERS = 8
 
 
 class Balancer:
-    """Sends calls to the nodes that are ready, over connections that it keeps. It tries another node only if
-    one can't be connected with: after that, a call may have been carried out."""
+    """Sends calls to the ready nodes over keep-alive connections. It retries on another node only if connecting fails:
+    after that, the call may have been executed."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         self.nodes = list(nodes)
@@ -75,7 +75,7 @@ class Balancer:
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-@pytest.mark.timing  # the balancer must notice within the notice
+@pytest.mark.timing  # the balancer must react within `drain_notice`
 async def test_no_call_fails_when_a_node_behind_a_balancer_restarts():
     async with cluster(2, peers=True, args=NOTICE) as c, Balancer(c).running() as balancer:
         await balancer.reaches(100)
@@ -87,7 +87,7 @@ async def test_no_call_fails_when_a_node_behind_a_balancer_restarts():
         assert not balancer.failures, (balancer.done, balancer.failures)
 
 
-async def test_during_the_notice_a_node_serves_and_keeps_its_slots():
+async def test_during_the_drain_notice_a_node_serves_and_keeps_its_slots():
     endless = ("--set", "drain_notice=10m", "--set", "drain_timeout=20m")
     async with cluster(2, args=endless) as c, await connect("python", c[1], token=token("alice")) as alice:
         key = await c.key(c[1])
@@ -105,7 +105,7 @@ async def test_during_the_notice_a_node_serves_and_keeps_its_slots():
             assert await c[0].owner(key) == "n2"
 
 
-async def test_a_node_leaves_when_the_notice_is_over():
+async def test_a_node_leaves_after_the_drain_notice():
     async with cluster(2, args=NOTICE) as c:
         began = time.monotonic()
         c[1].terminate()
@@ -120,7 +120,7 @@ async def drain(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]
 
 
 @pytest.mark.has_timing
-async def test_a_node_is_drained_by_a_command_from_elsewhere():
+async def test_a_node_is_drained_by_a_remote_command():
     async with cluster(2, args=("--set", "drain_notice=0s")) as c:
         wrong = await drain(c[1], "--api-key", "0123456789abcdef0")
         assert wrong.returncode == 1 and "the API key is wrong" in wrong.stderr, wrong
@@ -130,7 +130,7 @@ async def test_a_node_is_drained_by_a_command_from_elsewhere():
             assert await c[1].exit_code() == 0
         again = await drain(c[1])
         assert again.returncode == 1 and "does not respond" in again.stderr, again
-        # Its ports are free, and what it owned is in good hands.
+        # Its ports are free, and it has handed over its slots.
         await c[1].start()
         await c.settled()
         c[0].pause()
@@ -157,9 +157,9 @@ async def test_a_script_waits_until_a_node_is_ready():
 
 
 @pytest.mark.timing  # two signals must arrive within two seconds
-async def test_a_signal_that_comes_twice_at_once_counts_once():
+async def test_two_signals_in_quick_succession_count_as_one():
     async with cluster(2, more='drain_timeout = "60s"\n') as c:
-        # A paused peer can't take the slots over, and is missed only after half a second.
+        # A paused peer can't take over the slots, and is detected as failed only after half a second.
         c[0].pause()
         try:
             c[1].terminate()
@@ -167,7 +167,7 @@ async def test_a_signal_that_comes_twice_at_once_counts_once():
             began = time.monotonic()
             c[1].terminate()
             c[1].process.send_signal(signal.SIGHUP)
-            # A node waits 10 s for one that vanished. After 2 s, the next signal is another request.
+            # A node waits 10 s for a peer that has disappeared. After 2 s, a signal counts as a new request.
             await asyncio.sleep(began + 2.1 - time.monotonic())
             assert c[1].running, c[1].log
             c[1].terminate()
@@ -176,7 +176,7 @@ async def test_a_signal_that_comes_twice_at_once_counts_once():
             c[0].resume()
 
 
-async def test_a_hangup_never_ends_a_node():
+async def test_sighup_never_stops_a_node():
     async with cluster(1) as c:
         for _ in range(3):
             c[0].process.send_signal(signal.SIGHUP)

@@ -1,5 +1,5 @@
-"""The meaning of an answer of the server API to a backend that calls it through a load balancer: each
-call may go to another node, and the next one builds on the answer to the last."""
+"""Ordering guarantees of the server API behind a load balancer: each call may go to a different node, and must see the
+effects of all calls that have returned."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from cent import AsyncClient, PresenceRequest, PublishRequest, SubscribeRequest,
 from harness import DEADLINE_S, Cluster, api, cluster, connect, token
 from harness.python_client import PythonClient
 
-# How many backends call at the same time. Each makes one call after the other.
+# The number of concurrent backends. Each makes its calls sequentially.
 BACKENDS = 9
 
 
@@ -23,12 +23,12 @@ async def apis(c: Cluster) -> AsyncIterator[dict[str, AsyncClient]]:
 
 
 def balanced(servers: dict[str, AsyncClient]) -> Iterator[tuple[AsyncClient, ...]]:
-    """Ways through a load balancer: calls that follow one another go to different nodes."""
+    """Simulates a load balancer: consecutive calls go to different nodes."""
     return itertools.cycle(itertools.permutations(servers.values()))
 
 
 async def arrived(clients: list[PythonClient], wanted: int) -> None:
-    """Waits until each client has so many publications, or until the deadline."""
+    """Waits until each client has received `wanted` publications, or until the deadline."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(DEADLINE_S):
             while any(len(one.events.seen("publication")) < wanted for one in clients):
@@ -36,13 +36,13 @@ async def arrived(clients: list[PythonClient], wanted: int) -> None:
 
 
 def heard(client: PythonClient) -> list[object]:
-    """The payloads that came, in the order in which they came."""
+    """The received payloads, in order of arrival."""
     return [event["data"] for event in client.events.seen("publication")]
 
 
-async def test_what_is_published_after_an_answer_arrives_after_it():
-    """On channels without history, whose messages have no numbers. The second message has the
-    shorter way: its node owns the channel."""
+async def test_sequential_publications_through_different_nodes_arrive_in_order():
+    """Uses channels without history, whose messages have no offsets. The second message takes the shorter path: its
+    node owns the channel."""
     rounds = 34
     async with cluster(3) as c, apis(c) as servers:
         listeners = [await connect("python", node, token=token("listener")) for node in c]
@@ -82,11 +82,11 @@ async def devices(c: Cluster, users: list[str]) -> list[PythonClient]:
 
 
 async def present(server: AsyncClient, channel: str) -> int:
-    """How many connections the channel's presence has."""
+    """The number of connections in the channel's presence."""
     return len((await server.presence(PresenceRequest(channel=channel))).presence)
 
 
-async def test_a_user_is_subscribed_when_the_call_is_answered():
+async def test_a_user_is_subscribed_when_the_call_returns():
     rounds = 24
     async with cluster(3) as c, apis(c) as servers:
         ways = balanced(servers)
@@ -115,7 +115,7 @@ async def test_a_user_is_subscribed_when_the_call_is_answered():
         assert (missed, absent) == (0, 0), f"{said} ({took:.1f} s)"
 
 
-async def test_a_user_is_unsubscribed_when_the_call_is_answered():
+async def test_a_user_is_unsubscribed_when_the_call_returns():
     rounds = 24
     async with cluster(3) as c, apis(c) as servers:
         ways = balanced(servers)

@@ -1,4 +1,4 @@
-"""The commands by which people look into a running cluster: `orbweb doctor`, `orbweb tail` and `orbweb publish`."""
+"""The commands for inspecting a running cluster: `orbweb doctor`, `orbweb tail` and `orbweb publish`."""
 
 import asyncio
 import subprocess
@@ -8,7 +8,7 @@ from harness.node import BINARY, clean_environment, orbweb
 
 
 def asks(node: Node) -> list[str]:
-    """The flags of a caller who has nothing but an address and a key."""
+    """The flags for a caller that has only an address and an API key."""
     return ["--node", node.http, "--api-key", API_KEY]
 
 
@@ -16,8 +16,8 @@ async def run(*words: str, check: bool = True) -> subprocess.CompletedProcess[st
     return await asyncio.to_thread(orbweb, *words, check=check)
 
 
-async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that_differs():
-    # As many clients as any machine has open files for.
+async def test_doctor_passes_a_healthy_cluster_and_names_a_node_that_differs():
+    # A connection limit that fits the open file limit of any machine.
     async with cluster(3, args=("--set", "client.connections_max=1000")) as c:
 
         async def all_is_well() -> str:
@@ -28,7 +28,7 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
         told = await eventually(all_is_well)
         assert "ok     links: every node reaches every other" in told, told
         assert told.endswith("no problems found\n"), told
-        # A token that this node takes would be refused by the others.
+        # The other nodes would reject a token that this node accepts.
         path = c[2].config_path
         path.write_text(path.read_text().replace("hmac_secret = \"t-", "hmac_secret = \"u-"))
         c[2].process.send_signal(1)
@@ -48,7 +48,7 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
             c[1].resume()
 
 
-async def test_tail_shows_what_any_node_publishes_and_ends_with_its_node():
+async def test_tail_shows_publications_from_any_node_and_exits_with_its_node():
     async with cluster(2) as c:
         await run("publish", "chat:room", "early", *asks(c[0]))
         words = ["tail", "chat:room", "--last", "5", *asks(c[1])]
@@ -62,12 +62,12 @@ async def test_tail_shows_what_any_node_publishes_and_ends_with_its_node():
         try:
             async with asyncio.timeout(DEADLINE_S):
                 assert await reader.stdout.readline() == b'"early"\n'
-                # Keys keep their order, and numbers their digits.
+                # Key order and number formatting are preserved.
                 sent = '{"text":"<b>hi</b>","at":1.50}'
                 said = await run("publish", "chat:room", sent, *asks(c[0]))
                 assert said.stdout.startswith("published to chat:room at offset 2"), said.stdout
                 assert await reader.stdout.readline() == sent.encode() + b"\n"
-                # Nobody is subscribed but this reader, and it isn't shown as a client.
+                # This reader is the only subscriber, and it doesn't appear in presence.
                 assert (await c[0].call("presence", channel="chat:room"))["presence"] == {}
                 c[1].terminate()
                 assert await reader.wait() == 1
