@@ -286,7 +286,11 @@ async def test_rejected_clients_receive_no_messages() -> None:
 [client]
 allowed_origins = ["https://chat.example.org"]"""
     try:
-        async with gateways(1, file=file, connect_hook="connect") as c, worker(c) as app, php("client.php", c[0]) as client:
+        async with (
+            gateways(1, file=file, connect_hook="connect") as c,
+            worker(c) as app,
+            php("client.php", c[0]) as client,
+        ):
             with pytest.raises(websockets.InvalidStatus) as refused:
                 await browser(c[0], "?token=valid", origin="https://other.example.org")
             answer = refused.value.response

@@ -27,7 +27,10 @@ async def served(*events: str, **options: dict[str, Any]) -> AsyncIterator[tuple
     """Starts a backend, and a node that calls it for these events."""
     backend = Backend()
     await backend.start()
-    keys = {event: f"client.{event}_hook" if event in OF_CLIENTS else f"namespaces.chat.{event}_hook" for event in events}
+    keys = {
+        event: f"client.{event}_hook" if event in OF_CLIENTS else f"namespaces.chat.{event}_hook"
+        for event in events
+    }
     settings = [word for event, key in keys.items() for word in ("--set", f"{key}={event}")]
     try:
         async with cluster(1, args=settings, more=backend.hooks(**options)) as c:
