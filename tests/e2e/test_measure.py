@@ -1,4 +1,4 @@
-"""Runs the measuring commands as briefly as possible. Each must print a figure of every kind."""
+"""Runs each benchmark as briefly as possible. Each must print all of its results."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ LATENCIES = r"p50 [\d.]+ ms, p99 [\d.]+ ms, max [\d.]+ ms"
 WAITS = r"p50 [\d.]+, p99 [\d.]+, max [\d.]+ ms of \d+ in [\d.]+ s"
 SECONDS = r"median [\d.]+ s, worst [\d.]+ s of 1"
 
-# Words after the command → rows that it must print: a name and a figure.
+# Arguments → rows that the command must print: a name and a pattern for the result.
 RUNS = {
     "--seconds 1 --rounds 1 --rate 500 --idle 1": [
         ("publish → deliver, ephemeral, 500/s", LATENCIES),
@@ -102,10 +102,7 @@ RUNS = {
     "admin --channels 999 --seconds 1 --rounds 1": [
         *((figure, r"[\d.]+ ms") for figure in ("first list of the greatest", "find a channel")),
         ("CPU of all nodes while nobody looks", r"[\d.]+ % of a core"),
-        *(
-            (f"more for each of 10 people while the page shows {page}", r"-?[\d.]+ %")
-            for page in ("Top", "Cluster")
-        ),
+        *((f"more for each of 10 people while the page shows {page}", r"-?[\d.]+ %") for page in ("Top", "Cluster")),
     ],
     "disk --seconds 1 --rounds 1 --rate 200 --idle 1 --publications 500": [
         *(
@@ -135,15 +132,12 @@ RUNS = {
         ("a client fills channels, three nodes", r"\d+ \+ \d+ \+ \d+ MB at most, 3 left"),
         ("3 connections read no answers, one node", r"\d+ MB at most, 1 left"),
     ],
-    # These nodes are unoptimised and run beside others, so this can't check how long slots may be parked.
+    # These nodes are unoptimised and share the machine, so this can't check how long slots may be parked.
     "move --megabytes 2 --rate 300 --seconds 1 --parked-max 2000": [
         ("payload, each copy", r"\d+ MB in [\d.]+ s"),
         ("joined: up after", r"[\d.]+ s"),
         ("slots that moved", r"join \d+, drain \d+"),
-        *(
-            (f"publish → acknowledge, {phase}", WAITS)
-            for phase in ("before", "join", "between", "drain", "after")
-        ),
+        *((f"publish → acknowledge, {phase}", WAITS) for phase in ("before", "join", "between", "drain", "after")),
         ("acknowledged", r"[1-9]\d*"),
         ("lost", "0"),
     ],
@@ -164,17 +158,17 @@ async def measure(*words):
     try:
         out, errors = await process.communicate()
     finally:
-        # When the command is interrupted, it also ends its nodes.
+        # An interrupted command also stops its nodes.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGINT)
     assert process.returncode == 0, (out + errors).decode()
     return out.decode(), errors.decode()
 
 
-# They count what happens within a second, and their clients run at the lowest priority.
+# The benchmarks count events within one second, and their clients run at the lowest priority.
 @pytest.mark.timing
 @pytest.mark.parametrize("words", RUNS)
-async def test_a_measurement_prints_its_figures(words, tmp_path):
+async def test_a_benchmark_prints_its_results(words, tmp_path):
     file = tmp_path / "figures.json"
     out, errors = await measure(*words.split(), "--json", str(file))
     for name, figure in RUNS[words]:
@@ -188,9 +182,9 @@ async def test_a_measurement_prints_its_figures(words, tmp_path):
         assert found["machine"]["cores"] == os.cpu_count()
 
 
-# It counts all datagrams of its network, so it needs one of its own.
+# The benchmark counts all datagrams in its network namespace, so it needs its own.
 @pytest.mark.hosts
-async def test_the_cost_of_growth_is_told_size_by_size(tmp_path):
+async def test_the_scale_benchmark_reports_each_cluster_size(tmp_path):
     file = tmp_path / "figures.json"
     words = "scale --sizes 3,4 --rest 1 --rate 100 --seconds 1 --json"
     out, _ = await measure(*words.split(), str(file))
@@ -210,7 +204,7 @@ async def test_the_cost_of_growth_is_told_size_by_size(tmp_path):
     "trouble",
     ["a hot channel", "a large room", "clients that read slowly or not", "a node with a slow link"],
 )
-async def test_what_others_notice_of_trouble_is_told(trouble, tmp_path):
+async def test_the_noisy_neighbour_benchmark_reports_latencies(trouble, tmp_path):
     file = tmp_path / "figures.json"
     words = "beside --rounds 1 --tries 1 --seconds 4 --json"
     out, _ = await measure(*words.split(), str(file), "--trouble", trouble)

@@ -1,4 +1,4 @@
-"""Nodes come, die, come back, and are kept out."""
+"""Cluster membership: nodes join, fail, rejoin and are rejected."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ from harness import (
 
 
 @pytest.mark.has_timing
-async def test_a_killed_node_is_gone_from_every_view():
+async def test_a_killed_node_is_removed_from_every_view():
     async with cluster(3) as c:
         victim = c[2]
         key = await c.key(victim)
@@ -36,7 +36,7 @@ async def test_a_killed_node_is_gone_from_every_view():
 
 
 @pytest.mark.has_timing
-async def test_a_killed_process_is_noticed_by_its_lifelines():
+async def test_a_killed_process_is_detected_by_its_liveness_connections():
     async with cluster(3) as c:
         taken = []
         for victim in (c[2], c[1], c[2], c[1], c[2]):
@@ -48,7 +48,7 @@ async def test_a_killed_process_is_noticed_by_its_lifelines():
             victim.kill()
             await c.gone(victim, key, poll=0.005)
             taken.append(time.monotonic() - began)
-            # Silence would be logged as `member.lost`.
+            # A heartbeat timeout would be logged as `member.lost`.
             await eventually(lambda: sum(node.log.count("member.dead") for node in survivors) > deaths)
             await c.settled()
             await victim.start()
@@ -58,14 +58,14 @@ async def test_a_killed_process_is_noticed_by_its_lifelines():
 
 
 @pytest.mark.has_timing
-async def test_a_stopped_process_has_its_lifelines_and_is_noticed_by_its_silence():
+async def test_a_paused_process_keeps_its_liveness_connections_and_is_detected_by_missing_heartbeats():
     async with cluster(3) as c:
         await c.lined()
         key = await c.key(c[2])
         began = time.monotonic()
         c[2].pause()
         try:
-            # Its kernel answers for it, so only gossip can tell.
+            # Its kernel keeps the TCP connections open, so only gossip can detect the failure.
             with time_limit(5):
                 await c.gone(c[2], key, poll=0.005)
             assert time.monotonic() - began > SILENCE_S
@@ -80,7 +80,7 @@ async def test_a_stopped_process_has_its_lifelines_and_is_noticed_by_its_silence
 ONE_COPY = "copies = 1\n"
 
 
-async def test_streams_of_a_killed_owner_go_on_where_they_were(sdk):
+async def test_streams_of_a_killed_owner_continue_from_their_positions(sdk):
     async with cluster(3) as c, Cable(c[0]) as cable:
         channel = await c.key(c[2])
         async with (
@@ -96,10 +96,8 @@ async def test_streams_of_a_killed_owner_go_on_where_they_were(sdk):
             c[2].kill()
             await c.gone(c[2], channel)
             await cable.mend()
-            await alice.events.next(
-                "subscribed", channel=channel, was_recovering=True, recovered=True
-            )
-            # The publish waits for the new owner, so no client has to try again.
+            await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
+            # The publish waits for the new owner, so no client has to retry.
             await bob.publish(channel, "after")
             for client in (alice, bob):
                 await client.events.next("publication", channel=channel, data="after")
@@ -109,7 +107,7 @@ async def test_streams_of_a_killed_owner_go_on_where_they_were(sdk):
                 assert all(event["recovered"] for event in again), again
 
 
-async def test_an_inbox_of_a_killed_owner_goes_on_without_a_new_connection(sdk):
+async def test_an_inbox_of_a_killed_owner_continues_without_a_reconnect(sdk):
     async with cluster(3) as c, api(c[1]) as server:
         user = await c.key(c[2], "user-")
         inbox = f"#{user}"
@@ -123,10 +121,10 @@ async def test_an_inbox_of_a_killed_owner_goes_on_without_a_new_connection(sdk):
             got = [event["data"] for event in alice.events.seen("publication", channel=inbox)]
             assert got == ["before", "after"]
             assert (before.offset, after.offset) == (1, 2)
-            assert len(alice.events.seen("connected")) == 1, "it cost the connection"
+            assert len(alice.events.seen("connected")) == 1, "the client had to reconnect"
 
 
-async def test_with_one_copy_streams_of_a_killed_owner_say_that_they_are_not_recovered(sdk):
+async def test_without_replication_streams_of_a_killed_owner_report_a_gap(sdk):
     async with cluster(3, more=ONE_COPY) as c, Cable(c[0]) as cable:
         channel = await c.key(c[2])
         async with (
@@ -141,18 +139,16 @@ async def test_with_one_copy_streams_of_a_killed_owner_say_that_they_are_not_rec
             c[2].kill()
             await c.gone(c[2], channel)
             await cable.mend()
-            # Both are told of the gap: the client that comes back, and the one that was never gone.
+            # Both clients are notified of the gap: the one that reconnects, and the one that stayed connected.
             for client in (alice, bob):
-                await client.events.next(
-                    "subscribed", channel=channel, was_recovering=True, recovered=False
-                )
-            # Both listen to the new owner.
+                await client.events.next("subscribed", channel=channel, was_recovering=True, recovered=False)
+            # Both receive publications from the new owner.
             await until_published(bob, channel, "after")
             await alice.events.next("publication", channel=channel, data="after")
             await bob.events.next("publication", channel=channel, data="after")
 
 
-async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(sdk):
+async def test_without_replication_an_inbox_of_a_killed_owner_restarts_and_reports_a_gap(sdk):
     async with cluster(3, more=ONE_COPY) as c, api(c[1]) as server:
         user = await c.key(c[2], "user-")
         inbox = f"#{user}"
@@ -161,12 +157,9 @@ async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(
             await server.publish(PublishRequest(channel=inbox, data="before"))
             await alice.events.next("publication", channel=inbox, data="before")
             c[2].kill()
-            # The connection itself was never broken. The node ends it, because it can't tell of the gap on
-            # it.
+            # The connection never failed. The node closes it, because it can't report the gap on an open connection.
             await alice.events.next("connecting", code=3010)
-            await alice.events.next(
-                "subscribed", channel=inbox, was_recovering=True, recovered=False
-            )
+            await alice.events.next("subscribed", channel=inbox, was_recovering=True, recovered=False)
 
             async def published():
                 try:
@@ -180,15 +173,13 @@ async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(
             assert got == ["before", "after"]
 
 
-async def test_presence_comes_back_after_its_owner_was_killed(sdk):
+async def test_presence_is_restored_after_its_owner_is_killed(sdk):
     async with cluster(3) as c:
         channel = await c.key(c[2])
         async with contextlib.AsyncExitStack() as stack:
             clients = {}
             for name, node in (("alice", c[0]), ("bob", c[1])):
-                clients[name] = await stack.enter_async_context(
-                    await connect(sdk, node, token=token(name))
-                )
+                clients[name] = await stack.enter_async_context(await connect(sdk, node, token=token(name)))
                 await clients[name].subscribe(channel)
             c[2].kill()
             await c.gone(c[2], channel)
@@ -203,7 +194,7 @@ async def test_presence_comes_back_after_its_owner_was_killed(sdk):
             await eventually(both, what="presence with both again")
 
 
-async def test_clients_of_a_killed_node_come_back_elsewhere_and_miss_nothing(sdk):
+async def test_clients_of_a_killed_node_reconnect_to_another_and_miss_nothing(sdk):
     async with cluster(3) as c, Cable(c[2], c[0]) as cable:
         channel = await c.key(c[1])
         async with (
@@ -217,16 +208,14 @@ async def test_clients_of_a_killed_node_come_back_elsewhere_and_miss_nothing(sdk
             c[2].kill()
             for number in range(1, 6):
                 await bob.publish(channel, number)
-            await alice.events.next(
-                "subscribed", channel=channel, was_recovering=True, recovered=True
-            )
+            await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
             got = await alice.events.count(6, "publication", channel=channel)
             assert [event["data"] for event in got] == list(range(6))
 
 
 @pytest.mark.parametrize("address", ["same", "another"])
 @pytest.mark.has_timing
-async def test_a_node_restarted_at_once_replaces_itself(address):
+async def test_a_node_restarted_at_once_replaces_its_old_incarnation(address):
     async with cluster(3) as c:
         key, slots = await c.key(c[2]), await c.slots()
         before = (await owners_of(key, c))[0]
@@ -254,12 +243,12 @@ async def test_a_node_restarted_at_once_replaces_itself(address):
         await eventually(restored, what="every node owns the slots that it had")
 
 
-async def test_a_second_node_of_a_name_is_refused_and_says_why():
+async def test_a_node_with_a_duplicate_name_is_refused_and_logs_why():
     async with cluster(2) as c:
         double = c.node("n2")
         double.launch()
         assert await double.exit_code() == 1
-        # The last line of its log says why, and names the addresses of both nodes.
+        # The last line of its log gives the reason and the addresses of both nodes.
         last = double.log.splitlines()[-1]
         assert last.startswith("orbweb: this node can't be part of the cluster: "), double.log
         assert c[1].mesh_address in last and double.mesh_address in last, double.log
@@ -267,7 +256,7 @@ async def test_a_second_node_of_a_name_is_refused_and_says_why():
         assert c[1].running
 
 
-async def test_a_wrong_secret_is_kept_out_and_harms_nobody():
+async def test_a_node_with_a_wrong_secret_is_rejected_and_does_not_affect_the_cluster():
     async with cluster(2) as c:
         stranger = c.node("stranger", secret=c.new_secret("other")).launch()
         try:
@@ -279,20 +268,20 @@ async def test_a_wrong_secret_is_kept_out_and_harms_nobody():
                 assert await stranger.get_status_code("/readyz") == 503
             for node in c.nodes[:2]:
                 assert sorted(await node.members()) == ["n1", "n2"]
-                # The log tells this once for each source, however often that tries.
+                # The node logs this once for each source, however often the source retries.
                 assert sum("secret" in line for line in node.log.splitlines()) <= 2
 
             async def counted():
                 return await c[0].counter("orbweb_link_refused_total") >= 2
 
-            # The stranger tries again, and each attempt counts.
+            # The rejected node retries, and each attempt is counted.
             await eventually(counted, what="refusals are counted")
         finally:
             if stranger.running:
                 stranger.kill()
 
 
-async def test_the_secret_is_replaced_node_by_node():
+async def test_the_secret_is_rotated_node_by_node():
     async with cluster(2) as c:
         old, new = c.secret, c.new_secret("new")
         # First all nodes accept both secrets, then all use the new one, then the old one is removed.
@@ -306,13 +295,13 @@ async def test_the_secret_is_replaced_node_by_node():
                 await c.settled()
 
 
-async def test_the_seed_may_come_up_last():
+async def test_the_seed_may_start_last():
     async with cluster(3, start=False) as c:
         c[1].launch()
         c[2].launch()
         for node in (c[1], c[2]):
             await eventually(lambda node=node: serves(node), what="its HTTP side")
-        # c[1] and c[2] know nobody but the seed: neither serves clients alone.
+        # c[1] and c[2] know only the seed: neither serves clients alone.
         assert [await node.get_status_code("/readyz") for node in (c[1], c[2])] == [503, 503]
         c[0].launch()
         for node in c:
@@ -320,7 +309,7 @@ async def test_the_seed_may_come_up_last():
         await c.settled()
 
 
-async def test_a_node_joins_by_name():
+async def test_a_node_joins_by_host_name():
     async with cluster(1) as c:
         late = await c.add(join=[f"localhost:{c[0].mesh_port}"])
         assert "--join" in late.command() and c[0].mesh_address not in late.command()
@@ -328,7 +317,7 @@ async def test_a_node_joins_by_name():
         assert sorted(await late.members()) == ["n1", "n2"]
 
 
-async def test_two_nodes_that_point_at_each_other_form_one_cluster():
+async def test_two_nodes_that_are_each_others_seed_form_one_cluster():
     async with cluster(2, start=False) as c:
         c[0].join, c[1].join = [c[1]], [c[0]]
         c[0].launch()
@@ -352,7 +341,7 @@ async def test_nodes_that_start_at_the_same_moment_form_one_cluster():
             await c.settled()
 
 
-async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_back():
+async def test_a_paused_node_is_removed_and_serves_no_stale_reads_when_it_resumes():
     async with cluster(3) as c, await connect("python", c[0], token=token("alice")) as alice:
         channel = await c.key(c[2])
         async with Reads(c[2], channel) as reads:
@@ -363,7 +352,7 @@ async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_bac
                 await c[0].publish_until_acknowledged(channel, "after")
                 await alice.subscribe(channel)
                 gone_on = time.monotonic()
-                # These questions wait in the node's kernel until the node goes on.
+                # These requests wait in the node's socket buffers until the node resumes.
                 await reads.more()
             finally:
                 c[2].resume()
@@ -379,7 +368,7 @@ async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_bac
                 assert users == {"alice"}
 
 
-async def test_traffic_of_the_living_goes_on_while_a_node_dies():
+async def test_traffic_between_surviving_nodes_continues_while_a_node_dies():
     async with cluster(3) as c:
         channels = [await c.key(c[0], "long:a"), await c.key(c[1], "long:b")]
         async with Load(channels, pause=0.01) as load:
@@ -402,7 +391,7 @@ async def test_traffic_of_the_living_goes_on_while_a_node_dies():
         (["--dev", "--listen", "0.0.0.0:0"], ["dev"]),
     ],
 )
-async def test_a_wrong_start_says_what_is_wrong(arguments, words):
+async def test_invalid_arguments_fail_the_start_with_an_explanation(arguments, words):
     async with cluster(1, start=False, mesh=False, config="") as c:
         c[0].words = ["serve", *arguments]
         c[0].launch()
@@ -411,8 +400,10 @@ async def test_a_wrong_start_says_what_is_wrong(arguments, words):
 
 
 async def owners_of(key, nodes):
-    """Name and incarnation of the owner of a key, as each of these nodes says. (`/api/status` would
-    wait for a node that died.)"""
+    """Returns the name and incarnation of a key's owner, as each node reports them.
+
+    `/api/status` would wait for a dead node.
+    """
     found = await asyncio.gather(*(node.get("/api/owner", key=key) for node in nodes))
     return [each["owner"] for each in found]
 
@@ -424,7 +415,7 @@ async def serves(node):
 
 
 async def until_published(client, channel, data):
-    """Publishes until it is acknowledged: while a slot has no owner, publishing is refused."""
+    """Retries a publish until it is acknowledged: a slot without an owner refuses it."""
 
     async def published():
         try:

@@ -1,4 +1,4 @@
-"""However much clients publish, nodes stay below their memory limit, and keep what they accepted."""
+"""However much clients publish, nodes stay below their memory limit and keep the data that they accepted."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -11,9 +11,9 @@ from harness.hoards import SLOW_S, Crowd, Witness, late_guest
 
 MEMORY_MAX = 128 << 20
 LIMITED = f"memory_max = {MEMORY_MAX}\n"
-# Pages of the program itself, in the binary that is shipped. The one that is tested has far more.
+# The memory that the release binary's own pages take. The test binary takes far more.
 PROGRAM = 20 << 20
-# Publications after the first refusal. They mustn't take a node down either.
+# The number of publications after the first refusal. They must not crash a node either.
 MORE = 64
 READERS = 4
 
@@ -33,7 +33,7 @@ async def read_back(nodes: Iterable[Node], channels: Iterable[str]) -> None:
             group.create_task(read())
 
 
-async def test_a_client_that_fills_streams_takes_no_node_down() -> None:
+async def test_a_client_that_fills_streams_crashes_no_node() -> None:
     async with cluster(3, peers=True, more=LIMITED) as c:
         async with Gauge(c, Node.own_bytes) as gauge, Filler(c[0]) as filler:
             await filler.fill(until_refused=True)
@@ -41,10 +41,10 @@ async def test_a_client_that_fills_streams_takes_no_node_down() -> None:
             assert filler.refusals == {NO_MEMORY}
             refused = await c[1].post("publish", channel=filler.refused, data="x")
             assert refused["error"]["code"] == NO_MEMORY, refused
-            # Publications without history need no room.
+            # Publications without history need no storage.
             await c[2].call("publish", channel="fleeting", data="x")
             await c.settled()
-            assert len(filler.taken) > 500, "that is half of what two nodes may use"
+            assert len(filler.taken) > 500, "expected at least half of the capacity of two nodes"
             await read_back(c, filler.taken)
             assert sum([await node.counter("orbweb_memory_refused_total") for node in c]) > 0
             short = [node for node in c if "memory.short" in node.log]
@@ -66,7 +66,7 @@ def copied(c: Cluster) -> Callable[[], Awaitable[bool]]:
     return all_copied
 
 
-async def test_a_repeated_key_is_answered_with_the_first_position() -> None:
+async def test_a_repeated_idempotency_key_returns_the_first_position() -> None:
     async with cluster(3, peers=True) as c:
         channel = await c.key(c[2], "short:")
 
@@ -75,7 +75,7 @@ async def test_a_repeated_key_is_answered_with_the_first_position() -> None:
 
         first = await publish(c[0], idempotency_key="order-7")
         assert first["offset"] == 1 and first["epoch"], first
-        # The stream keeps three.
+        # The stream keeps three publications.
         for _ in range(5):
             await publish(c[1])
         for node in c:
@@ -91,16 +91,16 @@ async def test_a_repeated_key_is_answered_with_the_first_position() -> None:
         assert (again["offset"], again["epoch"]) == (first["offset"], first["epoch"])
 
 
-async def test_no_kind_of_input_outgrows_the_limit() -> None:
+async def test_no_kind_of_input_exceeds_the_memory_limit() -> None:
     backend = Backend()
     backend.answers["connect"] = lambda _: asyncio.sleep(SLOW_S, ALLOW)
     await backend.start()
     try:
-        # All have one node: what one kind took must be free again for the next, whatever the size of its blocks.
+        # All kinds share one node: memory that one kind used must be reusable by the next, whatever its block size.
         more = LIMITED + hoards.config(backend)
         async with cluster(1, more=more, args=RARE_PINGS) as c, Bulk(c.nodes) as bulk:
             await hoards.fill(bulk)
-            # The last two leave long blocks, and then ask for short ones.
+            # The last two kinds free large blocks and then allocate small ones.
             for name in [*hoards.KINDS, "bases of changes", "tag filters"]:
                 kind = hoards.KINDS[name]
                 async with Gauge(c, Node.own_bytes) as gauge, Witness(c[0]), Crowd(c[0], kind):
@@ -113,7 +113,7 @@ async def test_no_kind_of_input_outgrows_the_limit() -> None:
         await backend.stop()
 
 
-async def test_a_client_of_a_full_cluster_still_reads_and_leaves() -> None:
+async def test_a_client_of_a_full_cluster_can_still_read_and_unsubscribe() -> None:
     async with cluster(1, more=LIMITED) as c:
         async with Filler(c[0]) as filler:
             await filler.fill(until_refused=True)

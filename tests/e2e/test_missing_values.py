@@ -1,4 +1,4 @@
-"""With `partition = "majority"`, slots whose replicas are all missing refuse their values, and the cluster says so."""
+"""With `partition = "majority"`, a slot with no live replica refuses commands on values; the cluster reports it."""
 
 import asyncio
 import contextlib
@@ -9,12 +9,12 @@ from harness import API_KEY, Cluster, Node, eventually
 from harness.node import orbweb
 from harness.redis import RedisClient, RedisError, redis_cluster
 
-# With two copies on five nodes, one key in ten has both on a given pair.
+# With a replication factor of 2 on five nodes, one key in ten has both replicas on a given pair.
 KEYS = [f"key:{n}" for n in range(200)]
 COMMAND = "orbweb give-up-values"
 
 
-async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up() -> None:
+async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned() -> None:
     async with redis_cluster(5, peers=True, args=("--set", "partition=majority")) as c:
         asked, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
 
@@ -36,7 +36,9 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up(
             slots = sum([int(await node.counter("orbweb_slot_values_waiting")) for node in rest])
             for command in ("status", "doctor"):
                 said = await run(asked, command)
-                assert f"the values of {slots} slots are unavailable and waiting for n4, n5" in said and COMMAND in said, said
+                assert (
+                    f"the values of {slots} slots are unavailable and waiting for n4, n5" in said and COMMAND in said
+                ), said
             return any("values.waiting" in line and "n4, n5" in line and COMMAND in line for line in logs(rest))
 
         await eventually(reported, what="metrics, status, doctor and log report the slots")
@@ -64,10 +66,10 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up(
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
-    """Stops the nodes, and returns the keys that wait for them once all other keys are served."""
+    """Pauses the nodes. Returns the keys that are unavailable without them, once all other keys are served."""
 
     async def all_have_replicas() -> bool:
-        # DBSIZE reads every slot, and an owner answers only once it has registered the slot's replicas.
+        # DBSIZE reads every slot, and an owner replies only after it has registered the slot's replicas.
         return await send(c[0], [("DBSIZE",)]) == [len(KEYS)]
 
     await c.whole()

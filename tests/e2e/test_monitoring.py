@@ -1,4 +1,4 @@
-"""The files of docs/deploy/monitoring in a real Prometheus, which asks real nodes."""
+"""Runs the files of docs/deploy/monitoring in a real Prometheus that scrapes real nodes."""
 
 import asyncio
 import contextlib
@@ -19,11 +19,11 @@ from harness.programs import program
 ROOT = pathlib.Path(__file__).parents[2]
 MONITORING = ROOT / "docs" / "deploy" / "monitoring"
 ALERTS = (MONITORING / "alerts.yaml").read_text()
-# Nothing refers to this hook, so it is never asked; but its metrics are there.
+# Nothing refers to this hook, so it is never called, but its metrics are exported.
 HOOK = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'
-# Only nodes with certificates from files have these.
+# Only nodes that load certificates from files export these metrics.
 ONLY_WITH_FILES = {"orbweb_link_certificate_seconds_left", "orbweb_gateway_certificate_seconds_left"}
-# A busy machine is reason enough for these alerts.
+# A busy machine alone can fire these alerts.
 ABOUT_SPEED = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind"}
 
 
@@ -34,7 +34,7 @@ class Prometheus:
         self.url = f"http://127.0.0.1:{port}/api/v1"
 
     async def ask(self, path: str, **params: str) -> dict[str, Any]:
-        """The whole answer, which has what was asked for in `data`."""
+        """Returns the whole response; the result is in `data`."""
         url = f"{self.url}/{path}"
         async with aiohttp.ClientSession() as session, session.get(url, params=params) as answer:
             body = await answer.json()
@@ -47,13 +47,13 @@ class Prometheus:
 
 @contextlib.asynccontextmanager
 async def prometheus(nodes: Cluster, folder: pathlib.Path) -> AsyncIterator[Prometheus]:
-    """Runs Prometheus as the manual says, only for these nodes and faster."""
+    """Runs Prometheus with the manual's configuration, but with these nodes as targets and shorter intervals."""
     config = (MONITORING / "prometheus.yaml").read_text()
     config = re.sub(r"targets: .*", f"targets: {json.dumps([node.http[7:] for node in nodes])}", config)
     config = config.replace("15s", "1s").replace("alerts.yaml", str(MONITORING / "alerts.yaml"))
     (folder / "prometheus.yaml").write_text(config)
     port, binary = free_port(), program("prometheus")
-    assert binary, "prometheus is missing: .ci/test setup unpacks it"
+    assert binary, "prometheus is missing: run `.ci/test setup`"
     process = await asyncio.create_subprocess_exec(
         binary,
         f"--config.file={folder}/prometheus.yaml",
@@ -69,7 +69,7 @@ async def prometheus(nodes: Cluster, folder: pathlib.Path) -> AsyncIterator[Prom
 
 
 def dashboard() -> list[str]:
-    """The expressions of all panels, with everything chosen."""
+    """Returns the expressions of all panels, with all instances selected."""
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     found = [target["expr"] for panel in panels for target in panel.get("targets", [])]
     return [it.replace("$instance", ".*").replace("$__rate_interval", "1m") for it in found]
@@ -77,7 +77,7 @@ def dashboard() -> list[str]:
 
 @contextlib.asynccontextmanager
 async def with_a_disk() -> AsyncIterator[Cluster]:
-    """Two nodes, of which the first tells of its disk, too."""
+    """Starts two nodes. The first has a data directory, so it also exports disk metrics."""
     async with cluster(2, start=False, more=HOOK) as c:
         c[0].args += ["--set", f"data_dir={c.folder}/data"]
         for node in c:
@@ -86,7 +86,7 @@ async def with_a_disk() -> AsyncIterator[Cluster]:
 
 
 @pytest.mark.has_timing
-async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_path: pathlib.Path) -> None:
+async def test_prometheus_scrapes_every_metric_that_dashboard_and_alerts_use(tmp_path: pathlib.Path) -> None:
     async with with_a_disk() as c, await connect("python", c[1], token=token("alice")) as alice:
         await alice.subscribe("chat:room")
         await c[0].call("publish", channel="chat:room", data=1)
@@ -97,7 +97,7 @@ async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_
                 rules = [it for group in (await server.ask("rules"))["data"]["groups"] for it in group["rules"]]
                 assert len(rules) == ALERTS.count("- alert:")
                 assert all(rule["health"] in ("ok", "unknown") for rule in rules), rules
-                # Nodes bring the histograms up to date every 250 ms. They measure one delivery in eight, and the first.
+                # Nodes update the histograms every 250 ms. They sample the first delivery and one in eight.
                 measured = "min(orbweb_gateway_publish_seconds_count{instance=~'.*'}) >= 0"
                 delivered = "sum(orbweb_gateway_delivery_seconds_count) >= 1"
                 seen = [await server.query(it) for it in ("sum(up) == 2", measured, delivered)]
@@ -112,7 +112,7 @@ async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_
             assert len(used) > 30
             for expression in expressions:
                 await server.query(expression)
-            # Without a class that has no end, this would be no number.
+            # Without the `+Inf` bucket, this would be NaN.
             slowest = "histogram_quantile(0.99, sum by (le) (orbweb_gateway_delivery_seconds_bucket))"
             seconds = float((await server.query(slowest))[0]["value"][1])
             assert 0 < seconds < math.inf
@@ -129,7 +129,7 @@ async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_
             assert_timing(not await alerts(), "nothing is wrong with this cluster")
 
 
-def test_each_alert_fires_and_names_its_place_in_the_manual() -> None:
+def test_each_alert_fires_and_links_to_its_section_of_the_manual() -> None:
     tested = subprocess.run(
         [program("promtool") or "promtool", "test", "rules", ROOT / "tests" / "fixtures" / "alerts.yaml"],
         capture_output=True,

@@ -1,5 +1,4 @@
-"""Streams move to other nodes while clients read them. Each SDK keeps its position through the new epoch, in
-its own way."""
+"""Streams migrate to other nodes while clients read them. Each SDK keeps its position across the epoch change."""
 
 import asyncio
 
@@ -9,7 +8,7 @@ from harness import DEADLINE_S, Cable, api, cluster, connect, token
 
 
 class Feed:
-    """Publishes 0, 1, 2, … to a channel by the server API at a steady pace."""
+    """Publishes 0, 1, 2, … to a channel through the server API at a constant rate."""
 
     def __init__(self, server, channel):
         self.sent, self.epochs, self.failed = 0, [], []
@@ -35,14 +34,14 @@ class Feed:
                 await asyncio.sleep(0.01)
 
     async def stop(self):
-        """Ends the publishing between two publications, so that each was acknowledged."""
+        """Stops between two publications, so that each one was acknowledged."""
         self._is_stopped = True
         await self._task
         return self.sent
 
 
 @pytest.mark.parametrize("kind", ["subscription", "inbox"])
-async def test_a_client_keeps_its_place_while_its_stream_moves_away_and_back(sdk, kind):
+async def test_a_client_keeps_its_position_while_its_stream_migrates_away_and_back(sdk, kind):
     async with cluster(4) as c, Cable(c[0]) as cable, api(c[1]) as server:
         mover, server_side = c[3], kind == "inbox"
         key = await c.key(mover, "user-" if server_side else "long:")
@@ -61,10 +60,10 @@ async def test_a_client_keeps_its_place_while_its_stream_moves_away_and_back(sdk
             assert await c[0].owner(key) == mover.name
             await feed.flows()
             assert len(feed.epochs) >= 3, feed.epochs
-            # Neither move cost the connection.
+            # Neither migration closed the connection.
             assert len(alice.events.seen("connected")) == 1
 
-            # The position that the SDK has by now is one of the last epoch.
+            # By now, the SDK's position is in the latest epoch.
             before = len(alice.events.seen("subscribed", channel=channel))
             cable.drop()
             await alice.events.count(2, "connected")

@@ -1,5 +1,4 @@
-"""Input that no SDK's author thought of fails only the command that brought it. No client loses its
-connection."""
+"""Unusual input fails only the command that contains it. No client loses its connection."""
 
 import asyncio
 import json
@@ -19,7 +18,7 @@ BIG = 18446744073709551616
 
 @asynccontextmanager
 async def a_node_and_its_subscribers() -> AsyncIterator[Node]:
-    """Subscribers of both SDKs stay connected, and hear what comes after."""
+    """Yields a node with a subscriber of each SDK. Checks that both stay connected and get a later publication."""
     async with (
         cluster(1) as c,
         await connect("js", c[0], token=token("js")) as js,
@@ -36,14 +35,14 @@ async def a_node_and_its_subscribers() -> AsyncIterator[Node]:
 
 
 async def refused(call: Awaitable[object]) -> str:
-    """The text of the error with which a call of an SDK ends."""
+    """Returns the text of the error with which an SDK call fails."""
     with pytest.raises(SdkError) as error:
         await call
     assert error.value.code == 107, error.value
     return str(error.value)
 
 
-async def test_a_payload_that_other_parsers_refuse_reaches_nobody() -> None:
+async def test_a_payload_that_other_parsers_reject_is_not_delivered() -> None:
     async with a_node_and_its_subscribers() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("eve"))
         await raw.call(subscribe={"channel": ROOM})
@@ -57,20 +56,20 @@ async def test_a_payload_that_other_parsers_refuse_reaches_nobody() -> None:
         assert "error" not in await raw.call(publish={"channel": ROOM, "data": deep})
 
 
-async def test_half_an_emoji_costs_the_command_alone(sdk: str) -> None:
+async def test_a_lone_surrogate_fails_only_its_command(sdk: str) -> None:
     async with (
         a_node_and_its_subscribers() as node,
         await connect(sdk, node, token=token("alice")) as alice,
     ):
         assert "emoji" in await refused(alice.subscribe(f"room {HALF_EMOJI}"))
         await alice.subscribe(ROOM)
-        # A payload may have it: that is up to the application, and every SDK can read it.
+        # A payload may contain one: that is up to the application, and every SDK can parse it.
         await alice.publish(ROOM, {"cut": f"a {HALF_EMOJI}"})
         await alice.events.next("publication", data={"cut": f"a {HALF_EMOJI}"})
         assert alice.events.seen("disconnected") == []
 
 
-async def test_a_publication_that_is_too_long_is_an_error_and_the_client_goes_on(sdk: str) -> None:
+async def test_an_oversized_publication_is_an_error_and_the_client_continues(sdk: str) -> None:
     async with (
         a_node_and_its_subscribers() as node,
         await connect(sdk, node, token=token("alice")) as alice,
@@ -80,7 +79,7 @@ async def test_a_publication_that_is_too_long_is_an_error_and_the_client_goes_on
             await alice.publish(ROOM, "x" * 70_000)
         assert error.value.code == 106
         assert alice.events.seen("disconnected") == []
-        # So long a message isn't read at all. The client comes back by itself.
+        # The node doesn't read a message of this size at all. The client reconnects automatically.
         with pytest.raises((SdkError, ClientDisconnectedError)):
             await alice.publish(ROOM, "x" * 1_100_000)
         await eventually(lambda: len(alice.events.seen("connected")) == 2)
@@ -102,7 +101,7 @@ async def test_nan_from_python_and_a_limit_of_null_are_errors() -> None:
             assert client.events.seen("disconnected") == []
 
 
-async def test_info_of_a_token_is_passed_on_as_it_came() -> None:
+async def test_the_info_claim_of_a_token_is_forwarded_unchanged() -> None:
     async with a_node_and_its_subscribers() as node, await Raw.dial(node.ws) as raw:
         info = {"name": f"a {HALF_EMOJI}", "id": BIG}
         await raw.connect(token=token("alice", info=info))
@@ -114,7 +113,7 @@ async def test_info_of_a_token_is_passed_on_as_it_came() -> None:
         assert '"id":18446744073709551616' in text.replace(": ", ":"), text
 
 
-async def test_a_page_that_is_built_twice_is_subscribed_without_an_error() -> None:
+async def test_a_page_that_mounts_twice_resubscribes_without_an_error() -> None:
     async with a_node_and_its_subscribers() as node:
         async with await connect("js", node, token=token("alice")) as alice:
             first = asyncio.ensure_future(alice.subscribe("long:page"))
@@ -152,7 +151,7 @@ async def test_a_user_id_may_have_commas(sdk: str, user: str) -> None:
 
 
 @pytest.mark.parametrize("claim", ["nbf", "iat"])
-async def test_a_token_of_a_clock_that_is_ahead_is_replaced(sdk: str, claim: str) -> None:
+async def test_a_token_from_a_clock_that_is_ahead_is_replaced(sdk: str, claim: str) -> None:
     ahead = token("alice", **{claim: int(time.time()) + 3600})
     async with (
         cluster(1) as c,
@@ -162,7 +161,7 @@ async def test_a_token_of_a_clock_that_is_ahead_is_replaced(sdk: str, claim: str
         await alice.events.next("connected")
 
 
-async def test_a_refusal_says_why_to_the_client_and_once_to_the_log(sdk: str) -> None:
+async def test_the_reason_for_a_refusal_is_sent_to_the_client_and_logged_once(sdk: str) -> None:
     async with cluster(1) as c:
         forged = token("alice", secret="another-secret-0123456789abcdef0123456789")
         for _ in range(3):
@@ -175,7 +174,7 @@ async def test_a_refusal_says_why_to_the_client_and_once_to_the_log(sdk: str) ->
             await raw.connect(token=token("bob"))
             await raw.socket.send('{"id":7,"publish":{"\x1b[31m\u2028":tru}}')
             assert (await raw.receive())["error"]["code"] == 107
-        # The node answers before it writes its log.
+        # The node replies before it writes its log.
         await eventually(lambda: 'cause="command"' in c[0].log, what="the log tells the last refusal")
         lines = [line for line in c[0].log.splitlines() if "client.refused" in line]
         assert len([line for line in lines if "token_secret" in line]) == 1, lines

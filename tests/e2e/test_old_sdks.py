@@ -1,24 +1,26 @@
-"""Versions of the Python SDK that are still installed: 0.5 and 0.6 know a server-side subscription only
-from the connect reply, and refuse a frame of more than 1 MiB."""
+"""Old versions of the Python SDK that are still in use.
+
+0.5 and 0.6 learn of a server-side subscription only from the connect reply, and reject frames over 1 MiB.
+"""
 
 import pytest
 from harness import Cable, cluster, token
 from harness.old_sdk import OldClient, install
 
 INBOX = "#alice"
-# Together 2.4 MB, more than such an SDK takes in one frame.
+# 2.4 MB in total, more than these SDKs accept in one frame.
 MISSED = range(1, 41)
 TEXT = "x" * 60_000
 
 
 @pytest.fixture(scope="module", params=["0.5", "0.6"])
 def version(request: pytest.FixtureRequest) -> str:
-    """A version that is installed."""
+    """Installs a version of the SDK and returns its number."""
     install(request.param)
     return request.param
 
 
-async def test_an_inbox_that_had_no_owner_when_it_connected_speaks_later(version: str) -> None:
+async def test_an_inbox_that_had_no_owner_at_connect_delivers_later(version: str) -> None:
     async with cluster(3) as c:
         await c.settled()
         owner = c.named(await c[0].owner("alice"))
@@ -29,8 +31,8 @@ async def test_an_inbox_that_had_no_owner_when_it_connected_speaks_later(version
         ):
             await alice.events.next("subscribed", channel=INBOX)
             await cable.cut()
-            # One client has a position in the inbox, the other is new. Its process starts beforehand,
-            # because for a moment only the gateway can give the inbox no new owner.
+            # One client has a position in the inbox, the other is new. Its process starts in advance, because the inbox
+            # stays without an owner only for a moment.
             async with OldClient(version, cable.ws, token("alice")) as newcomer:
                 await newcomer.events.next("connecting")
                 other.pause()
@@ -44,7 +46,7 @@ async def test_an_inbox_that_had_no_owner_when_it_connected_speaks_later(version
                     await client.events.next("publication", channel=INBOX, data=1)
 
 
-async def test_it_gets_all_that_it_missed_however_much_that_is(version: str) -> None:
+async def test_an_old_sdk_recovers_more_than_fits_in_one_frame(version: str) -> None:
     channels = (INBOX, "long:room")
     async with (
         cluster(1) as c,

@@ -1,5 +1,4 @@
-"""One node and both SDKs: every verb of the client protocol, recovery, rights and tokens."""
-
+"""One node and both SDKs: every command of the client protocol, recovery, permissions and tokens."""
 
 import pytest
 import websockets
@@ -45,8 +44,7 @@ async def test_unsubscribed_means_no_more_publications(sdk):
                 await alice.subscribe(channel)
                 await bob.subscribe(channel)
             await bob.unsubscribe("chat:left")
-            # Bob's two commands are carried out one after the other. So the answer to the second proves that
-            # the first is done.
+            # Bob's two commands run in order, so the reply to the second proves that the first is done.
             await bob.history("chat:kept")
             await alice.publish("chat:left", 1)
             await alice.publish("chat:kept", 2)
@@ -54,7 +52,7 @@ async def test_unsubscribed_means_no_more_publications(sdk):
             assert data_of(bob.events.seen("publication")) == [2]
 
 
-async def test_presence_tells_who_is_there(sdk):
+async def test_presence_lists_the_subscribers(sdk):
     async with cluster(1) as c:
         async with (
             await connect(sdk, c[0], token=token("alice")) as alice,
@@ -68,7 +66,7 @@ async def test_presence_tells_who_is_there(sdk):
             assert await bob.presence_stats("chat:room") == {"clients": 3, "users": 2}
 
 
-async def test_joining_and_leaving_are_told(sdk):
+async def test_subscribers_get_join_and_leave_events(sdk):
     async with cluster(1) as c, await connect(sdk, c[0], token=token("alice")) as alice:
         await alice.subscribe("chat:room", joinLeave=True)
         async with await connect(sdk, c[0], token=token("bob")) as bob:
@@ -106,7 +104,7 @@ async def test_an_unknown_rpc_method_is_an_error(sdk):
         assert refused.value.code == 108
 
 
-async def test_what_was_missed_is_recovered_after_a_cut(sdk):
+async def test_missed_publications_are_recovered_after_a_disconnect(sdk):
     async with cluster(1) as c, Cable(c[0]) as cable:
         async with (
             await connect(sdk, cable, token=token("alice")) as alice,
@@ -122,9 +120,7 @@ async def test_what_was_missed_is_recovered_after_a_cut(sdk):
             for number in range(3, 8):
                 await bob.publish("chat:room", number)
             await cable.mend()
-            await alice.events.next(
-                "subscribed", channel="chat:room", was_recovering=True, recovered=True
-            )
+            await alice.events.next("subscribed", channel="chat:room", was_recovering=True, recovered=True)
             got = await alice.events.count(8, "publication", channel="chat:room")
             assert data_of(got) == list(range(8))
             await bob.publish("chat:room", 8)
@@ -146,9 +142,7 @@ async def test_a_position_that_is_too_old_is_not_recovered(sdk):
             for number in range(1, 11):
                 await bob.publish("short:room", number)
             await cable.mend()
-            await alice.events.next(
-                "subscribed", channel="short:room", was_recovering=True, recovered=False
-            )
+            await alice.events.next("subscribed", channel="short:room", was_recovering=True, recovered=False)
             await bob.publish("short:room", "now")
             await alice.events.next("publication", channel="short:room", data="now")
             assert data_of(alice.events.seen("publication", channel="short:room")) == [0, "now"]
@@ -168,14 +162,12 @@ async def test_a_user_is_subscribed_to_their_inbox_and_recovers_it(sdk):
             for number in (2, 3):
                 await server.publish(PublishRequest(channel="#alice", data={"n": number}))
             await cable.mend()
-            await alice.events.next(
-                "subscribed", channel="#alice", was_recovering=True, recovered=True
-            )
+            await alice.events.next("subscribed", channel="#alice", was_recovering=True, recovered=True)
             got = await alice.events.count(3, "publication", channel="#alice")
             assert data_of(got) == [{"n": 1}, {"n": 2}, {"n": 3}]
 
 
-async def test_a_user_limited_channel_admits_only_those_named(sdk):
+async def test_a_user_limited_channel_admits_only_the_listed_users(sdk):
     async with cluster(1) as c:
         async with (
             await connect(sdk, c[0], token=token("alice")) as alice,
@@ -202,7 +194,7 @@ async def test_a_client_may_not_read_another_users_inbox(sdk):
         assert refused.value.code == 103
 
 
-async def test_what_is_not_allowed_is_refused(sdk):
+async def test_commands_without_permission_are_refused(sdk):
     async with cluster(1) as c, await connect(sdk, c[0], token=token("alice")) as alice:
 
         async def refused(call):
@@ -217,7 +209,7 @@ async def test_what_is_not_allowed_is_refused(sdk):
         assert await refused(alice.history("readonly:room", limit=1)) in (103, 108)
         assert await refused(alice.presence("readonly:room")) in (103, 108)
         assert await refused(alice.publish("chat:not-subscribed", 1)) == 103
-        # None of it harmed the connection.
+        # The errors didn't close the connection.
         await alice.subscribe("chat:room")
         await alice.publish("chat:room", "still here")
         await alice.events.next("publication", data="still here")
@@ -233,15 +225,13 @@ async def test_a_token_with_an_old_secret_is_replaced_by_a_new_one(sdk):
 
 async def test_an_expired_token_is_replaced_by_a_new_one(sdk):
     async with cluster(1) as c:
-        client = await start_client(
-            sdk, c[0], token=token("alice", lives=-5), tokens=[token("alice")]
-        )
+        client = await start_client(sdk, c[0], token=token("alice", lives=-5), tokens=[token("alice")])
         async with client:
             await client.events.next("token asked")
             await client.events.next("connected")
 
 
-async def test_a_connection_is_refreshed_before_its_token_ends(sdk):
+async def test_a_connection_is_refreshed_before_its_token_expires(sdk):
     async with cluster(1) as c:
         tokens = [token("alice", lives=2), token("alice", lives=3600)]
         client = await start_client(sdk, c[0], tokens=tokens)
@@ -279,7 +269,7 @@ async def test_development_mode_needs_no_token(sdk):
             await bob.events.next("subscribed", channel="#bob", server=True)
 
 
-async def test_pages_of_this_machine_may_connect_in_development_mode_only():
+async def test_localhost_origins_may_connect_only_in_development_mode():
     page = "http://localhost:3000"
     async with cluster(1, args=["--dev"]) as c:
         async with await Raw.dial(f"{c[0].ws}?user=alice", origin=page) as raw:

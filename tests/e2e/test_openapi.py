@@ -1,4 +1,4 @@
-"""The OpenAPI document of the server API, and calls made up from it."""
+"""The OpenAPI document of the server API, and calls generated from it."""
 
 import asyncio
 import sys
@@ -6,9 +6,9 @@ import sys
 import aiohttp
 from harness import API_KEY, cluster
 
-# `drain` and `drain_node` would end the node. Valid JSON always has status 200, also if a call is refused, and
-# libraries for Centrifugo send empty values of any type for what they leave out: so no status tells whether data was
-# right.
+# `drain` and `drain_node` would stop the node. Valid JSON always gets status 200, even if the call is refused, and
+# Centrifugo's libraries send empty values of any type for omitted fields. So the status doesn't show whether the data
+# was valid.
 OPTIONS = [
     "--exclude-path=/api/drain",
     "--exclude-path=/api/drain_node",
@@ -24,7 +24,7 @@ OPTIONS = [
 ]
 
 
-async def test_calls_made_up_from_the_document_get_the_answers_that_it_describes():
+async def test_calls_generated_from_the_document_get_the_responses_that_it_describes():
     async with cluster(1) as c:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "schemathesis.cli", "run", f"{c[0].http}/api/openapi.json"),

@@ -1,4 +1,4 @@
-"""All nodes are stopped and started again: with `data_dir`, nothing is gone."""
+"""Full cluster restarts: with `data_dir`, no data is lost."""
 
 import asyncio
 import contextlib
@@ -17,15 +17,14 @@ from harness.cluster import Cluster
 from harness.feed import Feed, resumed
 from harness.node import orbweb
 
-# Commands in front of a node. With the first, no file can be longer than 64 KiB. With the second, its folder can
-# only be read.
+# Wrapper commands for a node. The first limits files to 64 KiB. The second makes the data directory read-only.
 SMALL_FILES = ["bash", "-c", 'trap "" XFSZ && ulimit -f 64 && exec "$@"', "small-files"]
 READ_ONLY = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && exec "$@"']
 
 
 @contextlib.asynccontextmanager
 async def with_disks(nodes: int, disks: int | None = None) -> AsyncIterator[Cluster]:
-    """All nodes have a disk, or only the first ones."""
+    """Starts a cluster in which all nodes have a data directory, or only the first `disks` nodes."""
     async with cluster(nodes, start=False) as c:
         for node in list(c)[:disks]:
             node.args += ["--set", f"data_dir={c.folder}/{node.name}"]
@@ -45,7 +44,7 @@ async def stop_all(c: Cluster) -> None:
     assert [await node.exit_code() for node in c] == [0] * len(c)
 
 
-async def test_clients_go_on_after_all_nodes_were_stopped(sdk: str) -> None:
+async def test_clients_resume_after_all_nodes_were_stopped(sdk: str) -> None:
     async with (
         with_disks(3) as c,
         Cable(c[0]) as cable,
@@ -114,7 +113,7 @@ async def test_nodes_serve_without_one_whose_disk_fails() -> None:
         await c[2].start()
 
 
-async def test_a_node_whose_last_write_fails_says_so_when_it_ends() -> None:
+async def test_a_node_whose_last_write_fails_reports_it_on_exit() -> None:
     async with with_disks(1) as c:
         c[0].terminate()
         assert await c[0].exit_code() == 0
@@ -128,7 +127,7 @@ async def test_a_node_whose_last_write_fails_says_so_when_it_ends() -> None:
 
 
 @pytest.mark.hosts  # needs root
-async def test_a_disk_that_can_only_be_read_is_read() -> None:
+async def test_a_read_only_data_directory_is_loaded() -> None:
     async with with_disks(1) as c:
         assert set(await publish(c, CHANNELS)) == {1}
         await stop_all(c)
@@ -137,7 +136,7 @@ async def test_a_disk_that_can_only_be_read_is_read() -> None:
         assert set(await publish(c, CHANNELS)) == {2}
         await eventually(lambda: "data.failed" in c[0].log, 10, "it says that it can't write")
         await stop_unkept(c)
-        # A folder that never had data may be the wrong one.
+        # An empty read-only directory may be the wrong one.
         for path in (c.folder / "n1").iterdir():
             path.unlink()
         c[0].launch()
@@ -150,7 +149,7 @@ async def stop_unkept(c: Cluster) -> None:
     assert await c[0].exit_code() == 1
 
 
-async def test_a_stop_while_nodes_wait_for_each_other_costs_nothing() -> None:
+async def test_a_stop_while_nodes_wait_for_each_other_loses_nothing() -> None:
     async with with_disks(2) as c:
         async with api(c[0]) as server:
             before = await server.publish(PublishRequest(channel="chat:a", data=1))
@@ -163,7 +162,7 @@ async def test_a_stop_while_nodes_wait_for_each_other_costs_nothing() -> None:
         for node in c:
             node.launch()
             await eventually(lambda node=node: "data.waits" in node.log, what="it waits for the other")
-            assert await node.counter("orbweb_data_behind_seconds") == 0, "the disk has all that there is"
+            assert await node.counter("orbweb_data_behind_seconds") == 0, "the disk should be up to date"
             node.terminate()
             assert await node.exit_code() == 0
         await start_all(c)
@@ -172,7 +171,7 @@ async def test_a_stop_while_nodes_wait_for_each_other_costs_nothing() -> None:
         assert after.offset == before.offset + 1
 
 
-async def test_a_node_alone_goes_on_with_what_it_had() -> None:
+async def test_a_single_node_restarts_with_its_data() -> None:
     async with with_disks(1) as c:
         async with api(c[0]) as server:
             before = await server.publish(PublishRequest(channel="chat:a", data=1))
@@ -183,12 +182,12 @@ async def test_a_node_alone_goes_on_with_what_it_had() -> None:
         assert after.offset == before.offset + 1
 
 
-async def test_data_is_there_though_a_node_without_a_disk_is_up_first() -> None:
+async def test_data_is_restored_even_if_a_node_without_a_disk_starts_first() -> None:
     async with with_disks(2, disks=1) as c:
         async with api(c[0]) as server:
             before = await server.publish(PublishRequest(channel="chat:a", data=1))
         await stop_all(c)
-        c[0].join, c[1].join = [c[1]], []  # the node without a disk waits for nobody
+        c[0].join, c[1].join = [c[1]], []  # the node without a disk has no seed to wait for
         for node in reversed(list(c)):
             node.launch()
             await node.ready()
@@ -198,7 +197,7 @@ async def test_data_is_there_though_a_node_without_a_disk_is_up_first() -> None:
 
 
 @pytest.mark.has_timing
-async def test_clients_go_on_after_all_nodes_were_killed_at_once(sdk: str) -> None:
+async def test_clients_resume_after_all_nodes_were_killed_at_once(sdk: str) -> None:
     async def client(c: Cluster, of: str) -> object:
         return await connect(sdk, c[0], token=of)
 
@@ -207,7 +206,7 @@ async def test_clients_go_on_after_all_nodes_were_killed_at_once(sdk: str) -> No
     assert_timing(result.behind_s <= BEHIND_S_MAX, result)
 
 
-async def test_a_node_with_a_new_disk_is_not_taken_for_a_living_cluster() -> None:
+async def test_a_node_with_a_new_disk_is_not_mistaken_for_a_running_cluster() -> None:
     channels = [f"chat:{number}" for number in range(20)]
     async with disks_of_all(3, "--set", "data_sync=0s") as c:
         async with api(c[0]) as server:
@@ -220,7 +219,7 @@ async def test_a_node_with_a_new_disk_is_not_taken_for_a_living_cluster() -> Non
         c[1].launch()
         await eventually(lambda: 'missing=["n3"]' in c[1].log, what="the second waits for the third alone")
         ages = {it["name"]: it["lived_ms"] for it in (await c[1].status())["nodes"]}
-        assert ages["n1"] <= ages["n2"], "a node with a new disk doesn't let the data of others grow old"
+        assert ages["n1"] <= ages["n2"], "a node with a new disk must not age the data of other nodes"
         c[2].launch()
         await asyncio.gather(*(node.ready() for node in c))
         async with api(c[1]) as server:
@@ -241,18 +240,18 @@ async def test_a_node_finds_its_data_under_a_new_name() -> None:
             assert (await server.publish(PublishRequest(channel="chat:a", data=2))).offset == 2
 
 
-async def test_nothing_is_lost_that_was_acknowledged_only_when_it_was_on_disks() -> None:
+async def test_writes_that_are_acknowledged_after_fsync_are_never_lost() -> None:
     [result] = await rounds(1, loaded_s=1.5, sync="0s", lose_disk=True)
     assert (result.lost, result.lost_late) == (0, 0)
 
 
-async def test_without_copies_a_lost_disk_is_noticed() -> None:
-    """If this found no loss, the test above would show nothing."""
+async def test_without_replication_a_lost_disk_loses_data() -> None:
+    """The control for the test above: it shows that the check can detect a loss."""
     [result] = await rounds(1, loaded_s=1.5, copies=1, sync="0s", lose_disk=True)
     assert result.lost > 0
 
 
-# Purges the package on a machine whose folders are empty but for a message and a folder of somebody else.
+# Purges the package on a machine that has only one data file and another package's directory.
 PURGE = """
 for folder in /etc /run /var/lib; do mount -t tmpfs none "$folder"; done
 mkdir /var/lib/orbweb /var/lib/other

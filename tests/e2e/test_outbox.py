@@ -1,4 +1,4 @@
-"""Rows of a table in PostgreSQL become publications: each once, in order, whichever node dies."""
+"""Rows of a PostgreSQL table are published exactly once and in order, whichever node dies."""
 
 import asyncio
 import pathlib
@@ -16,7 +16,7 @@ CHANNELS = [f"long:{name}" for name in "abc"]
 
 
 def make_table(database: Postgres) -> str:
-    """Makes the table as the manual says, and returns the words."""
+    """Creates the table with the manual's SQL, and returns that SQL."""
     blocks = re.findall(r"```sql\n(.*?)```", MANUAL, re.DOTALL)
     words = next(block for block in blocks if "CREATE TABLE" in block)
     database.sql(words)
@@ -24,33 +24,29 @@ def make_table(database: Postgres) -> str:
 
 
 def with_table(database: Postgres, url: str | None = None) -> tuple[str, ...]:
-    """Makes the table. Returns the settings of the nodes, which may reach it at another URL."""
+    """Creates the table. Returns the settings for the nodes, which may connect through another URL."""
     make_table(database)
     return ("--set", f"outbox.database={url or database.url}")
 
 
 def write(database: Postgres, numbers: range) -> None:
-    """One transaction with a message for each channel and number."""
-    rows = ", ".join(
-        f"""('{{"channel": "{name}", "data": {number}}}')""" for number in numbers for name in CHANNELS
-    )
+    """Inserts a message for each channel and number, in one transaction."""
+    rows = ", ".join(f"""('{{"channel": "{name}", "data": {number}}}')""" for number in numbers for name in CHANNELS)
     database.sql(f"INSERT INTO orbweb_outbox (payload) VALUES {rows}")
 
 
 def send(database: Postgres, numbers: range) -> None:
-    """One transaction with a message for a user and each number."""
+    """Inserts a message to one user for each number, in one transaction."""
     rows = ", ".join(f"""('send', '{{"users": ["alice"], "data": {number}}}')""" for number in numbers)
     database.sql(f"INSERT INTO orbweb_outbox (method, payload) VALUES {rows}")
 
 
 async def published(node: Node, channel: str) -> list[object]:
-    """The whole history, which comes in pages."""
+    """Returns the whole history, which it reads page by page."""
     found: list[object] = []
     since: cent.StreamPosition | None = None
     async with api(node) as server:
-        while (
-            page := await server.history(cent.HistoryRequest(channel=channel, limit=-1, since=since))
-        ).publications:
+        while (page := await server.history(cent.HistoryRequest(channel=channel, limit=-1, since=since))).publications:
             found += [publication.data for publication in page.publications]
             since = cent.StreamPosition(offset=page.publications[-1].offset, epoch=page.epoch)
     return found
@@ -65,7 +61,7 @@ async def empty(database: Postgres) -> None:
     await eventually(lambda: database.sql(count) == "0", what="no row is left")
 
 
-async def test_each_row_is_published_once_though_the_reader_dies() -> None:
+async def test_each_row_is_published_once_even_if_the_reader_dies() -> None:
     async with (
         postgres() as database,
         pooled(database, "transaction") as url,
@@ -83,7 +79,7 @@ async def test_each_row_is_published_once_though_the_reader_dies() -> None:
             assert await published(c.running[0], channel) == list(range(200))
 
 
-async def test_a_pooler_that_keeps_the_connection_of_a_silent_reader_holds_up_nothing() -> None:
+async def test_a_pooler_that_keeps_the_connection_of_a_paused_reader_blocks_nothing() -> None:
     async with (
         postgres() as database,
         pooled(database, "session") as url,
@@ -91,7 +87,7 @@ async def test_a_pooler_that_keeps_the_connection_of_a_silent_reader_holds_up_no
     ):
         write(database, range(500))
         await eventually(lambda: published(c[0], CHANNELS[0]), what="the first row is published")
-        # It stands still while it publishes.
+        # Pause the reader while it publishes.
         (silent := await reader(c)).pause()
         write(database, range(500, 510))
         await empty(database)
@@ -101,18 +97,14 @@ async def test_a_pooler_that_keeps_the_connection_of_a_silent_reader_holds_up_no
             assert await published(other, channel) == list(range(510))
 
 
-async def test_a_database_that_restarts_and_a_wrong_row_hold_up_nothing_else() -> None:
+async def test_a_database_restart_and_an_invalid_row_do_not_block_other_rows() -> None:
     async with postgres() as database, cluster(1, args=with_table(database)) as c:
         database.sql("""INSERT INTO orbweb_outbox (payload) VALUES ('{"channel": "nowhere:x", "data": 1}')""")
-        database.sql(
-            """INSERT INTO orbweb_outbox (method, payload) VALUES ('send', '{"users": [""], "data": 1}')"""
-        )
+        database.sql("""INSERT INTO orbweb_outbox (method, payload) VALUES ('send', '{"users": [""], "data": 1}')""")
         write(database, range(1))
         await eventually(lambda: published(c[0], CHANNELS[0]), what="the right row is published")
         refused = "SELECT error FROM orbweb_outbox WHERE error IS NOT NULL"
-        both = eventually(
-            lambda: "\n" in (told := database.sql(refused)) and told, what="the wrong rows have reasons"
-        )
+        both = eventually(lambda: "\n" in (told := database.sql(refused)) and told, what="the wrong rows have reasons")
         assert sorted((await both).splitlines()) == [
             "bad request: `user` must be 1 to 254 bytes",
             "unknown channel: the namespace of `nowhere:x` is not configured",
@@ -126,7 +118,7 @@ async def test_a_database_that_restarts_and_a_wrong_row_hold_up_nothing_else() -
         assert await asyncio.gather(*(published(c[0], name) for name in CHANNELS)) == [[0, 1]] * 3
 
 
-async def test_a_row_that_the_database_cannot_send_holds_up_nothing() -> None:
+async def test_a_row_that_the_database_cannot_encode_does_not_block_other_rows() -> None:
     async with postgres() as database:
         database.sql("CREATE DATABASE mixed ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0", "postgres")
         database.sql(make_table(database).replace("jsonb", "text"), "mixed")
@@ -142,9 +134,8 @@ async def test_a_row_that_the_database_cannot_send_holds_up_nothing() -> None:
             assert await published(c[0], "long:a") == list(range(150))
 
 
-async def test_a_table_as_libraries_make_it_in_an_old_database_with_a_certificate_by_the_manual() -> None:
-    """Libraries write names in quotes, and number rows by `serial`. Test suites empty tables and begin their
-    numbers anew."""
+async def test_an_orm_style_table_works_in_a_latin1_database_over_tls() -> None:
+    """ORMs quote names and use `serial` ids. Test suites truncate tables and restart their sequences."""
     async with postgres() as database:
         authority = database.certify()
         database.stop()

@@ -1,4 +1,4 @@
-"""Hosts whose way to each other isn't plain."""
+"""Unusual network paths between hosts: NAT, firewalls and small MTUs."""
 
 import contextlib
 import pathlib
@@ -11,12 +11,12 @@ from harness.hosts import Host, hosts, run
 
 pytestmark = pytest.mark.hosts
 
-# An address that no host has, as a service of Kubernetes has one.
+# A virtual IP that no host has, like that of a Kubernetes service.
 SERVICE = "10.77.100.1"
 
 
 def serve(host: Host, port: int, node: Node) -> None:
-    """On `host`, UDP to this port of the service goes to a node."""
+    """On `host`, forwards UDP for this port of the virtual IP to a node."""
     run("ip", "-n", host.name, "route", "add", f"{SERVICE}/32", "dev", "eth0")
     run(*host.prefix, "nft", "add table ip service")
     hook = "{ type nat hook output priority -100 ; }"
@@ -27,7 +27,7 @@ def serve(host: Host, port: int, node: Node) -> None:
 
 @contextlib.contextmanager
 def named(name: str, address: str, folder: pathlib.Path) -> Iterator[None]:
-    """Gives an address a name. Only this test's own processes see it: they have mounts of their own."""
+    """Maps a host name to an address. Only this test's processes see it: they have their own mount namespace."""
     table = folder / "hosts"
     table.write_text(f"{address} {name}\n")
     run("mount", "--bind", str(table), "/etc/hosts")
@@ -39,7 +39,7 @@ def named(name: str, address: str, folder: pathlib.Path) -> Iterator[None]:
 
 @contextlib.asynccontextmanager
 async def nodes_on(machines: list[Host]) -> AsyncIterator[Cluster]:
-    """A node on each host; none is started, and none knows of another."""
+    """Creates a node on each host, not started and without seeds."""
     async with cluster(0) as c:
         for host in machines:
             c.node(host.name, host=host.address, prefix=host.prefix, join=[])
@@ -51,7 +51,7 @@ async def reasons(node: Node) -> list[str]:
         return (await answer.json())["reasons"]
 
 
-async def test_a_seed_may_have_an_address_that_it_does_not_know(tmp_path: pathlib.Path) -> None:
+async def test_a_seed_may_be_behind_nat(tmp_path: pathlib.Path) -> None:
     with hosts(2) as machines, named("service.test", SERVICE, tmp_path):
         async with nodes_on(machines) as c:
             serve(machines[0], 7400, c[1])
@@ -63,7 +63,7 @@ async def test_a_seed_may_have_an_address_that_it_does_not_know(tmp_path: pathli
             await c.settled()
 
 
-async def test_a_node_says_why_it_waits() -> None:
+async def test_a_node_reports_why_it_is_not_ready() -> None:
     with hosts(2) as machines:
         async with nodes_on(machines) as c:
             c[0].join = [c[1]]
@@ -84,7 +84,7 @@ async def test_a_node_says_why_it_waits() -> None:
 
 
 def hush(host: Host) -> None:
-    """The host says nothing of closed UDP ports."""
+    """Drops the host's outgoing ICMP, so that it doesn't report closed UDP ports."""
     run(*host.prefix, "nft", "add table inet hush")
     run(*host.prefix, "nft", "add chain inet hush out { type filter hook output priority 0 ; }")
     run(*host.prefix, "nft", "add rule inet hush out meta l4proto icmp drop")
@@ -94,9 +94,7 @@ def hush(host: Host) -> None:
     ("told_of_ports", "why"),
     [(True, "has no process at this UDP port"), (False, "is up, but no node answers at this port")],
 )
-async def test_a_node_that_is_not_started_is_never_taken_for_a_firewall(
-    told_of_ports: bool, why: str
-) -> None:
+async def test_a_node_that_is_not_started_is_never_mistaken_for_a_firewall(told_of_ports: bool, why: str) -> None:
     with hosts(2) as machines:
         if not told_of_ports:
             hush(machines[1])
@@ -110,7 +108,7 @@ async def test_a_node_that_is_not_started_is_never_taken_for_a_firewall(
 
             await eventually(told, 10, "the node says that the other one isn't there")
 
-            # By then the other host has long since stopped to answer each packet.
+            # By then, the other host rate-limits its ICMP replies.
             async def tried() -> bool:
                 return await c[0].counter("orbweb_link_dials_total") >= 8
 
@@ -124,7 +122,7 @@ def narrow_ends(machines: list[Host]) -> None:
 
 
 def narrow_between(machines: list[Host]) -> None:
-    """The first two reach each other through the third, which has a narrow way to both."""
+    """Routes the first two hosts through the third, whose routes to both have a small MTU."""
     one, other, router = machines
     switches = {"ip_forward": 1, "conf/all/send_redirects": 0, "conf/eth0/send_redirects": 0}
     for name, value in switches.items():
@@ -136,7 +134,7 @@ def narrow_between(machines: list[Host]) -> None:
 
 
 @pytest.mark.parametrize("narrow", [narrow_ends, narrow_between])
-async def test_nodes_meet_where_packets_have_at_most_1220_bytes(
+async def test_nodes_connect_over_a_path_with_an_mtu_of_1220_bytes(
     narrow: Callable[[list[Host]], None],
 ) -> None:
     with hosts(3) as machines:
@@ -148,7 +146,7 @@ async def test_nodes_meet_where_packets_have_at_most_1220_bytes(
             for node in c:
                 await node.ready()
             await c.settled()
-            # Many packets that are as long as QUIC makes them, each way.
+            # Send many QUIC packets of the maximum size in each direction.
             for channel in [await c.key(node) for node in c]:
                 for node in c:
                     for _ in range(5):

@@ -1,4 +1,4 @@
-"""The examples of docs/deploy/proxies, run as they are, in front of three nodes."""
+"""Runs the unmodified examples of docs/deploy/proxies in front of three nodes."""
 
 import asyncio
 import contextlib
@@ -22,17 +22,17 @@ from harness.proxies import HOST, PROXIES, Proxy, proxied
 
 # Clients of each proxy.
 CLIENTS = int(os.environ.get("ORBWEB_CLIENTS", "30"))
-# The same of those that only open a WebSocket.
+# Clients of each proxy that only open a WebSocket.
 OPENERS = int(os.environ.get("ORBWEB_OPENERS", "100"))
-# The first 0.5 to 1 s of it are the SDK's own delay.
+# The longest downtime of a client. The first 0.5 to 1 s are the SDK's own reconnect delay.
 AWAY_S_MAX = 2.0
-# For as many at once; one client a second would take as long as there are clients.
+# The time for all clients to reconnect at once. At one client a second, it would take `OPENERS` seconds.
 BACK_S_MAX = 20.0
 PAUSE_S = 0.02
 
 
 class Front:
-    """A proxy with its clients, and with a service that publishes through it all the time."""
+    """A proxy with its clients, and a backend that publishes through it continuously."""
 
     def __init__(self, proxy: Proxy, clients: Fleet) -> None:
         self.proxy, self.clients = proxy, clients
@@ -74,7 +74,7 @@ async def front(name: str, nodes: Cluster) -> AsyncIterator[Front]:
 
 
 @pytest.mark.timing  # the health checks of the proxies must keep up with the nodes
-async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -> None:
+async def test_clients_and_backends_hardly_notice_that_nodes_die_and_restart() -> None:
     notice = ("--set", "drain_notice=3s")
     async with cluster(3, peers=True, args=notice) as c, contextlib.AsyncExitStack() as stack:
         fronts = [await stack.enter_async_context(front(name, c)) for name in (*PROXIES, "balancer")]
@@ -82,7 +82,7 @@ async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -
         tries = itertools.count()
 
         async def all_hear() -> bool:
-            """Whether every client hears what is published now."""
+            """Checks that every client receives a new publication."""
             data = f"try {next(tries)}"
             await c[0].call("publish", channel="news", data=data)
             for each in fronts:
@@ -92,7 +92,7 @@ async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -
         c[1].kill()
         await eventually(all_hear, 30, "all clients are back after a kill")
         await c[1].start()
-        # This one may fail calls when a node dies. A node that is told to stop gives it time to notice.
+        # The load balancer may fail calls when a node dies. A draining node gives it time to notice.
         fronts[-1].forget()
         for node in c:
             node.terminate()
@@ -104,14 +104,13 @@ async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -
             print(each)
         for each in fronts:
             assert each.failed == [], str(each)
-            assert each.clients.absences, "nobody was away: the nodes had no clients"
+            assert each.clients.absences, "no client was disconnected: the nodes had no clients"
             assert each.clients.longest()[0].seconds < AWAY_S_MAX, str(each)
 
 
 @pytest.mark.has_timing
-async def test_a_node_that_was_away_takes_all_clients_at_once() -> None:
-    """Nothing but clients uses these proxies: each call of the server API that a node answers would also tell
-    nginx that the node is back."""
+async def test_a_node_that_was_down_accepts_all_clients_at_once() -> None:
+    """Only clients use these proxies: a successful server API call would also show nginx that the node is up."""
     async with cluster(0, mesh=False, more='client.auth_timeout = "5m"') as c, contextlib.AsyncExitStack() as stack:
         there, away = await c.add(), c.node()
         proxies = [await stack.enter_async_context(proxied(name, c)) for name in PROXIES]
@@ -124,13 +123,13 @@ async def test_a_node_that_was_away_takes_all_clients_at_once() -> None:
 
 
 @pytest.mark.parametrize("name", PROXIES)
-async def test_nodes_learn_of_page_and_address_and_the_public_reaches_only_clients_paths(name: str) -> None:
+async def test_nodes_get_origin_and_client_address_and_only_client_paths_are_public(name: str) -> None:
     more = 'client.trusted_proxies = ["127.0.0.1"]\nper_address.connections_max = 1'
     async with cluster(1, more=more) as c, proxied(name, c) as proxy:
         trust = ssl.create_default_context(cafile=proxy.authority)
 
         async def dial(address: str, page: str) -> int:
-            """The status of a handshake from this address; a client that gets in stays."""
+            """Returns the status of a handshake from this address. An accepted client stays connected."""
             claimed = {"X-Forwarded-For": "203.0.113.9", "Forwarded": "for=203.0.113.9"}
             try:
                 raw = await Raw.dial(
@@ -158,10 +157,10 @@ async def test_nodes_learn_of_page_and_address_and_the_public_reaches_only_clien
                 async with session.get(own + path, ssl=trust) as answer:
                     assert answer.status == 404, path
             async with session.post(f"{own}/emulation", data="{}", ssl=trust) as answer:
-                assert answer.status == 400, "the node has read it"
+                assert answer.status == 400, "the request should reach the node"
 
 
-async def test_haproxy_finds_the_health_checks_at_the_port_for_operators() -> None:
+async def test_haproxy_runs_its_health_checks_on_the_admin_port() -> None:
     admin = free_port()
     apart = ("--set", f"admin_listen=127.0.0.1:{admin}")
     checks = {"default-server check": f"default-server check port {admin}"}
@@ -175,7 +174,7 @@ async def test_haproxy_finds_the_health_checks_at_the_port_for_operators() -> No
 
 
 @pytest.mark.hosts
-async def test_no_client_waits_for_a_machine_that_is_gone() -> None:
+async def test_no_client_waits_for_an_unreachable_host() -> None:
     with hosts(3) as machines:
         async with cluster(0) as c:
             for host in machines:
@@ -183,7 +182,7 @@ async def test_no_client_waits_for_a_machine_that_is_gone() -> None:
             for node in c:
                 node.launch()
             await asyncio.gather(*(node.ready() for node in c))
-            # From now on nothing answers there, not even that the port is closed.
+            # From now on, the host drops packets to this port without a reset.
             machines[1].block_tcp(c[1].port)
             for name in PROXIES:
                 async with (

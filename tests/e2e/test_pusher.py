@@ -1,4 +1,4 @@
-"""Pages and services that speak Pusher, with their own libraries and several nodes."""
+"""Pusher clients and backends, with their own libraries, on several nodes."""
 
 import asyncio
 import contextlib
@@ -32,7 +32,7 @@ async def joined(client: Page, channel: str) -> dict:
     return await client.events.next("subscribed", channel=channel)
 
 
-async def test_pages_on_three_nodes_see_each_other_though_one_is_killed() -> None:
+async def test_clients_on_three_nodes_share_presence_even_if_a_node_is_killed() -> None:
     async with cluster(3, peers=True, more=CONFIG) as c, contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context
         ann = await enter(page(c[0], "ann", "laravel-echo"))
@@ -41,7 +41,7 @@ async def test_pages_on_three_nodes_see_each_other_though_one_is_killed() -> Non
         bo = await enter(page(c[1], "bo"))
         assert (await joined(bo, "presence-room"))["members"] == ["ann", "bo"]
         await ann.events.next("joined", user="bo")
-        # A second page of a user who is there.
+        # A second connection of a user who is already a member.
         other = await enter(page(c[2], "ann"))
         assert (await joined(other, "presence-room"))["members"] == ["ann", "bo"]
         await ann.publish("presence-room", {"n": 1})
@@ -68,7 +68,7 @@ async def test_pages_on_three_nodes_see_each_other_though_one_is_killed() -> Non
             assert not client.events.seen("left", user="ann")
 
 
-async def test_services_use_their_own_library() -> None:
+async def test_backends_use_the_pusher_library() -> None:
     async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann, page(c[1], "8") as bo:
         api = service(c[1])
 
@@ -94,7 +94,7 @@ async def test_services_use_their_own_library() -> None:
         assert about == {"occupied": True, "user_count": 2, "subscription_count": 2}
         assert not (await ask(api.channel_info, "empty"))["occupied"]
         assert await ask(api.users_info, "presence-a") == {"users": [{"id": "7"}, {"id": "8"}]}
-        # In a cache channel, a page gets the last event that it has missed.
+        # In a cache channel, a new subscriber gets the last event.
         await joined(ann, "cache-a")
         await ann.events.next("cache miss")
         await ask(api.trigger, "cache-a", "state", {"on": True})
@@ -114,7 +114,7 @@ async def signed_in(node: Node, user: str) -> None:
 
 
 def told(backend: Backend, path: str = "webhooks") -> list[dict]:
-    """The webhooks that an application got at an address, each checked by its library."""
+    """Returns the webhook events received at a path. Pusher's library validates each request."""
     events = []
     for request, body in backend.requests:
         if request.path == f"/{path}":
@@ -129,11 +129,11 @@ def told(backend: Backend, path: str = "webhooks") -> list[dict]:
 
 @contextlib.asynccontextmanager
 async def application(*paths: str) -> AsyncIterator[tuple[Backend, str]]:
-    """An application with an address for each path, and the hooks for them."""
+    """Starts a backend with an endpoint for each path. Yields it and the hook configuration."""
     backend = Backend()
     await backend.start()
     site = f"http://127.0.0.1:{backend.port}"
-    # The longest timeout that events may have: a webhook that times out is sent again.
+    # The longest timeout allowed for events, because a webhook that times out is sent again.
     hooks = [f'[[hooks]]\nname = "{path}"\nurl = "{site}/{path}"\ntimeout = "4s"\n' for path in paths]
     try:
         yield backend, "".join(hooks) + '[session]\noffline_after = "1s"\n'
@@ -141,7 +141,7 @@ async def application(*paths: str) -> AsyncIterator[tuple[Backend, str]]:
         await backend.stop()
 
 
-async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_away_itself() -> None:
+async def test_a_backend_gets_every_webhook_despite_a_node_failure_and_its_own_outage() -> None:
     config = CONFIG.replace("client_events = true", 'client_events = true\nwebhooks = "webhooks"')
     async with application("webhooks") as (backend, hooks), contextlib.AsyncExitStack() as stack:
         c = await stack.enter_async_context(cluster(3, more=hooks + config))
@@ -153,7 +153,7 @@ async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_a
         await ann.publish("presence-a", {"n": 1})
 
         def names(*wanted: str) -> list[str]:
-            """Each event once, in its order: an application may be told it again."""
+            """Returns the events in order, without duplicates: webhooks are delivered at least once."""
             heard = [json.dumps(event) for event in told(backend) if event["name"] in wanted]
             events = [json.loads(event) for event in dict.fromkeys(heard)]
             return [f"{event['channel']} {event.get('user_id', '')}".strip() for event in events]
@@ -173,7 +173,7 @@ async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_a
             "user_id": "ann",
         }
         assert not names("member_removed") and not names("channel_vacated")
-        # The application is away while a node dies.
+        # The backend is unavailable while a node dies.
         backend.answers["webhooks"] = lambda _: web.Response(status=503)
         c[1].kill()
         await bo.close()
@@ -186,7 +186,7 @@ async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_a
         assert names("member_removed") == ["presence-a bo", "presence-a ann"]
 
 
-async def test_webman_has_its_own_names_and_two_addresses() -> None:
+async def test_webman_has_its_own_event_names_and_two_webhook_endpoints() -> None:
     more = 'client_events = true\nwebhooks = "channels"\nuser_webhooks = "users"\nwebman_names = true'
     config = CONFIG.replace("client_events = true", more)
     async with application("channels", "users") as (backend, hooks), cluster(1, more=hooks + config) as c:
@@ -203,8 +203,8 @@ async def test_webman_has_its_own_names_and_two_addresses() -> None:
             await eventually(lambda path=path, events=events: told(backend, path) == events, what=f"all about {path}")
 
 
-async def test_old_and_new_pages_share_a_room() -> None:
-    """Pages with a Centrifuge SDK get plain payloads in the channels of an app, and what they missed: the way up."""
+async def test_pusher_and_centrifuge_clients_share_a_channel() -> None:
+    """The migration path: Centrifuge clients get plain payloads and recovery in an app's channels."""
     config = CONFIG.replace("history_size = 1", "history_size = 100\nrecovery = true")
     name, event = "shop:private-orders.1", "App\\Events\\OrderShipped"
     async with cluster(3, peers=True, more=config) as c:
@@ -227,7 +227,7 @@ async def test_old_and_new_pages_share_a_room() -> None:
             assert [(await new.events.next("publication"))["data"]["n"] for _ in range(2)] == [2, 3]
 
 
-async def test_operators_see_these_clients_as_all_others() -> None:
+async def test_operators_see_pusher_clients_like_all_others() -> None:
     """`find` and `top` are what the admin page shows."""
     config = CONFIG.replace("client_events = true", 'user_prefix = "shop-"')
     async with cluster(2, more=config) as c, page(c[0], "7") as ann, page(c[1], "8") as bo:
@@ -267,7 +267,7 @@ async def test_two_apps_share_nothing() -> None:
         assert not ann.events.seen("refused")
 
 
-async def test_the_library_for_node_sends_what_only_pages_can_read() -> None:
+async def test_the_node_js_library_sends_end_to_end_encrypted_events() -> None:
     async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann:
         await joined(ann, "private-encrypted-a")
         await ann.trigger(c[1], "private-encrypted-a", "secret", {"pin": 4711})
@@ -276,7 +276,7 @@ async def test_the_library_for_node_sends_what_only_pages_can_read() -> None:
         assert set(kept["data"]) == {"nonce", "ciphertext"}
 
 
-def test_the_files_of_reverb_and_soketi_are_taken_over(tmp_path: pathlib.Path) -> None:
+def test_reverb_and_soketi_configuration_files_are_imported(tmp_path: pathlib.Path) -> None:
     def imported(name: str, text: str) -> tuple[dict, str]:
         old, new = tmp_path / name, tmp_path / f"{name}.toml"
         old.write_text(text)
@@ -305,7 +305,7 @@ def test_the_files_of_reverb_and_soketi_are_taken_over(tmp_path: pathlib.Path) -
 
 
 async def ask(node: Node, method: str, path: str, body: object = None, **parameters: str) -> tuple[int, object]:
-    """A request with headers and body as PHP sends them. Returns the status and the answer."""
+    """Sends a request with the headers and body of the PHP library. Returns the status and the response."""
     sent = b"" if body is None else json.dumps(body, separators=(",", ":")).replace("/", "\\/").encode()
     headers = {"Content-Type": "application/json", "X-Pusher-Library": "pusher-http-php 7.2.7"}
     async with aiohttp.ClientSession(node.http) as session:
@@ -316,7 +316,7 @@ async def ask(node: Node, method: str, path: str, body: object = None, **paramet
 
 
 async def test_the_requests_of_laravel_are_served() -> None:
-    """Its drivers `reverb` and `pusher` broadcast with the library for PHP."""
+    """Laravel's `reverb` and `pusher` drivers broadcast with the PHP library."""
     async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann, page(c[1], "8") as bo:
         for client in (ann, bo):
             await joined(client, "private-orders.1")
@@ -338,18 +338,18 @@ async def test_the_requests_of_laravel_are_served() -> None:
         path, right = signed("GET", "/apps/1/channels", **version).split("&auth_signature=")
         async with aiohttp.request("GET", f"{c[1].http}{path}&auth_signature=00") as refused:
             assert refused.status == 401 and right not in await refused.text()
-        # Laravel puts the answer into a BroadcastException.
+        # Laravel puts the response into a BroadcastException.
         status, answer = await ask(c[1], "POST", "/apps/1/events", event | {"data": "x" * 70_000}, **version)
         assert status == 413 and "65536" in str(answer), answer
         # A notification to many users, and an event whose request had no X-Socket-ID.
         users = [f"private-App.Models.User.{number}" for number in range(99)]
         event |= {"name": "again", "channels": [*users, "private-orders.1"], "socket_id": None}
         assert await ask(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
-        assert (await ann.events.next("event"))["name"] == "again", "the first event was for the others"
+        assert (await ann.events.next("event"))["name"] == "again", "the first event should have excluded its sender"
 
 
-async def test_the_push_plugin_of_webman_changes_its_address_alone() -> None:
-    """Its page sends no query and parses all data as JSON, and its library knows neither versions nor the id of the app."""
+async def test_the_webman_push_plugin_needs_only_a_new_address() -> None:
+    """Its client sends no query and parses all data as JSON. Its server library knows no version and no app id."""
     async with cluster(1, more=CONFIG) as c, await Raw.dial(f"ws://{c[0].host}:{c[0].port}/app/{APP['key']}") as page:
 
         async def hear(name: str) -> object:
@@ -372,7 +372,7 @@ async def test_the_push_plugin_of_webman_changes_its_address_alone() -> None:
         assert await ask(c[0], "GET", "/apps/1024/channels/private-a", **info) == (200, expected)
 
 
-async def test_the_library_for_python_connects() -> None:
+async def test_the_python_client_library_connects() -> None:
     async with cluster(1, more=CONFIG) as c:
         events, loop = Events(), asyncio.get_running_loop()
 
@@ -391,5 +391,5 @@ async def test_the_library_for_python_connects() -> None:
             await asyncio.to_thread(service(c[0]).trigger, "private-a", "made", {"n": 1})
             assert json.loads((await events.next("made"))["data"]) == {"n": 1}
         finally:
-            # Without a limit, it waits for its next look at the clock.
+            # Without a timeout, `disconnect` blocks until the library's next poll.
             client.disconnect(timeout=0.1)

@@ -1,5 +1,4 @@
-"""A page with Laravel Echo in Chromium, as a Laravel application makes it: its backend signs, and it changes host and
-port alone."""
+"""A Laravel Echo page in Chromium. Its backend signs subscriptions as usual; only host and port change."""
 
 import contextlib
 import json
@@ -22,7 +21,7 @@ SITE = "http://shop.test"
 LIBRARIES = ("pusher-js/dist/web/pusher.min.js", "laravel-echo/dist/echo.iife.js")
 HTML = """<!doctype html><meta charset="utf-8"><title>Shop</title>
 <ul id="here"></ul><p id="state">away</p><p id="said"></p><p id="made"></p>"""
-# Runs Chromium as root in a container. The page is from elsewhere, and the nodes are here.
+# Runs Chromium as root in a container. The page has a public origin, and the nodes are local.
 FLAGS = [
     "--no-sandbox",
     "--disable-gpu",
@@ -30,7 +29,7 @@ FLAGS = [
     "--disable-sync",
     "--disable-features=LocalNetworkAccessChecks,LocalNetworkAccessChecksWebSockets",
 ]
-# Users' names and words go into the page as text.
+# User names and messages are inserted into the page as text.
 SCRIPT = """({ host, port, key }) => {
     const show = (id, text) => { document.getElementById(id).textContent = text; };
     const here = new Set();
@@ -49,7 +48,7 @@ SCRIPT = """({ host, port, key }) => {
 
 
 async def serve(context: BrowserContext, user: str) -> None:
-    """The application: a page, and the address at which its backend signs for the user who is logged in."""
+    """Serves the application: a page, and the endpoint that authorizes the logged-in user's subscriptions."""
 
     async def sign(route: Route) -> None:
         wanted = {key: values[0] for key, values in parse_qs(route.request.post_data).items()}
@@ -84,7 +83,7 @@ async def whisper(page: Page, name: str) -> None:
     await page.evaluate("name => void room.whisper('typing', { name })", name)
 
 
-async def test_pages_with_echo_whisper_and_see_who_is_there() -> None:
+async def test_pages_with_echo_whisper_and_see_presence() -> None:
     config = CONFIG.replace("client_events = true", f'client_events = true\nallowed_origins = ["{SITE}"]')
     async with cluster(2, more=config) as c, pages(("ann", c[0]), ("<b>bo</b>", c[1])) as (ann, bo):
         for page in (ann, bo):
@@ -109,7 +108,7 @@ async def test_pages_with_echo_whisper_and_see_who_is_there() -> None:
         await expect(ann.locator("#here")).to_have_text("ann")
 
 
-async def test_pages_of_other_sites_can_not_connect() -> None:
+async def test_pages_of_other_origins_cannot_connect() -> None:
     config = CONFIG.replace("client_events = true", 'allowed_origins = ["http://other.test"]')
     async with cluster(1, more=config) as c, pages(("ann", c[0])) as (ann,):
         await expect(ann.locator("#state")).to_have_text("disconnected")

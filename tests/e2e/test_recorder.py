@@ -1,4 +1,4 @@
-"""The recorder must find everything that a run mustn't do. Each test does one such thing by hand."""
+"""The recorder must detect every violation of the guarantees. Each test injects one by hand."""
 
 import array
 import asyncio
@@ -14,7 +14,7 @@ CHANNEL = "long:0"
 
 
 class Books:
-    """One line in one channel, and one subscriber of it."""
+    """A recorder with one publisher and one subscriber in one channel."""
 
     def __init__(self):
         self.recorder = Recorder()
@@ -35,7 +35,7 @@ def books():
     return Books()
 
 
-async def test_only_what_was_acknowledged_can_be_lacking(books):
+async def test_only_acknowledged_publications_can_be_missing(books):
     books.send(ACKNOWLEDGED, REFUSED, CUT, ACKNOWLEDGED)
     books.line.send(1)
     books.receive(0)
@@ -43,7 +43,7 @@ async def test_only_what_was_acknowledged_can_be_lacking(books):
     assert books.recorder.acknowledged == 2
 
 
-async def test_what_comes_twice_is_counted(books):
+async def test_duplicates_are_counted(books):
     books.send(ACKNOWLEDGED, ACKNOWLEDGED)
     books.receive(0, 1, 0)
     assert books.account.again == [(0, 0)]
@@ -51,26 +51,26 @@ async def test_what_comes_twice_is_counted(books):
 
 
 @pytest.mark.parametrize("data", [[0, 1], [7, 0], "anything", [0]])
-async def test_what_nobody_sent_is_foreign(books, data):
+async def test_a_publication_that_nobody_sent_is_unexpected(books, data):
     books.send(ACKNOWLEDGED)
     books.account.received(CHANNEL, data)
     assert books.account.foreign == [(CHANNEL, data)]
 
 
-async def test_what_was_sent_to_another_channel_is_foreign(books):
+async def test_a_publication_for_another_channel_is_unexpected(books):
     books.send(ACKNOWLEDGED)
     books.receive(0, channel="long:1")
     assert len(books.account.foreign) == 1
 
 
-async def test_order_holds_within_a_session_for_the_unknown_too(books):
+async def test_within_a_session_order_is_checked_even_if_the_outcome_is_unknown(books):
     books.send(REFUSED, ACKNOWLEDGED)
     books.receive(1, 0)
     assert books.account.out_of_order() == [(0, 0)]
 
 
 @pytest.mark.parametrize(("state", "found"), [(ACKNOWLEDGED, [(0, 0)]), (CUT, [])])
-async def test_across_sessions_order_holds_for_what_was_acknowledged(books, state, found):
+async def test_across_sessions_order_is_checked_only_for_acknowledged_publications(books, state, found):
     books.send(state, session=1)
     books.send(ACKNOWLEDGED, session=2)
     books.receive(1, 0)
@@ -85,26 +85,26 @@ async def test_a_second_subscription_keeps_its_position_only_by_recovery(books):
     assert books.account.gaps == [(CHANNEL, "not recovered")]
 
 
-async def test_a_publish_that_was_cut_off_was_taken_if_somebody_has_it(books):
+async def test_an_interrupted_publish_was_accepted_if_a_subscriber_received_it(books):
     books.send(CUT, CUT)
     books.receive(1)
     assert list(books.recorder.taken_unanswered(math.inf)) == [(0, 1)]
 
 
-async def test_a_publish_that_was_cut_off_was_taken_if_one_behind_it_was_answered(books):
+async def test_an_interrupted_publish_was_accepted_if_a_later_one_got_a_reply(books):
     for overtaken in (False, True):
         books.line.answer(books.line.send(1), CUT, overtaken)
     assert list(books.recorder.taken_unanswered(math.inf)) == [(0, 1)]
 
 
-async def test_a_publish_that_waited_long_can_not_have_crossed_the_close(books):
+async def test_a_publish_that_waited_long_cannot_have_raced_with_the_close(books):
     number = books.line.send(1)
     books.line.sent_at[number] -= 1
     books.line.answer(number, CUT)
     assert list(books.recorder.taken_unanswered()) == [(0, 0)]
 
 
-async def test_waiting_ends_with_the_last_or_says_what_is_missing(books):
+async def test_a_wait_returns_at_the_last_publication_or_reports_the_missing_ones(books):
     books.send(ACKNOWLEDGED, ACKNOWLEDGED)
     waiting = asyncio.ensure_future(books.account.gets(books.account.lacks(), DEADLINE_S))
     await asyncio.sleep(0)
@@ -114,7 +114,7 @@ async def test_waiting_ends_with_the_last_or_says_what_is_missing(books):
     assert await books.account.gets(books.account.lacks(), 0.01) == {(0, 2)}
 
 
-async def test_each_goal_is_waited_for_anew(books):
+async def test_each_target_count_is_awaited_separately(books):
     books.send(ACKNOWLEDGED)
     await books.recorder.reaches(1)
     with pytest.raises(TimeoutError):
@@ -125,7 +125,7 @@ async def test_each_goal_is_waited_for_anew(books):
     await waiting
 
 
-async def test_a_resumption_needs_something_that_was_sent_after_it_began(books):
+async def test_a_resumption_needs_a_publication_that_was_sent_after_it_began(books):
     books.send(ACKNOWLEDGED)
     resumption = Resumption([books.account], [CHANNEL])
     books.receive(0)
@@ -156,14 +156,14 @@ async def test_a_seed_gives_one_schedule_with_each_role_in_turn():
     ],
 )
 @pytest.mark.parametrize("nodes", [2, 3])
-async def test_failovers_that_took_longer_than_promised_are_told(seconds, found, nodes):
+async def test_failovers_that_exceed_the_guaranteed_time_are_reported(seconds, found, nodes):
     kills = [Fault("kill", "owner", 0, resumed_s=each) for each in seconds]
     report = Report(Plan(nodes=nodes), 0.0, kills, Recorder(), {})
     told = [problem.split()[0] for problem in report.problems()]
     assert told == (found if nodes == 3 else [])
 
 
-async def test_waits_are_those_of_what_was_sent_in_a_time_and_acknowledged(books):
+async def test_latencies_cover_the_acknowledged_publications_sent_in_an_interval(books):
     books.send(ACKNOWLEDGED, REFUSED, ACKNOWLEDGED, ACKNOWLEDGED)
     books.line.sent_at[:] = array.array("d", [1.0, 2.0, 3.0, 4.0])
     books.line.waited[:] = array.array("d", [0.1, 0.2, 0.3, 0.4])

@@ -1,4 +1,4 @@
-"""The door for Redis: Debian's server judges its answers, and it keeps the cluster's promises."""
+"""The Redis frontend: its replies match those of Debian's Redis server, and it keeps the cluster's guarantees."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,7 @@ from harness import API_KEY, DEADLINE_S, Node, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
 from harness.redis_judge import Twins, ValueCommands
 
-# Commands that look at all keys ask each slot.
+# Commands that scan all keys query each slot.
 FEW_SLOTS = "slots = 256\n"
 MIB = 1 << 20
 
@@ -26,7 +26,7 @@ def is_error(answer: object, *words: str) -> bool:
 
 
 @pytest.mark.parametrize("version", [2, 3])
-async def test_commands_on_values_get_the_answers_of_redis(version: int):
+async def test_commands_on_values_get_the_same_replies_as_from_redis(version: int):
     async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as judge:
         twins = [await Twins.connect(judge.port, node.redis_port, version) for node in c]
         commands, ends = ValueCommands(seed=version), set()
@@ -35,12 +35,12 @@ async def test_commands_on_values_get_the_answers_of_redis(version: int):
             last = (await commands.random.choice(twins).agree(batch))[-1]
             if batch[0] == ["MULTI"]:
                 ends.add(type(last.value))
-        # Transactions have run, met a change, been refused, and been discarded.
+        # Transactions have committed, aborted on a watched key, been refused, and been discarded.
         assert ends == {list, type(None), RedisError, str}
 
 
 @pytest.mark.parametrize("version", [2, 3])
-async def test_subscribers_hear_what_they_hear_of_redis(version: int):
+async def test_subscribers_get_the_same_messages_as_from_redis(version: int):
     async with redis_cluster(2) as c, redis_server() as judge:
         *subscribers, publisher = [
             await Twins.connect(judge.port, node.redis_port, version) for node in (c[0], c[1], c[0])
@@ -70,7 +70,7 @@ async def test_subscribers_hear_what_they_hear_of_redis(version: int):
             await subscriber.agree([["RESET"], [f"{letter}SUBSCRIBE", "a"], *[[f"{letter}UNSUBSCRIBE"]] * 2])
 
 
-async def test_the_handshake_and_bad_input_get_the_answers_of_redis():
+async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
     async with redis_cluster(1, more=FEW_SLOTS) as c, redis_server() as judge:
         twins = await Twins.connect(judge.port, c[0].redis_port)
         lines = """HELLO 4; HELLO x; HELLO 3 what; AUTH x; AUTH default x; AUTH alice x; AUTH a b c; CLIENT GETNAME
@@ -107,7 +107,7 @@ async def test_the_handshake_and_bad_input_get_the_answers_of_redis():
         await twins.agree([["GET", "k"]])
 
 
-async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_goes_on():
+async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_stays_open():
     async with redis_cluster(1) as c:
         client, largest = await connect(c[0]), b"v" * (10 * MIB)
         assert await client("SET", "large", largest) == "OK"
@@ -147,13 +147,13 @@ async def test_a_client_may_write_a_long_pipeline_before_it_reads():
         assert await client.rest() == b"+OK\r\n$20000\r\n%s\r\n" % value * count
 
 
-async def test_an_unknown_command_is_logged_once_counted_and_slowed_down():
+async def test_an_unknown_command_is_logged_once_counted_and_throttled():
     async with redis_cluster(1) as c:
         client = await connect(c[0])
         await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
         began = time.monotonic()
         await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [[f"other{n}"] for n in range(100)])
-        # 200 refusals pass at once, and then 100 a second.
+        # The rate limit allows a burst of 200 refusals, and then 100 a second.
         assert time.monotonic() - began > 0.7
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="lpush") == 180
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100 - 63
@@ -162,7 +162,7 @@ async def test_an_unknown_command_is_logged_once_counted_and_slowed_down():
         assert all(word in line for word in ("redis.unknown_command", "worker-1", "queues"))
 
 
-async def test_a_password_or_an_api_key_lets_a_client_in():
+async def test_a_password_or_an_api_key_authenticates_a_client():
     password = "p-e2e-5d1c9a7f3b"
     more = f'[redis]\npassword = "{password}"\napi_keys = true\n'
     async with redis_cluster(1, more=more) as c, redis_server("--requirepass", password) as judge:
@@ -175,14 +175,16 @@ async def test_a_password_or_an_api_key_lets_a_client_in():
         assert await twins.node("GET", "k") == b"1"
 
 
-async def test_an_api_key_gives_only_its_rights():
+async def test_an_api_key_grants_only_its_permissions():
     commands = {
         "read": [["GET", "k"], ["WATCH", "k"], ["PUBSUB", "NUMPAT"], ["CLIENT", "LIST"], ["SUBSCRIBE", "a"]],
         "manage": [["SET", "k", 1], ["DEL", "k"], ["FLUSHDB"]],
         "publish": [["PUBLISH", "b", 1]],
     }
     keys = (f'{{ name = "{right}", rights = ["{right}"], secret = "{API_KEY}{right}" }}' for right in commands)
-    config = settings.config(FEW_SLOTS + "[redis]\napi_keys = true\n").replace("keys = [", f"keys = [{', '.join(keys)}, ")
+    config = settings.config(FEW_SLOTS + "[redis]\napi_keys = true\n").replace(
+        "keys = [", f"keys = [{', '.join(keys)}, "
+    )
     async with redis_cluster(1, config=config) as c:
         for held, needed in itertools.product(commands, repeat=2):
             client = await connect(c[0])
@@ -201,7 +203,7 @@ async def test_messages_of_one_sender_keep_their_order_and_follow_its_writes():
             assert await reader("GET", n) == b"%d" % n
 
 
-async def test_a_subscriber_that_does_not_read_is_closed_and_holds_nobody_up():
+async def test_a_slow_subscriber_is_disconnected_and_blocks_nobody():
     async with redis_cluster(1) as c:
         sender, quick, payload = await connect(c[0]), await connect(c[0]), b"m" * MIB
         await quick("SUBSCRIBE", "a")
@@ -219,7 +221,7 @@ async def test_a_subscriber_that_does_not_read_is_closed_and_holds_nobody_up():
             )
 
 
-async def test_scan_meets_each_key_once_and_values_end_in_time():
+async def test_scan_returns_each_key_once_and_values_expire():
     async with redis_cluster(2, more=FEW_SLOTS) as c:
         one, other = await connect(c[0]), await connect(c[1])
         keys = [b"k%d" % n for n in range(1000)] + [b"{k}%d" % n for n in range(1000)]
@@ -239,7 +241,7 @@ async def test_scan_meets_each_key_once_and_values_end_in_time():
         assert await other("DBSIZE") == len(keys)
 
 
-async def test_commands_that_read_before_they_write_lose_no_update():
+async def test_read_modify_write_commands_lose_no_update():
     async with redis_cluster(2) as c:
 
         async def count(node: Node):
@@ -257,7 +259,7 @@ async def test_commands_that_read_before_they_write_lose_no_update():
         assert await (await connect(c[0]))("MGET", "x", "y", "z", "beside") == [b"40", b"40", b"80", b"80"]
 
 
-async def test_a_watched_key_guards_writes_to_other_slots_and_each_answer_tells_what_was_written():
+async def test_a_watched_key_guards_writes_to_other_slots_and_each_reply_shows_what_was_written():
     async with redis_cluster(2) as c:
         one, other = await connect(c[0]), await connect(c[1])
         await one("WATCH", "a")
@@ -274,7 +276,7 @@ async def test_a_watched_key_guards_writes_to_other_slots_and_each_answer_tells_
         assert sum(int(it or 0) for it in await one("MGET", "a", "b")) == written
 
 
-async def test_without_a_cluster_the_outcome_is_unknown_and_counts_once_at_most():
+async def test_without_a_quorum_the_outcome_is_unknown_and_a_write_applies_at_most_once():
     async with redis_cluster(2, args=("--set", "degraded=refuse")) as c:
         client = await connect(c[0])
         assert await client("INCR", "n") == 1
@@ -285,7 +287,7 @@ async def test_without_a_cluster_the_outcome_is_unknown_and_counts_once_at_most(
         assert await client("GET", "n") in (b"1", b"2")
 
 
-async def test_nothing_is_lost_or_done_twice_when_a_node_is_killed():
+async def test_nothing_is_lost_or_applied_twice_when_a_node_is_killed():
     async with redis_cluster(3) as c:
         rounds, counters, sums, winners = 120, 12, [], []
 
@@ -309,10 +311,13 @@ async def test_nothing_is_lost_or_done_twice_when_a_node_is_killed():
             assert await client("MGET", *(f"{name}:{n}" for n in range(rounds))) == [b"%d" % n for n in range(rounds)]
 
 
-async def test_each_node_is_a_sentinel_that_names_itself_and_knows_the_living():
+async def test_each_node_is_a_sentinel_that_reports_itself_as_master_and_lists_live_peers():
     async with redis_cluster(2) as c:
         client = await connect(c[0])
-        assert await client("SENTINEL", "get-master-addr-by-name", "mymaster") == [b"127.0.0.1", b"%d" % c[0].redis_port]
+        assert await client("SENTINEL", "get-master-addr-by-name", "mymaster") == [
+            b"127.0.0.1",
+            b"%d" % c[0].redis_port,
+        ]
         assert await client("SENTINEL", "get-master-addr-by-name", "other") is None
         assert is_error(await client("SENTINEL", "replicas", "other"), "No such master")
         assert await client("SENTINEL", "masters") == [await client("SENTINEL", "master", "mymaster")]
@@ -326,7 +331,7 @@ async def test_each_node_is_a_sentinel_that_names_itself_and_knows_the_living():
         await eventually(names)
 
 
-async def test_a_full_node_refuses_and_drops_nothing():
+async def test_a_full_node_refuses_writes_and_evicts_nothing():
     async with redis_cluster(1, more='memory_max = "128MiB"\n') as c:
         client, value = await connect(c[0]), b"v" * 200_000
         for stored in itertools.count():
@@ -344,7 +349,7 @@ async def test_a_full_node_refuses_and_drops_nothing():
         await eventually(has_room)
 
 
-async def test_values_outlast_a_stop_of_all_nodes():
+async def test_values_survive_a_full_cluster_restart():
     async with redis_cluster(2, on_disk=True, peers=True) as c:
         with contextlib.closing(await connect(c[0])) as client:
             await client.pipeline([["SET", n, n] for n in range(100)])

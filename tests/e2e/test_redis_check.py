@@ -1,4 +1,4 @@
-"""`orbweb redis-check` before a real Redis."""
+"""Runs `orbweb redis-check` against a real Redis."""
 
 import subprocess
 
@@ -12,7 +12,7 @@ def check(url: str) -> subprocess.CompletedProcess:
     return orbweb("redis-check", url, check=False)
 
 
-async def test_the_check_says_what_nodes_lack() -> None:
+async def test_the_check_reports_unsupported_commands() -> None:
     async with redis_server() as server:
         address = f"127.0.0.1:{server.port}"
         client = redis.Redis("127.0.0.1", server.port, client_name="shop")
@@ -39,5 +39,10 @@ async def test_the_check_says_what_nodes_lack() -> None:
         client.blpop("jobs")
         done = check(url)
         assert done.returncode == 3, done
-        for words in ["MISSING  lists: blpop (1), rpush (1)\n", "Sidekiq", "sorted sets: zadd (1)", "doesn't support 3 of"]:
+        for words in [
+            "MISSING  lists: blpop (1), rpush (1)\n",
+            "Sidekiq",
+            "sorted sets: zadd (1)",
+            "doesn't support 3 of",
+        ]:
             assert words in done.stdout, done.stdout

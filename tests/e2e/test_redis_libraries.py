@@ -1,4 +1,4 @@
-"""Libraries that use Redis between processes, unmodified, spread over three nodes. All share one cluster."""
+"""Unmodified libraries that coordinate processes through Redis, on three nodes. All tests share one cluster."""
 
 import asyncio
 import contextlib
@@ -34,7 +34,7 @@ PIPE = asyncio.subprocess.PIPE
 def nodes() -> Iterator[Cluster]:
     with asyncio.Runner() as runner:
         stack = contextlib.AsyncExitStack()
-        # SCAN and FLUSHDB ask every slot, and a build for tests is slow at that.
+        # SCAN and FLUSHDB query every slot, which is slow in a test build.
         yield runner.run(stack.enter_async_context(redis_cluster(3, more="slots = 256")))
         runner.run(stack.aclose())
 
@@ -109,7 +109,7 @@ async def test_laravel(ports: list[int]) -> None:
 
 
 @pytest.mark.originals
-async def test_the_client_of_workerman(ports: list[int], tmp_path: pathlib.Path) -> None:
+async def test_the_workerman_client(ports: list[int], tmp_path: pathlib.Path) -> None:
     said = await run("php", pathlib.Path(PHP[1]).with_name("workerman_redis.php"), "start", tmp_path, *ports)
     assert '@["workerman:news","42"]' in said
 
@@ -119,7 +119,7 @@ async def test_action_cable(ports: list[int]) -> None:
     assert said.split() == ["subscribed", '{"text":"hi"}']
 
 
-def test_the_calls_of_action_cable_in_resp3(ports: list[int]) -> None:
+def test_action_cable_commands_in_resp3(ports: list[int]) -> None:
     listener = redis.Connection(HOST, ports[0], protocol=3, client_name="ActionCable-PID-7", socket_timeout=DEADLINE_S)
 
     def pushed() -> list:
@@ -131,12 +131,12 @@ def test_the_calls_of_action_cable_in_resp3(ports: list[int]) -> None:
     clients(ports)[1].publish("chat_1", '{"text":"hi"}')
     assert pushed() == [b"message", b"chat_1", b'{"text":"hi"}']
     listener.send_command("unsubscribe")
-    # Its loop ends at the count 0.
+    # Action Cable's loop exits when the subscription count is 0.
     assert [pushed()[::2] for _ in range(2)] == [[b"unsubscribe", 1], [b"unsubscribe", 0]]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_a_lock_of_redis_py_has_one_holder(ports: list[int], protocol: int) -> None:
+def test_a_redis_py_lock_is_mutually_exclusive(ports: list[int], protocol: int) -> None:
     spread, count = clients(ports, protocol=protocol), f"py:count:{protocol}"
 
     def work(worker: int) -> None:
@@ -194,7 +194,7 @@ def test_flask_session(ports: list[int]) -> None:
         assert answer.text == str(n + 1)
 
 
-def test_the_cache_of_django(ports: list[int]) -> None:
+def test_the_django_cache(ports: list[int]) -> None:
     a, b, c = (RedisCache(url(port, 2), {"OPTIONS": {"socket_timeout": DEADLINE_S}}) for port in ports)
     page = random.Random(1).randbytes(300_000)
     a.set_many({"page": page, "n": 1, "list": [1, 2]}, timeout=600)
@@ -220,15 +220,19 @@ async def test_the_pub_sub_layer_of_django_channels(ports: list[int]) -> None:
         await layer.flush()
 
 
-async def test_libraries_find_another_node_and_all_values_after_a_kill(nodes: Cluster, ports: list[int]) -> None:
-    """Comes last: the cluster lacks a node afterwards."""
-    sentinel = redis.Sentinel([(HOST, port) for port in ports], socket_timeout=DEADLINE_S, sentinel_kwargs={"retry": None})
+async def test_libraries_fail_over_to_another_node_and_lose_no_value_after_a_kill(
+    nodes: Cluster, ports: list[int]
+) -> None:
+    """Must run last, because it kills a node of the shared cluster."""
+    sentinel = redis.Sentinel(
+        [(HOST, port) for port in ports], socket_timeout=DEADLINE_S, sentinel_kwargs={"retry": None}
+    )
     found = sentinel.master_for("mymaster")
     assert sentinel.discover_master("mymaster") == (HOST, ports[0])
     lock = found.lock("kill:lock", timeout=600)
     assert lock.acquire(blocking=False)
     found.mset({f"kill:{n}": n for n in range(50)})
-    # Counters of which the dying node owns some, counted through the others: by command and by script.
+    # The killed node owns some of these counters. The other nodes increment them, by command and by script.
     counters, stop = [f"kill:count:{n}" for n in range(12)], False
     others = clients(ports[1:], retry=None)
     script = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"

@@ -1,4 +1,4 @@
-"""Scripts in Lua: the same replies as from Redis, and one step at a time across nodes."""
+"""Lua scripts: the same replies as from Redis, and atomic execution across nodes."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from harness.redis import RedisClient, redis_cluster, redis_server
 
 import redis
 
-# Each runs with the keys {t}a and {t}b and the arguments "10" and "x", behind those before it.
+# The scripts run in order, each with the keys {t}a and {t}b and the arguments "10" and "x".
 SCRIPTS = r"""
 return {1, -2.9, 'a\0\255', true, false, {ok = 'fine'}, {err = 'NO way'}, {{}}, 2^53, nil, 'behind a hole'}
 return nil
@@ -79,7 +79,7 @@ COMMANDS = [
     ["EVAL", "return redis.call('incr', KEYS[1])", 1, "{t}b"],
     ["GET", "{t}b"],
     ["EXEC"],
-    # A key that the transaction itself has written hasn't changed for its watch.
+    # A transaction's own write to a watched key doesn't abort it.
     *(
         command
         for first in (["WATCH", "{t}b", "elsewhere"], ["UNWATCH"])
@@ -108,17 +108,19 @@ COMMANDS = [
 
 
 async def replies(port: int, protocol: int) -> list[bytes]:
-    """The bytes that each command gets."""
+    """Returns the raw reply to each command."""
     with contextlib.closing(await RedisClient.connect(port, protocol)) as client:
         await client.pipeline([["DEL", "{t}a", "{t}b"], ["SCRIPT", "FLUSH"]])
         client.send(COMMANDS)
         return [frame.raw for frame in await client.frames(len(COMMANDS))]
 
 
-async def test_scripts_get_the_replies_of_redis() -> None:
+async def test_scripts_get_the_same_replies_as_from_redis() -> None:
     async with redis_cluster(1) as c, redis_server() as judge:
         for protocol in (2, 3):
-            both = zip(COMMANDS, await replies(c[0].redis_port, protocol), await replies(judge.port, protocol), strict=True)
+            both = zip(
+                COMMANDS, await replies(c[0].redis_port, protocol), await replies(judge.port, protocol), strict=True
+            )
             assert [each for each in both if each[1] != each[2]] == []
 
 
@@ -130,7 +132,9 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         return n"""
     torn = "return (redis.call('get', KEYS[1]) or 0) + (redis.call('get', KEYS[2]) or 0)"
     async with redis_cluster(3) as c:
-        clients = [redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=DEADLINE_S, retry=None) for node in c]
+        clients = [
+            redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=DEADLINE_S, retry=None) for node in c
+        ]
         listener = clients[0].pubsub()
         listener.subscribe("counted")
         assert listener.get_message(timeout=DEADLINE_S)["type"] == "subscribe"
@@ -145,7 +149,9 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
             assert sorted(n for numbers in pool.map(count, range(9)) for n in numbers) == list(range(1, 91))
         assert sorted(int(listener.get_message(timeout=DEADLINE_S)["data"]) for _ in range(90)) == list(range(1, 91))
         with pytest.raises(redis.ResponseError, match="nothing was written"):
-            clients[1].eval("redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up")
+            clients[1].eval(
+                "redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up"
+            )
         clients[1].publish("counted", "end")
         assert listener.get_message(timeout=DEADLINE_S)["data"] == b"end"
         assert clients[2].get("{hot}up") == b"90"
@@ -174,14 +180,14 @@ async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) ->
             assert sorted([int((await listener.next())[2]) for _ in range(40)]) == list(range(1, 41))
 
 
-async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
-    """One client counts in two keys at once. Others write the first one's value to the second, so both stay equal."""
+async def test_a_watched_key_guards_a_scripts_writes_to_other_keys() -> None:
+    """One client increments two keys atomically. Others copy the first key to the second, so both stay equal."""
     put = "return redis.call('set', KEYS[1], ARGV[1])"
     copies: list[object] = []
 
     async def copy(port: int) -> None:
         with contextlib.closing(await RedisClient.connect(port)) as client:
-            # `None` is a transaction that has met the counter.
+            # `None` is a transaction that an increment has aborted.
             while len(copies) < 100 or None not in copies:
                 _, seen = await client.pipeline([["WATCH", "{t}n"], ["GET", "{t}n"]])
                 queued = [["SCRIPT", "LOAD", put], ["EVAL", put, 1, "{t}copy", seen or 0]]
@@ -194,10 +200,12 @@ async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
                 both = await counter.pipeline([["MULTI"], ["INCR", "{t}n"], ["INCR", "{t}copy"], ["EXEC"]])
                 assert both[-1][0] == both[-1][1]
             await copying
-    assert [done for done in copies if done and done[-1] != "OK"] == [], "nothing was written, so they may try again"
+    assert [done for done in copies if done and done[-1] != "OK"] == [], (
+        "an aborted transaction must write nothing, so that the client can retry"
+    )
 
 
-async def test_long_watched_values_leave_a_script_its_room() -> None:
+async def test_large_watched_values_do_not_count_against_a_scripts_limit() -> None:
     keys = [f"{{t}}{number}" for number in range(8)]
     async with redis_cluster(1) as c:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
@@ -207,7 +215,7 @@ async def test_long_watched_values_leave_a_script_its_room() -> None:
             assert (await client.pipeline([["WATCH", *keys], ["MULTI"], script, ["EXEC"]]))[-1] == ["OK"]
 
 
-async def test_a_script_reads_no_more_at_once_than_a_client() -> None:
+async def test_a_script_has_the_same_reply_size_limit_as_a_client() -> None:
     values = "return #redis.call('mget', unpack(KEYS))"
     async with redis_cluster(1) as c:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
@@ -216,7 +224,7 @@ async def test_a_script_reads_no_more_at_once_than_a_client() -> None:
             assert "the reply would exceed" in (await client("EVAL", values, 11, *["k"] * 11)).text
 
 
-async def test_a_script_has_the_rights_of_its_key() -> None:
+async def test_a_script_has_the_permissions_of_its_api_key() -> None:
     key = '{name = "reader", rights = ["read"], secret = "reader-0123456789"}'
     config = settings.config("[redis]\napi_keys = true").replace(f'"{settings.API_KEY}"', key)
     async with redis_cluster(1, config=config) as c:

@@ -1,4 +1,4 @@
-"""A node loads its configuration again while clients are connected."""
+"""A node reloads its configuration while clients are connected."""
 
 import signal
 
@@ -6,7 +6,7 @@ import pytest
 from harness import API_KEY, SdkError, cluster, connect, eventually, token
 
 
-async def test_a_running_node_takes_over_what_can_change_and_survives_a_wrong_file():
+async def test_a_running_node_applies_reloadable_settings_and_survives_an_invalid_file():
     async with cluster(1) as c, await connect("python", c[0], token=token("alice")) as alice:
         node, text = c[0], c[0].config_path.read_text()
 
@@ -27,7 +27,7 @@ async def test_a_running_node_takes_over_what_can_change_and_survives_a_wrong_fi
         async with await connect("python", node, token=token("bob")) as bob:
             await bob.subscribe("chat:room")
         changed = text.replace(API_KEY, "another-key-0123456789")
-        changed = changed.replace("[namespaces.chat]", "[namespaces.chat]\nslow_reader = \"latest\"")
+        changed = changed.replace("[namespaces.chat]", '[namespaces.chat]\nslow_reader = "latest"')
         await reload(changed.replace("allow_publish = true", ""), "config.reloaded")
         assert [await status(API_KEY), await status("another-key-0123456789")] == [401, 200]
         assert "another-key" not in node.log

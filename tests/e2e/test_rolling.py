@@ -1,4 +1,4 @@
-"""All nodes are restarted one after the other under load, as in an upgrade. No client notices."""
+"""Rolling restarts under load, as in an upgrade. No client notices."""
 
 import contextlib
 import itertools
@@ -18,20 +18,20 @@ BETWEEN = 300
 
 @pytest.mark.has_timing
 @pytest.mark.parametrize("nodes", [2, 3])
-async def test_a_rolling_restart_fails_loses_and_repeats_nothing(nodes):
+async def test_a_rolling_restart_causes_no_error_loss_or_duplicate(nodes):
     await roll(nodes, BINARY, BINARY)
 
 
 @pytest.mark.upgrade
 @pytest.mark.has_timing
 @pytest.mark.parametrize("way", ["up", "down"])
-async def test_a_released_version_is_replaced_node_by_node_and_the_other_way_round(way, released):
+async def test_a_rolling_upgrade_from_a_release_and_a_rolling_downgrade_to_it(way, released):
     before, after = (released, BINARY) if way == "up" else (BINARY, released)
     await roll(3, before, after)
 
 
 @pytest.mark.upgrade
-async def test_values_outlive_an_upgrade_and_a_downgrade(released):
+async def test_values_survive_an_upgrade_and_a_downgrade(released):
     async with redis_cluster(2, peers=True, binary=released) as c:
         assert await count(c[0]) == 1
         total = 1
@@ -51,7 +51,7 @@ async def count(node):
 
 
 async def roll(nodes, before, after):
-    """Restarts each node of one binary with another, under load."""
+    """Starts a cluster with the binary `before`, and restarts each node with `after`, under load."""
     recorder = Recorder()
     async with cluster(nodes, peers=True, binary=before) as c:
         async with Traffic(c, recorder, CHANNELS, rate=300, keepers=4, sdks=SDKS) as traffic:
@@ -77,7 +77,7 @@ async def roll(nodes, before, after):
 
 
 async def restart(c, node):
-    """Drains a node and starts it again, and goes on as soon as every node says it is ready."""
+    """Drains and restarts a node. Returns as soon as every node reports that it is ready."""
     node.terminate()
     assert await node.exit_code() == 0
     assert "drain.timed_out" not in node.log, node.log

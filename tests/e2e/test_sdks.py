@@ -1,4 +1,4 @@
-"""Every SDK that the documents name, in both formats and over every transport."""
+"""Every SDK that the manual lists, in both wire formats and over every transport."""
 
 import asyncio
 import base64
@@ -25,12 +25,12 @@ JS = [
     {"version": "5.4", "transport": "http_stream", "protobuf": True},
     {"version": "5.4", "transport": "sse"},
 ]
-# Not JSON, and not even a text.
+# Neither JSON nor valid UTF-8.
 BYTES = b"\xff\x00\n{"
 
 
-async def test_every_sdk_hears_everything_though_a_node_is_killed() -> None:
-    """Each new connection and each request goes to another node, as behind a balancer."""
+async def test_every_sdk_receives_everything_even_if_a_node_is_killed() -> None:
+    """Each new connection and each request goes to another node, as behind a load balancer."""
     install("0.6")
     async with cluster(3) as c, Cable(*c) as cable, contextlib.AsyncExitStack() as stack:
         channels = [await c.key(node, "long:") for node in c]
@@ -43,7 +43,7 @@ async def test_every_sdk_hears_everything_though_a_node_is_killed() -> None:
         turns = asyncio.Semaphore(4)
 
         async def start(options: dict) -> None:
-            # Each has a process of its own. All at once, they would start too slowly on a busy machine.
+            # Each client is a process. If all started at once, they would be too slow on a busy machine.
             async with turns:
                 await load.listen(f"js {options}", cable, "js", **options)
 
@@ -63,7 +63,7 @@ async def test_every_sdk_hears_everything_though_a_node_is_killed() -> None:
         await load.check()
 
 
-async def test_all_formats_talk_to_each_other() -> None:
+async def test_all_wire_formats_interoperate() -> None:
     async with cluster(1) as c, contextlib.AsyncExitStack() as stack:
         clients = {}
         for sdk in ("js", "python"):
@@ -87,7 +87,7 @@ async def test_all_formats_talk_to_each_other() -> None:
             assert [n for who, n in heard[0] if who == name] == list(range(9))
 
 
-async def test_bytes_that_are_no_json_reach_protobuf_clients_as_they_are() -> None:
+async def test_binary_payloads_reach_protobuf_clients_unchanged() -> None:
     text = base64.b64encode(BYTES).decode()
     async with (
         cluster(1) as c,
@@ -103,8 +103,8 @@ async def test_bytes_that_are_no_json_reach_protobuf_clients_as_they_are() -> No
             assert [event["data"] for event in heard] == [data, data]
 
 
-async def test_a_sender_learns_at_once_that_its_message_is_far_too_long() -> None:
-    """Requests go to the node that doesn't hold the connection, too."""
+async def test_a_sender_learns_at_once_that_its_message_is_far_too_large() -> None:
+    """Requests also go to the node that doesn't have the connection."""
     async with cluster(2) as c, Cable(*c) as cable, contextlib.AsyncExitStack() as stack:
         for options in JS:
             if "version" not in options:

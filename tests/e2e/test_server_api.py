@@ -1,4 +1,4 @@
-"""The server API in the shapes that PyPI cent expects."""
+"""The server API, called through the PyPI package `cent`."""
 
 import hashlib
 import signal
@@ -23,15 +23,11 @@ async def test_publish_broadcast_and_history():
         async with await connect("python", c[0], token=token("alice")) as alice:
             await alice.subscribe("chat:a")
             await alice.subscribe("chat:b")
-            one = await server.publish(
-                PublishRequest(channel="chat:a", data={"n": 1}, tags={"t": "x"})
-            )
+            one = await server.publish(PublishRequest(channel="chat:a", data={"n": 1}, tags={"t": "x"}))
             assert one.offset == 1 and one.epoch
             got = await alice.events.next("publication", channel="chat:a")
             assert (got["data"], got["tags"], got["user"]) == ({"n": 1}, {"t": "x"}, None)
-            many = await server.broadcast(
-                BroadcastRequest(channels=["chat:a", "chat:b"], data={"n": 2})
-            )
+            many = await server.broadcast(BroadcastRequest(channels=["chat:a", "chat:b"], data={"n": 2}))
             assert [answer.result.offset for answer in many.responses] == [2, 1]
             assert all(answer.error is None for answer in many.responses)
             for channel in ("chat:a", "chat:b"):
@@ -46,7 +42,7 @@ async def test_publish_broadcast_and_history():
             assert [pub.offset for pub in past.publications] == [2]
 
 
-async def test_broadcast_answers_for_each_channel():
+async def test_broadcast_returns_a_result_for_each_channel():
     async with cluster(1) as c, api(c[0]) as server:
         many = await server.broadcast(BroadcastRequest(channels=["chat:a", "nowhere:b"], data=1))
         good, bad = many.responses
@@ -56,14 +52,10 @@ async def test_broadcast_answers_for_each_channel():
 
 async def test_presence_and_info():
     async with cluster(1) as c, api(c[0]) as server:
-        async with await connect(
-            "python", c[0], token=token("alice", info={"name": "Alice"})
-        ) as alice:
+        async with await connect("python", c[0], token=token("alice", info={"name": "Alice"})) as alice:
             await alice.subscribe("chat:room")
             here = (await server.presence(PresenceRequest(channel="chat:room"))).presence
-            assert [(info.user, info.conn_info) for info in here.values()] == [
-                ("alice", {"name": "Alice"})
-            ]
+            assert [(info.user, info.conn_info) for info in here.values()] == [("alice", {"name": "Alice"})]
             (node,) = (await server.info(InfoRequest())).nodes
             assert (node.name, node.num_clients) == (c[0].name, 1)
 
@@ -95,7 +87,7 @@ async def test_health_readiness_and_metrics():
         assert names and all(name.startswith("orbweb_") for name in names), names
 
 
-async def test_a_request_that_is_no_json_is_refused():
+async def test_a_request_with_invalid_json_is_refused():
     async with cluster(1) as c, aiohttp.ClientSession() as session:
         headers = {"X-API-Key": "k-e2e-7f3a9c52d1"}
         async with session.post(c[0].http + "/api/publish", data=b"{", headers=headers) as answer:
@@ -103,7 +95,7 @@ async def test_a_request_that_is_no_json_is_refused():
         assert await c[0].get_status_code("/healthz") == 200
 
 
-async def test_a_version_that_is_late_is_not_published_even_after_the_death_of_the_owner():
+async def test_a_stale_version_is_not_published_even_after_a_failover():
     async with cluster(3) as c:
         channel = await c.key(c[1])
 
@@ -119,7 +111,7 @@ async def test_a_version_that_is_late_is_not_published_even_after_the_death_of_t
         assert [publication["data"] for publication in kept] == [3, 5, 6, 1]
 
 
-async def test_a_key_does_what_its_rights_name_and_is_replaced_while_the_node_runs():
+async def test_an_api_key_has_only_its_permissions_and_is_rotated_without_a_restart():
     old, new = "old-0123456789abcdef", "new-0123456789abcdef"
 
     def table(secret: str) -> str:

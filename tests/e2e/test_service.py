@@ -1,4 +1,4 @@
-"""A node tells systemd how it is, here a socket of the test, and systemd takes our unit."""
+"""A node notifies systemd, here a mock socket, of its state, and systemd accepts the unit file."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ UNIT = pathlib.Path(__file__).parents[2] / "docs" / "deploy" / "orbweb.service"
 
 
 class Manager:
-    """A service manager that only listens."""
+    """A mock service manager that only receives notifications."""
 
     def __init__(self, address: str) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -27,7 +27,7 @@ class Manager:
         self.socket.setblocking(False)
 
     async def hears(self, pattern: str, within: float = DEADLINE_S) -> re.Match[str]:
-        """The next message that matches; others are skipped."""
+        """Returns the next message that matches, and skips the others."""
         async with asyncio.timeout(within):
             while True:
                 message = (await asyncio.get_running_loop().sock_recv(self.socket, 4096)).decode()
@@ -37,7 +37,7 @@ class Manager:
 
 @contextlib.contextmanager
 def manager(monkeypatch: pytest.MonkeyPatch, name: str, **more: str) -> Iterator[Manager]:
-    """A service manager at a path, or at an abstract name behind an @, for all nodes of the test."""
+    """Starts a mock service manager for all nodes of the test. `name` is a path, or `@` and an abstract name."""
     listener = Manager("\0" + name[1:] if name.startswith("@") else name)
     for variable, value in {"NOTIFY_SOCKET": name, **more}.items():
         monkeypatch.setenv(variable, value)
@@ -45,7 +45,7 @@ def manager(monkeypatch: pytest.MonkeyPatch, name: str, **more: str) -> Iterator
         yield listener
 
 
-async def test_a_node_tells_the_stages_of_its_life(
+async def test_a_node_notifies_systemd_of_its_lifecycle(
     monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     with manager(monkeypatch, str(tmp_path / "notify"), WATCHDOG_USEC="1000000") as systemd:
@@ -62,7 +62,7 @@ async def test_a_node_tells_the_stages_of_its_life(
             assert await c[0].exit_code() == 0
 
 
-async def test_a_start_tells_what_it_waits_for(
+async def test_a_starting_node_reports_what_it_waits_for(
     monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
 ) -> None:
     with manager(monkeypatch, f"@orbweb-{tmp_path.name}-{id(tmp_path)}") as systemd:
@@ -74,7 +74,7 @@ async def test_a_start_tells_what_it_waits_for(
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason=NO_SYSTEMD)
-def test_systemd_takes_the_unit(tmp_path: pathlib.Path) -> None:
+def test_systemd_accepts_the_unit(tmp_path: pathlib.Path) -> None:
     unit = tmp_path / UNIT.name
     unit.write_text(UNIT.read_text().replace("/usr/local/bin/orbweb", str(BINARY)))
     for words in (["verify", "--man=no"], ["security", "--offline=true", "--threshold=20", "--no-pager"]):

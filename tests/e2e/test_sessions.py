@@ -1,4 +1,4 @@
-"""Things that outlive a user's connections: server-side subscriptions, attributes, the inbox."""
+"""State that outlives a user's connections: server-side subscriptions, attributes and the inbox."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ from cent import PublishRequest, SubscribeRequest, UnsubscribeRequest
 from harness import Cable, SdkError, api, call, cluster, connect, eventually, token
 from harness.feed import Feed, resumed
 
-# Clients may keep attributes of their own.
+# Allows clients to store their own attributes.
 ALLOWED = ("--set", "client.allow_sessions=true")
 
 
@@ -50,7 +50,7 @@ async def test_a_subscription_is_positioned_and_recovers_on_another_node(sdk):
             await feed.reached_exactly(alice)
 
 
-async def test_what_ends_while_a_client_is_away_is_not_there_when_it_is_back(sdk):
+async def test_a_subscription_removed_while_a_client_is_offline_is_gone_when_it_reconnects(sdk):
     async with cluster(2) as c, Cable(c[0]) as cable, api(c[1]) as server:
         await server.subscribe(SubscribeRequest(user="alice", channel="chat:news"))
         async with await connect(sdk, cable, token=token("alice")) as alice:
@@ -79,7 +79,7 @@ async def test_attributes_set_through_one_node_are_read_through_another(sdk):
             assert await bob.rpc("session_get", {}) == {"attributes": {}}
 
 
-async def test_clients_keep_no_attributes_unless_that_is_allowed(sdk):
+async def test_clients_store_no_attributes_unless_that_is_allowed(sdk):
     async with cluster(1) as c, await connect(sdk, c[0], token=token("alice")) as alice:
         for method in ("session_get", "session_set", "session_delete"):
             with pytest.raises(SdkError) as refused:
@@ -108,7 +108,7 @@ async def test_attributes_and_subscriptions_have_limits():
 
 
 @pytest.mark.parametrize("victim", ["owner", "gateway", "gateway and owner"])
-async def test_what_is_kept_of_a_user_outlives_nodes(sdk, victim):
+async def test_a_users_record_survives_node_failures(sdk, victim):
     async with (
         cluster(3, args=ALLOWED) as c,
         Cable(c[0], c[1]) as cable,
@@ -144,7 +144,7 @@ async def test_what_is_kept_of_a_user_outlives_nodes(sdk, victim):
             await alice.events.next("unsubscribed", channel=before)
 
 
-async def test_a_connection_that_stays_keeps_following_its_record_when_the_owner_dies(sdk):
+async def test_an_open_connection_still_gets_changes_of_its_record_after_the_owner_dies(sdk):
     async with cluster(3) as c, api(c[1]) as server:
         user = await c.key(c[2], "user-")
         async with await connect(sdk, c[0], token=token(user)) as alice:
@@ -161,4 +161,4 @@ async def test_a_connection_that_stays_keeps_following_its_record_when_the_owner
                 return alice.events.seen("publication", channel="chat:b")
 
             await eventually(delivered, what="publications go on")
-            assert len(alice.events.seen("connected")) == 1, "it cost the connection"
+            assert len(alice.events.seen("connected")) == 1, "the client had to reconnect"

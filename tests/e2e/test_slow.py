@@ -1,5 +1,4 @@
-"""A node that holds copies gets hardly any CPU time. The others go on without it, lose nothing, and don't
-copy everything again and again."""
+"""A follower is starved of CPU. The other nodes continue without it, lose nothing, and avoid a snapshot storm."""
 
 import asyncio
 import contextlib
@@ -12,17 +11,17 @@ from harness.bulk import Bulk
 from harness.recorder import REFUSED, UNANSWERED, Recorder
 from harness.traffic import Traffic
 
-# Under 30 s a test; `ORBWEB_SLOW_SECONDS=60` is a full minute.
+# Keeps each test under 30 s; `ORBWEB_SLOW_SECONDS=60` slows the node for a full minute.
 SLOW_S = float(os.environ.get("ORBWEB_SLOW_SECONDS", "15"))
 STREAMS = 2000
 CHANNELS = 8
 RATE = 300
-# Far less than the time after which a publish is refused.
+# Far below the timeout of a publish.
 WAIT_S_MAX = 2.0
-# How much of a core the node uses: what it is given, and as much again because it is stopped late.
+# The share of a core that the node may use: twice its duty cycle, because SIGSTOP arrives late.
 SHARE_MAX = 0.1
-# A process of its own stops and continues the node, because the test has other things to do at these moments.
-# It ends with the node.
+# A separate process pauses and resumes the node, because the test is busy at these moments. It exits when the node
+# does.
 DUTY = """
 while kill -STOP "$1" && sleep "$2" && kill -CONT "$1" && sleep "$3"; do :; done 2>/dev/null
 """
@@ -30,7 +29,7 @@ while kill -STOP "$1" && sleep "$2" && kill -CONT "$1" && sleep "$3"; do :; done
 
 @contextlib.asynccontextmanager
 async def slowed(node, runs_s, of_s):
-    """A node runs for `runs_s` of each `of_s` seconds."""
+    """Lets a node run for only `runs_s` of every `of_s` seconds."""
     words = (str(node.pid), str(of_s - runs_s), str(runs_s))
     duty = await asyncio.create_subprocess_exec("bash", "-c", DUTY, "duty", *words)
     try:
@@ -42,7 +41,7 @@ async def slowed(node, runs_s, of_s):
 
 
 async def followed_by(c, node, number):
-    """Channels whose copies this node holds for others."""
+    """Returns channels of which this node is the first follower."""
     found = []
     for n in range(STREAMS):
         if (await c[0].placement(f"long:{n}"))[1] == node.name:
@@ -53,13 +52,13 @@ async def followed_by(c, node, number):
 
 
 async def copied(c):
-    """Whole copies that have been pulled by any node."""
+    """Returns the number of snapshots that all nodes have pulled."""
     return sum([await node.counter("orbweb_copy_pulled_total") for node in c])
 
 
 @pytest.mark.timing  # only one node may be slow
 @pytest.mark.parametrize(("runs_s", "of_s"), [(0.05, 1.0), (0.005, 0.1)])
-async def test_a_follower_with_a_twentieth_of_a_core_costs_no_commit(runs_s, of_s):
+async def test_a_follower_with_a_twentieth_of_a_core_fails_no_commit(runs_s, of_s):
     recorder = Recorder()
     async with cluster(4, peers=True) as c:
         slow, others = c[3], c.nodes[:3]
@@ -89,7 +88,7 @@ async def test_a_follower_with_a_twentieth_of_a_core_costs_no_commit(runs_s, of_
     for account in recorder.accounts:
         assert account.gaps == [], account
         assert account.foreign == [], account
-    # The slow node is one of two holders of about half of all streams. Each of these copies may be made once
-    # on another node, and a few may be brought back, however long the node is slow. A storm of copies would
-    # make them again at each stop, and there is at least one a second.
+    # The slow node is one of the two replicas of about half of all streams. Each of these may be transferred once to
+    # another node, and a few may be transferred back, however long the node is slow. A snapshot storm would repeat the
+    # transfers at each pause, and there is at least one pause a second.
     assert again <= STREAMS * 3 // 4

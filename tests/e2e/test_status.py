@@ -1,4 +1,4 @@
-"""Whether users are connected. Clients that watch them are told, and the server API answers it."""
+"""The online status of users: watching clients are notified of changes, and the server API returns it."""
 
 import asyncio
 import time
@@ -20,12 +20,12 @@ async def watch(client, user):
 
 
 async def heard(client, user):
-    """The next change of a user's status that a watching client is told."""
+    """Returns the next change of a user's status that a watching client receives."""
     return (await client.events.next("publication", channel=f"@{user}"))["data"]
 
 
 @pytest.mark.has_timing
-async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
+async def test_a_watcher_is_notified_of_the_first_connect_and_the_last_disconnect(sdk):
     async with cluster(3, args=WATCHED) as c:
         async with await connect(sdk, c[0], token=token("bob")) as bob:
             assert await watch(bob, "alice") == {"online": False}
@@ -36,7 +36,7 @@ async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
                 assert await call(node, "user_status", user="alice") == {"online": True}
             await one.close()
             await asyncio.sleep(OFFLINE_AFTER_S + 1)
-            assert not bob.events.seen("publication", channel="@alice")[1:], "one device is left"
+            assert not bob.events.seen("publication", channel="@alice")[1:], "one device is still connected"
             gone = time.monotonic()
             await other.close()
             with time_limit(OFFLINE_AFTER_S + 5):
@@ -49,7 +49,7 @@ async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
                 status = await call(node, "user_status", user="alice")
                 assert (status["online"], status["last_seen_ms_ago"] >= told["last_seen_ms_ago"]) == (False, True)
             assert len(bob.events.seen("publication", channel="@alice")) == 2
-            # The status outlives the owner that saw her go.
+            # The status survives the failure of the owner that recorded the disconnect.
             c.named(await c[0].owner("alice")).kill()
             for node in c.running:
                 status = await call(node, "user_status", user="alice")
@@ -60,7 +60,7 @@ async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
 
 @pytest.mark.parametrize("victim", ["owner", "gateway", "gateway and owner"])
 @pytest.mark.has_timing
-async def test_a_death_is_announced_only_for_who_stays_away(sdk, victim):
+async def test_after_a_node_failure_only_users_who_do_not_reconnect_go_offline(sdk, victim):
     async with cluster(3, args=ALLOWED) as c, Cable(c[0], c[1]) as cable:
         owner = c[0] if victim == "gateway and owner" else c[2]
         killed = c[2] if victim == "owner" else c[0]
@@ -86,7 +86,7 @@ async def test_a_death_is_announced_only_for_who_stays_away(sdk, victim):
                 assert len(bob.events.seen("publication", channel=f"@{away}", data=told)) == 1
 
 
-async def test_a_status_can_be_watched_by_the_servers_choice(sdk):
+async def test_a_status_can_be_watched_through_a_server_side_subscription(sdk):
     """Without `allow_status`, the application can still let a user watch a friend."""
     async with cluster(2) as c, api(c[1]) as server:
         async with await connect(sdk, c[0], token=token("bob")) as bob:
@@ -100,7 +100,7 @@ async def test_a_status_can_be_watched_by_the_servers_choice(sdk):
                 assert await heard(bob, "alice") == {"online": True}
 
 
-async def test_nobody_but_the_cluster_says_who_is_online():
+async def test_only_the_cluster_can_publish_a_status():
     async with cluster(1, args=WATCHED) as c:
         with pytest.raises(SdkError) as refused:
             await call(c[0], "publish", channel="@alice", data={"online": True})
@@ -114,7 +114,7 @@ async def test_nobody_but_the_cluster_says_who_is_online():
 
 
 @pytest.mark.has_timing
-async def test_what_is_kept_of_a_user_ends_with_the_session():
+async def test_a_users_record_expires_after_the_session_ttl():
     """Subscriptions and attributes outlive the last connection by `session.ttl`, not longer."""
     args = (*WATCHED, "--set", "session.ttl=12s")
     async with cluster(2, args=args) as c, api(c[0]) as server:
@@ -123,7 +123,7 @@ async def test_what_is_kept_of_a_user_ends_with_the_session():
             await call(c[1], "session_set", user="alice", key="k", value=1)
             await asyncio.sleep(13)
             kept = await call(c[1], "session_get", user="alice")
-            assert kept == {"attributes": {"k": 1}}, "a connection is there"
+            assert kept == {"attributes": {"k": 1}}, "the record must not expire while the user is connected"
             left = time.monotonic()
 
         async def ended():

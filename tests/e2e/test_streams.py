@@ -1,5 +1,4 @@
-"""Clients that can't use WebSocket: they receive by an HTTP answer without end, and any node takes their
-commands."""
+"""HTTP streaming and SSE, for clients that can't use WebSocket. Any node accepts their commands."""
 
 import asyncio
 import contextlib
@@ -14,12 +13,12 @@ import pytest
 from harness import DEADLINE_S, Cable, Load, Node, SdkError, cluster, connect, eventually, token
 from harness.proxies import PROXIES, proxied
 
-# The text before and behind each message.
+# The prefix and suffix of each message.
 KINDS = {"http_stream": (b"", b"\n"), "sse": (b"data: ", b"\n\n"), "uni_sse": (b"data: ", b"\n\n")}
 
 
 class Feed:
-    """A client without an SDK. It receives from one node and sends its commands to whichever it likes."""
+    """A client without an SDK. It receives from one node and sends its commands to any node."""
 
     def __init__(self, kind: str, answer: aiohttp.ClientResponse, session: aiohttp.ClientSession) -> None:
         self._before, self._behind = KINDS[kind]
@@ -44,7 +43,7 @@ class Feed:
             yield feed
 
     async def next(self, within: float = DEADLINE_S) -> dict[str, Any]:
-        """The next message. At the end, `EOFError`."""
+        """Returns the next message. Raises `EOFError` when the stream is closed."""
         async with asyncio.timeout(within):
             try:
                 frame = await self._answer.content.readuntil(self._behind)
@@ -55,14 +54,14 @@ class Feed:
         return json.loads(frame.removeprefix(self._before))
 
     async def send(self, to: str, *commands: dict[str, Any]) -> int:
-        """Sends commands in a request of their own. Returns its status."""
+        """Sends commands in a separate request. Returns its status."""
         data = "\n".join(json.dumps(command) for command in commands)
         body = json.dumps({**self._address, "data": data})
         async with self._session.post(f"{to}/emulation", data=body) as answer:
             return answer.status
 
     async def call(self, to: str, **command: dict[str, Any]) -> dict[str, Any]:
-        """The reply to a command, which must be the next message."""
+        """Sends a command and returns its reply, which must be the next message."""
         self._id += 1
         assert await self.send(to, {"id": self._id, **command}) == 204
         reply = await self.next()
@@ -70,7 +69,7 @@ class Feed:
         return reply
 
 
-async def test_any_node_takes_the_commands_and_the_next_one_goes_on() -> None:
+async def test_any_node_accepts_the_commands_and_a_client_recovers_on_another_node() -> None:
     async with cluster(3) as c, contextlib.AsyncExitStack() as stack:
         channels = {kind: await c.key(c[1], f"long:{kind}") for kind in ("http_stream", "sse")}
         feeds, positions = {}, {}
@@ -87,7 +86,7 @@ async def test_any_node_takes_the_commands_and_the_next_one_goes_on() -> None:
         for feed in feeds.values():
             with pytest.raises(EOFError):
                 await feed.next()
-        # The others may not have noticed the death yet, and wait for an answer.
+        # The other nodes may not have detected the failure yet, and then wait for a response.
         assert await feeds["sse"].send(c[1].http, {}) in (404, 504)
         for kind, channel in channels.items():
             await c[1].publish_until_acknowledged(channel, 2)
@@ -97,7 +96,7 @@ async def test_any_node_takes_the_commands_and_the_next_one_goes_on() -> None:
                 assert [it["data"] for it in reply["subscribe"]["publications"]] == [2]
 
 
-async def test_a_node_that_leaves_tells_its_streams() -> None:
+async def test_a_draining_node_sends_a_disconnect_to_its_http_streams() -> None:
     async with (
         cluster(2) as c,
         Feed.open("http_stream", c[0].http) as feed,
@@ -112,7 +111,7 @@ async def test_a_node_that_leaves_tells_its_streams() -> None:
         assert await c[0].exit_code() == 0
 
 
-async def test_the_sdk_misses_nothing_when_the_node_of_its_stream_leaves() -> None:
+async def test_the_sdk_misses_nothing_when_the_node_of_its_stream_drains() -> None:
     async with cluster(3) as c, Cable(*c) as cable, contextlib.AsyncExitStack() as stack:
         load = await stack.enter_async_context(Load([await c.key(c[1], "long:")], pause=0.02))
         for transport in ("http_stream", "sse"):
@@ -134,8 +133,8 @@ async def test_the_sdk_misses_nothing_when_the_node_of_its_stream_leaves() -> No
         assert await c[0].exit_code() == 0
 
 
-async def test_a_long_publication_full_of_quotes_arrives_by_post() -> None:
-    """Commands by post are a text in JSON, which makes each quote longer."""
+async def test_a_large_publication_full_of_quotes_arrives_by_http_post() -> None:
+    """A POST request carries its commands in a JSON string, so each quote is escaped."""
     data = [{"a": "b"}] * 24_600
     async with (
         cluster(1, args=("--set", "message_max=256KiB")) as c,
@@ -149,15 +148,15 @@ async def test_a_long_publication_full_of_quotes_arrives_by_post() -> None:
         assert refused.value.code == 106
 
 
-async def test_proxies_pass_each_message_on_at_once() -> None:
+async def test_proxies_forward_each_message_without_buffering() -> None:
     async def answers(kind: str, to: str, trust: ssl.SSLContext) -> bool:
         try:
             async with Feed.open(kind, to, trust) as feed:
                 for _ in range(5):
                     await feed.call(to, rpc={"method": "orbweb.node"})
         except EOFError:
-            # To HTTP/1 clients, Go's proxies sometimes cut an answer that comes as soon as the request has
-            # ended (golang/go#40747). Browsers speak HTTP/2 to Caddy.
+            # For HTTP/1 clients, Go's proxies sometimes truncate a response that starts right after the request has
+            # ended (golang/go#40747). Browsers use HTTP/2 with Caddy.
             return False
         return True
 
@@ -174,7 +173,7 @@ async def test_proxies_pass_each_message_on_at_once() -> None:
 
 
 class Curl:
-    """`curl -N`, which shows events as they come."""
+    """`curl -N`, which prints events without buffering."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
@@ -189,7 +188,7 @@ class Curl:
     async def event(self) -> dict[str, Any]:
         assert self._process.stdout
         async with asyncio.timeout(DEADLINE_S):
-            # Events that only tell an id are left out.
+            # Skip events that carry only an id.
             while not (event := await self._process.stdout.readuntil(b"\n\n")).startswith(b"data: "):
                 pass
         return json.loads(event.removeprefix(b"data: "))
@@ -200,7 +199,7 @@ class Curl:
         assert (output, self._process.returncode) == ((b"", b""), 0)
 
 
-async def test_curl_gets_channels_with_nothing_but_a_token() -> None:
+async def test_curl_subscribes_with_only_a_token() -> None:
     async with cluster(2) as c:
         secret = token("alice", channels=["long:news"])
         curl = await Curl.start(c[0], {"token": secret})
@@ -220,7 +219,7 @@ async def test_curl_gets_channels_with_nothing_but_a_token() -> None:
         await curl.ended()
 
 
-async def test_curl_gets_the_channels_that_it_names() -> None:
+async def test_curl_subscribes_to_the_channels_that_it_requests() -> None:
     async with cluster(1) as c:
         request = {"token": token("alice"), "subs": {"long:news": {}, "none:x": {}}}
         curl = await Curl.start(c[0], request)

@@ -1,5 +1,4 @@
-"""Three nodes. Every publication arrives, whichever nodes the publisher, the owner and the subscriber are
-on."""
+"""Three nodes. Every publication is delivered, whichever nodes have the publisher, the owner and the subscriber."""
 
 import asyncio
 import contextlib
@@ -35,10 +34,7 @@ async def test_publisher_owner_and_subscriber_on_three_nodes(sdk, prefix):
 async def test_an_inbox_reaches_all_devices_wherever_they_are(sdk):
     async with cluster(3) as c:
         async with contextlib.AsyncExitStack() as stack:
-            devices = [
-                await stack.enter_async_context(await connect(sdk, node, token=token("alice")))
-                for node in c
-            ]
+            devices = [await stack.enter_async_context(await connect(sdk, node, token=token("alice"))) for node in c]
             other = await stack.enter_async_context(await connect(sdk, c[1], token=token("bob")))
             for number, node in enumerate(c):
                 async with api(node) as server:
@@ -53,9 +49,7 @@ async def test_presence_counts_all_nodes(sdk):
     async with cluster(3) as c:
         async with contextlib.AsyncExitStack() as stack:
             for name, node in zip("xyz", c, strict=True):
-                client = await stack.enter_async_context(
-                    await connect(sdk, node, token=token(name))
-                )
+                client = await stack.enter_async_context(await connect(sdk, node, token=token(name)))
                 await client.subscribe("chat:room")
             assert sorted((await client.presence("chat:room")).values()) == ["x", "y", "z"]
             assert await client.presence_stats("chat:room") == {"clients": 3, "users": 3}
@@ -77,9 +71,7 @@ async def test_a_client_recovers_on_another_node(sdk):
                 await bob.publish(channel, number)
             cable.to(c[1])
             await cable.mend()
-            await alice.events.next(
-                "subscribed", channel=channel, was_recovering=True, recovered=True
-            )
+            await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
             got = await alice.events.count(6, "publication", channel=channel)
             assert [event["data"] for event in got] == list(range(6))
 
@@ -89,10 +81,7 @@ async def test_order_holds_for_each_sender_across_nodes():
         channel = await c.key(c[1])
         async with contextlib.AsyncExitStack() as stack:
             clients = [
-                await stack.enter_async_context(
-                    await connect("python", node, token=token(node.name))
-                )
-                for node in c
+                await stack.enter_async_context(await connect("python", node, token=token(node.name))) for node in c
             ]
             for client in clients:
                 await client.subscribe(channel)
@@ -112,7 +101,7 @@ async def test_order_holds_for_each_sender_across_nodes():
                 assert mine == list(range(100))
 
 
-async def test_every_node_tells_the_same_owner_and_info_names_all():
+async def test_every_node_reports_the_same_owner_and_info_lists_all_nodes():
     async with cluster(3) as c:
         for number in range(30):
             owners = {await node.owner(f"key-{number}") for node in c}
@@ -130,9 +119,7 @@ async def test_status_and_owner_on_the_command_line():
         assert "disagree" not in text.stdout
         text = await asyncio.to_thread(orbweb, "owner", "alice", "--node", c[1].http, env=env)
         assert await c[0].owner("alice") in text.stdout
-        nobody = await asyncio.to_thread(
-            orbweb, "status", "--node", "http://127.0.0.1:1", env=env, check=False
-        )
+        nobody = await asyncio.to_thread(orbweb, "status", "--node", "http://127.0.0.1:1", env=env, check=False)
         assert nobody.returncode != 0 and "127.0.0.1:1" in nobody.stderr
 
 
@@ -158,7 +145,7 @@ async def test_a_fourth_node_joins_under_load_and_takes_its_share():
             assert "n4" in [await c[0].owner(room) for room in rooms]
             assert await presence(rooms, c) == here
             await load.flows()
-            # A client of the new node finds what was published before the node came.
+            # A client of the new node can read publications from before the node joined.
             async with await connect("python", late, token=token("newcomer")) as newcomer:
                 await newcomer.subscribe(moved[0])
                 past = await newcomer.history(moved[0], limit=300)
@@ -167,7 +154,7 @@ async def test_a_fourth_node_joins_under_load_and_takes_its_share():
             await load.check()
 
 
-async def test_a_node_that_leaves_under_load_takes_nothing_with_it():
+async def test_a_node_that_leaves_under_load_loses_nothing():
     async with cluster(3) as c, Cable(c[2], c[0], c[1]) as cable:
         rooms = [await c.key(c[2], "chat:")]
         load = Load([f"long:{number}" for number in range(24)], pause=0.05)
@@ -190,33 +177,28 @@ async def test_a_node_that_leaves_under_load_takes_nothing_with_it():
 
 @contextlib.asynccontextmanager
 async def present(channels, *nodes):
-    """A user in these channels on each of these nodes."""
+    """Subscribes one user on each node to these channels."""
     async with contextlib.AsyncExitStack() as stack:
         for node in nodes:
             user = f"user-of-{node.name}"
-            client = await stack.enter_async_context(
-                await connect("python", node, token=token(user))
-            )
+            client = await stack.enter_async_context(await connect("python", node, token=token(user)))
             for channel in channels:
                 await client.subscribe(channel)
         yield
 
 
 async def presence(channels, nodes):
-    """The clients in these channels. Checks that each has two, and that all nodes give the same answer."""
-    told = [
-        [(await node.call("presence", channel=channel))["presence"] for channel in channels]
-        for node in nodes
-    ]
+    """Returns the presence of these channels. Checks that each has two clients, and that all nodes agree."""
+    told = [[(await node.call("presence", channel=channel))["presence"] for channel in channels] for node in nodes]
     assert all(each == told[0] for each in told), told
     assert all(len(clients) == 2 for clients in told[0]), told[0]
     return told[0]
 
 
 @pytest.mark.has_timing
-async def test_a_second_signal_ends_a_drain_at_once():
+async def test_a_second_signal_aborts_a_drain():
     async with cluster(2, more='drain_timeout = "1h"\n') as c:
-        # A paused peer can't take the slots over, and is missed only after half a second.
+        # A paused peer can't take over the slots, and its failure is detected only after half a second.
         c[0].pause()
         try:
             c[1].terminate()
@@ -230,7 +212,7 @@ async def test_a_second_signal_ends_a_drain_at_once():
 
 
 @pytest.mark.has_timing
-async def test_a_drain_ends_within_its_time_limit():
+async def test_a_drain_finishes_within_its_timeout():
     async with cluster(2, more='drain_timeout = "400ms"\n') as c:
         c[0].pause()
         try:
@@ -243,7 +225,7 @@ async def test_a_drain_ends_within_its_time_limit():
 
 
 @pytest.mark.has_timing
-async def test_a_drain_without_anybody_to_hand_over_to_ends_at_once():
+async def test_a_drain_with_no_other_node_up_finishes_at_once():
     async with cluster(2, more='drain_timeout = "1h"\n') as c:
         for node in c:
             node.terminate()
@@ -251,7 +233,7 @@ async def test_a_drain_without_anybody_to_hand_over_to_ends_at_once():
                 assert await node.exit_code() == 0
 
 
-async def test_a_drain_waits_for_who_died_a_moment_ago():
+async def test_a_drain_waits_for_a_node_that_has_just_died():
     async with cluster(2, more='drain_timeout = "1h"\n') as c:
         await c[1].call("publish", channel="long:kept", data="kept")
         c[0].kill()

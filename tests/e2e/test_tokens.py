@@ -1,4 +1,4 @@
-"""Tokens as applications use them: for single channels, with an end, and signed with keys that change."""
+"""Tokens as applications use them: subscription tokens, expiry and key rotation."""
 
 import base64
 import pathlib
@@ -16,13 +16,13 @@ KEYS = pathlib.Path(__file__).parents[2] / "src/frontends/gateway/token/tests/ke
 
 
 def sign(algorithm: str, key: str, *more: str) -> str:
-    """A connect token that a key of the unit tests signed; its id is its name."""
+    """Returns a connection token signed with a key of the unit tests. The key id is the key's name."""
     file = ("--algorithm", algorithm, "--key-file", str(KEYS / f"{key}.pem"), "--key-id", key)
     return orbweb("token", "--user", "alice", *file, *more).stdout.strip()
 
 
 def published(key: str) -> dict[str, str]:
-    """The public half of a key as a JWKS has it. Its numbers end the encoding."""
+    """Returns a public key as a JWK. Its coordinates are the last bytes of the DER encoding."""
     lines = (KEYS / f"{key}.pub").read_text().splitlines()
     der = base64.b64decode("".join(lines[1:-1]))
 
@@ -36,7 +36,7 @@ def published(key: str) -> dict[str, str]:
 
 @asynccontextmanager
 async def key_server(keys: list[dict[str, str]]) -> AsyncIterator[str]:
-    """Serves the list as a JWKS, as it is at the time of each request."""
+    """Serves the current contents of the list as a JWKS."""
 
     async def answer(_: web.Request) -> web.Response:
         return web.json_response({"keys": keys})
@@ -53,7 +53,7 @@ async def key_server(keys: list[dict[str, str]]) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-async def test_a_private_channel_opens_by_a_token_that_the_sdk_renews() -> None:
+async def test_a_private_channel_needs_a_token_that_the_sdk_refreshes() -> None:
     def tokens(*lives: float) -> dict[str, Any]:
         return {"tokens": [token("alice", life, channel="$chat:room") for life in lives]}
 
@@ -65,7 +65,7 @@ async def test_a_private_channel_opens_by_a_token_that_the_sdk_renews() -> None:
         with pytest.raises(SdkError) as refused:
             await bob.subscribe("$chat:room")
         assert refused.value.code == 103
-        # The first has ended, the second ends soon, and the third takes its place.
+        # The first token has expired, the second expires soon, and the third replaces it.
         await alice.subscribe("$chat:room", **tokens(-60, 1, 3600))
         await alice.events.count(3, "token asked", channel="$chat:room")
         await alice.publish("$chat:room", 1)
@@ -74,7 +74,7 @@ async def test_a_private_channel_opens_by_a_token_that_the_sdk_renews() -> None:
         assert not alice.events.seen("unsubscribed")
 
 
-async def test_presence_shows_the_client_as_its_last_token_does() -> None:
+async def test_presence_shows_the_info_of_the_latest_token() -> None:
     tokens = [token("alice", lives, info={"lives": lives}) for lives in (2, 3600)]
     async with cluster(2) as c, await connect("js", c[0], tokens=tokens) as alice:
         channels = [await c.key(node, "chat:") for node in c]
@@ -87,12 +87,12 @@ async def test_presence_shows_the_client_as_its_last_token_does() -> None:
             return [client["conn_info"] for client in clients] == [{"lives": 3600}] * 2
 
         await eventually(shown)
-        # Everybody knows her, so nobody was told that she joins again.
+        # She is already present, so the refresh causes no second join event.
         assert len(await alice.events.count(2, "join")) == 2
         assert not alice.events.seen("leave")
 
 
-async def test_keys_change_under_connected_clients() -> None:
+async def test_keys_rotate_while_clients_stay_connected() -> None:
     keys = [published("ed25519")]
     old, new = sign("EdDSA", "ed25519"), sign("ES256", "p256")
     async with (
@@ -101,13 +101,13 @@ async def test_keys_change_under_connected_clients() -> None:
         await connect("js", c[0], token=old) as early,
     ):
         keys[:] = [published("p256")]
-        # The node learns the key because of this client, whose SDK tries again meanwhile.
+        # This client makes the node fetch the new key. Its SDK retries meanwhile.
         async with await connect("js", c[0], token=new):
             assert len(early.events.seen("connected")) == 1
             assert not early.events.seen("disconnected")
 
 
-async def test_a_new_node_gets_the_keys_from_another_while_their_server_is_silent() -> None:
+async def test_a_new_node_gets_the_keys_from_a_peer_while_the_jwks_server_is_down() -> None:
     async with AsyncExitStack() as stack:
         async with key_server([published("ed25519")]) as url:
             args = ("--set", f"token.jwks_url={url}")
@@ -119,7 +119,7 @@ async def test_a_new_node_gets_the_keys_from_another_while_their_server_is_silen
             assert alice.events.seen("connected")
 
 
-async def test_the_command_line_says_why_a_token_is_refused() -> None:
+async def test_the_command_line_explains_why_a_token_is_refused() -> None:
     secret = {"ORBWEB_TOKEN_HMAC_SECRET": "0123456789abcdef0123456789abcdef"}
     made = orbweb("token", "--user", "alice", "--subscribe", "$room", env=secret).stdout.strip()
     told = orbweb("token", "check", made, env=secret).stdout

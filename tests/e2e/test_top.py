@@ -10,7 +10,7 @@ from harness import API_KEY, DEADLINE_S, Raw, cluster, eventually, token
 from harness.node import BINARY, clean_environment, orbweb
 
 
-async def test_top_shows_scripts_and_people_the_same() -> None:
+async def test_top_shows_the_same_data_as_json_and_as_text() -> None:
     async with cluster(2) as c, await Raw.dial(c[1].ws) as client:
         await client.connect(token=token("alice", channels=["chat:lobby"]))
         await c[0].call("publish", channel="chat:lobby", data="x" * 100)
@@ -26,7 +26,7 @@ async def test_top_shows_scripts_and_people_the_same() -> None:
         assert text.startswith("healthy: ") and "n2 is up." in text, text
 
 
-async def test_a_terminal_is_refreshed_and_comes_back_as_it_was() -> None:
+async def test_top_refreshes_the_terminal_and_restores_it_on_exit() -> None:
     async with cluster(1) as c:
         keyboard, terminal = pty.openpty()
         termios.tcsetwinsize(terminal, (24, 80))

@@ -1,4 +1,4 @@
-"""A collector of OpenTelemetry gets the way of a publication, from the caller to the sockets."""
+"""An OpenTelemetry collector receives the trace of a publication, from the caller to the sockets."""
 
 import contextlib
 from collections.abc import AsyncIterator
@@ -16,7 +16,7 @@ CALLER = "b7ad6b7169203331"
 
 
 class Collector:
-    """Takes spans as any collector does, and keeps them with the node that sent them."""
+    """A mock collector. It stores each span with the name of the node that sent it."""
 
     def __init__(self) -> None:
         self.port = free_port()
@@ -56,7 +56,9 @@ CALLS = {"/api/publish": PUBLICATION, "/api": {"method": "publish", "params": PU
 
 
 @pytest.mark.parametrize(("path", "body"), CALLS.items(), ids=CALLS)
-async def test_the_way_of_a_publication_is_one_trace_below_its_caller(path: str, body: dict[str, object]) -> None:
+async def test_the_spans_of_a_publication_form_one_trace_under_the_callers_span(
+    path: str, body: dict[str, object]
+) -> None:
     async with collector() as it, cluster(3, args=settings(it.port, 0)) as c:
         owner, follower, other = [next(n for n in c if n.name == name) for name in await c[0].placement("chat:a")]
         alice = await connect("python", other, token=token("alice"))
@@ -88,7 +90,7 @@ async def test_the_way_of_a_publication_is_one_trace_below_its_caller(path: str,
         assert all(int(span["startTimeUnixNano"]) >= int(publish["startTimeUnixNano"]) for span in spans.values())
 
 
-async def test_a_backend_that_decides_about_a_publication_gets_its_trace():
+async def test_a_publish_hook_receives_the_trace_context():
     backend = Backend()
     backend.answers["publish"] = {"result": {}}
     await backend.start()
@@ -109,7 +111,7 @@ async def test_a_backend_that_decides_about_a_publication_gets_its_trace():
         await backend.stop()
 
 
-async def test_a_publication_goes_on_with_the_trace_that_a_backend_names():
+async def test_a_publication_continues_the_trace_that_a_hook_returns():
     backend = Backend()
     traceparent = {"traceparent": f"00-{TRACE}-{CALLER}-01"}
     backend.answers["publish"] = lambda _: web.json_response({"result": {}}, headers=traceparent)
@@ -131,5 +133,5 @@ async def test_a_publication_goes_on_with_the_trace_that_a_backend_names():
 
 
 async def heard(backend: Backend) -> tuple[web.Request, bytes]:
-    """The request about the publication."""
+    """Waits for the request to the publish hook, and returns it."""
     return await eventually(lambda: next(it for it in backend.requests if it[0].path == "/publish"))

@@ -8,7 +8,7 @@ from harness.redis import redis_cluster
 import redis
 
 
-async def test_services_and_clients_of_redis_share_values_that_outlive_a_node() -> None:
+async def test_the_server_api_and_redis_clients_share_values_that_survive_a_node_failure() -> None:
     async with redis_cluster(3) as c:
         client = redis.Redis("127.0.0.1", c[1].redis_port, socket_timeout=DEADLINE_S)
         await c[0].call("value_set", key="from the api", b64value="AP8=", ttl_ms=6_000_000)
@@ -18,7 +18,7 @@ async def test_services_and_clients_of_redis_share_values_that_outlive_a_node() 
 
         tries = [c[n % 3].call("value_set", key="lock", value=str(n), if_absent=True) for n in range(12)]
         [winner] = [n for n, result in enumerate(await asyncio.gather(*tries)) if result["done"]]
-        # So many keys that the node which dies owns some.
+        # Enough keys that the killed node owns some.
         keys = [f"count:{n}" for n in range(40)]
         add = [{"value_add": {"key": key, "by": 1}} for key in keys]
         await asyncio.gather(*(node.post("batch", commands=add, parallel=True) for node in c))

@@ -12,7 +12,7 @@ from harness import API_KEY, cluster, eventually
 from harness.node import orbweb
 from harness.workerman import PORTS, App, Thrown, apps, frames, serialized
 
-# Values whose bytes depend on their place in a frame, and others that are easy to get wrong.
+# Values whose encoding depends on their position in a frame, and other edge cases.
 VALUES = r"""
     $object = (object) ['n' => 1];
     $circle = new stdClass; $circle->self = $circle;
@@ -36,7 +36,7 @@ async def until(check: Callable[[], bool], what: str) -> None:
 
 
 async def listen(app: App, *channels: str) -> None:
-    """Subscribes, and returns when all nodes know it: an event of the process itself comes only after that."""
+    """Subscribes, and returns when all nodes know it: the process receives its own event only after that."""
     for channel in channels:
         await app.run(f"Client::on('{channel}', fn ($data) => tell($data));")
     await app.run("Client::on($own = 'own' . getmypid(), fn () => tell('listens')); Client::publish($own, 1);")
@@ -67,7 +67,7 @@ async def test_variables_behave_as_in_php():
             $g->add('n', 3), $g->add(123, 5), $g->{'123'}, $g->add('z', null), $g->add('z', 1)];"""
         assert await app.run(steps) == [False, True, False, False, False, True, 5, True, True]
         assert await app.run("unset($g->n, $g->never); return isset($g->n);") is False
-        # PHP itself is the judge of sums.
+        # PHP's own arithmetic is the reference for sums.
         sums = """
             mt_srand(1);
             $all = [0, 41, PHP_INT_MAX, PHP_INT_MIN, '41', ' 7', '7 ', '1.5', '1e2', '.5', '5.', '-0', '007', '9223372036854775808',
@@ -87,7 +87,7 @@ async def test_variables_behave_as_in_php():
         assert await app.run(sums) == []
 
 
-async def test_bad_frames_end_at_most_their_connection():
+async def test_bad_frames_close_at_most_their_own_connection():
     async with cluster(1, args=PORTS) as c:
         get = {"cmd": "get", "key": "n"}
         for bad, answer in [
@@ -104,7 +104,7 @@ async def test_bad_frames_end_at_most_their_connection():
             publish = {"type": "publish", "channels": ["7"]}
             client.send(*({"type": "subscribe", "channels": [name]} for name in ("7", 7, "gone")))
             client.send(b"", b"noise", {"type": "other"}, {"type": "publish"}, publish | {"data": b"i:x;"})
-            # An event that is under way when its channel is left must not arrive.
+            # An event that is in flight when the client unsubscribes must not be delivered.
             left = {"type": "unsubscribe", "channels": ["gone"]}
             client.send({"type": "publish", "channels": ["gone"], "data": 0}, left, publish | {"data": 1})
             client.send({"type": "publish", "channels": [7], "data": 2})
@@ -115,14 +115,14 @@ async def test_bad_frames_end_at_most_their_connection():
         assert await c[0].counter("orbweb_port_refusals_total", protocol="channel", reason="bad_request") == 4
 
 
-async def test_values_and_jobs_outlive_a_node():
+async def test_values_and_jobs_survive_a_node_failure():
     async with cluster(3, args=PORTS) as c, apps(*(c[n % 3] for n in range(8))) as all_apps:
         await c.whole()
-        adds = "$won = []; for ($n = 0; $n < 30; $n++) if ($g->add(\"lock$n\", getmypid())) $won[] = $n; return $won;"
+        adds = '$won = []; for ($n = 0; $n < 30; $n++) if ($g->add("lock$n", getmypid())) $won[] = $n; return $won;'
         won = await asyncio.gather(*(app.run(adds) for app in all_apps))
         assert sorted(n for own in won for n in own) == list(range(30)), "each lock has one winner"
         first = all_apps[0]
-        await first.run("for ($n = 0; $n < 6; $n++) $g->{\"count$n\"} = 0; $g->float = 0.5; $g->list = [];")
+        await first.run('for ($n = 0; $n < 6; $n++) $g->{"count$n"} = 0; $g->float = 0.5; $g->list = [];')
         counts = """
             for ($n = 0; $n < 5; $n++) {
                 $g->increment('float');
@@ -137,7 +137,7 @@ async def test_values_and_jobs_outlive_a_node():
             assert await sender.next() is None
         await c.whole()
 
-        # Eight processes at the two other nodes count while the third dies.
+        # Eight processes on the other two nodes increment counters while the third node dies.
         async with apps(c[0], c[1]) as more:
             counters = [app for n, app in enumerate(all_apps) if n % 3 != 2] + more
             count = 'for ($n = 0; $n < 60; $n++) tell([$n % 6, $g->increment("count" . $n % 6)]);'
@@ -148,7 +148,7 @@ async def test_values_and_jobs_outlive_a_node():
             sums = sorted(told for app in counters for told in app.told)
             assert sums == [[key, total] for key in range(6) for total in range(1, 81)]
 
-        kept = "for ($n = 0; $n < 30; $n++) if (!$g->{\"lock$n\"}) return $n; return [$g->float, count($g->list)];"
+        kept = 'for ($n = 0; $n < 30; $n++) if (!$g->{"lock$n"}) return $n; return [$g->float, count($g->list)];'
         assert await all_apps[1].run(kept) == [40.5, 40]
         first.told.clear()
         for queue in queues:
@@ -157,7 +157,7 @@ async def test_values_and_jobs_outlive_a_node():
         assert sorted(first.told, key=lambda job: job[0]) == [[queue, n] for queue in queues for n in range(10)]
 
 
-async def test_events_and_jobs_reach_processes_at_all_nodes():
+async def test_events_and_jobs_reach_processes_on_all_nodes():
     async with cluster(3, args=PORTS) as c, apps(*c) as all_apps:
         for app in all_apps:
             await listen(app, "a", "b")
@@ -187,7 +187,7 @@ async def test_events_and_jobs_reach_processes_at_all_nodes():
         await until(lambda: len(all_apps[2].told) >= len(sums), "all values")
         assert all_apps[2].told == sums
 
-        # A script sends and ends at once.
+        # A script sends jobs and exits at once.
         forget()
         for app in all_apps:
             await app.run("Client::watch('jobs', fn ($job) => tell($job));")
@@ -205,7 +205,7 @@ async def test_events_and_jobs_reach_processes_at_all_nodes():
         await until(lambda: sender.told == [-1, *range(10)], "all jobs at the last worker")
 
 
-async def test_a_worker_gets_one_job_for_each_reserve_and_none_goes_with_it():
+async def test_a_worker_gets_one_job_for_each_reserve_and_none_is_lost_when_it_disconnects():
     async with cluster(1, args=PORTS) as c, frames(c[0], "channel") as sender:
         watch, reserve = {"type": "watch", "channels": ["q"]}, {"type": "reserve"}
         async with frames(c[0], "channel") as worker:
@@ -221,7 +221,7 @@ async def test_a_worker_gets_one_job_for_each_reserve_and_none_goes_with_it():
                 assert await worker.next() == delivery("queue", "q", n)
 
 
-async def test_the_longest_frames_pass_and_a_subscriber_that_does_not_read_is_closed():
+async def test_the_largest_frames_are_accepted_and_a_slow_subscriber_is_disconnected():
     async with cluster(1, args=PORTS) as c:
         longest = "x" * ((10 << 20) - 100)
         async with frames(c[0], "global_data") as client:
@@ -232,7 +232,9 @@ async def test_the_longest_frames_pass_and_a_subscriber_that_does_not_read_is_cl
             client.send({"type": "enqueue", "channels": ["q"], "data": longest})
             assert await client.next() == delivery("queue", "q", longest)
             for subscriber in (stuck, client):
-                subscriber.send({"type": "subscribe", "channels": ["a"]}, {"type": "publish", "channels": ["a"], "data": 1})
+                subscriber.send(
+                    {"type": "subscribe", "channels": ["a"]}, {"type": "publish", "channels": ["a"], "data": 1}
+                )
                 assert await subscriber.next() == delivery("event", "a", 1)
             for _ in range(10):
                 client.send({"type": "publish", "channels": ["a"], "data": longest})
@@ -240,7 +242,7 @@ async def test_the_longest_frames_pass_and_a_subscriber_that_does_not_read_is_cl
             await c[0].says("reason=events_lost")
 
 
-async def test_without_a_cluster_a_command_fails_in_time_and_a_job_waits():
+async def test_without_a_quorum_a_command_times_out_and_a_job_waits():
     async with cluster(2, args=(*PORTS, "--set", "degraded=refuse")) as c, apps(c[0]) as [app]:
         await app.run("$g->a = 'a'; $g->b = 'b';")
         c[1].pause()
@@ -255,7 +257,7 @@ async def test_without_a_cluster_a_command_fails_in_time_and_a_job_waits():
         await until(lambda: "patient" in app.told, "the job")
 
 
-async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_jobs(tmp_path: Path):
+async def test_operators_see_the_processes_and_a_draining_node_keeps_their_last_jobs(tmp_path: Path):
     sockets = [f"workerman.{name}_listen=unix:{tmp_path}/{name}" for name in ("channel", "global_data")]
     async with cluster(2, args=PORTS) as c:
         local = await c.add(args=("--set", sockets[0], "--set", sockets[1], "--set", "drain_notice=0s"))
@@ -270,11 +272,16 @@ async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_j
                 return done.stdout
 
             busiest = json.loads(await command("top", "--once", "--json"))["top"]["processes"][0]
-            assert [busiest[it] for it in ("protocol", "node", "address", "commands")] == ["global_data", "n3", "unix", 2]
+            assert [busiest[it] for it in ("protocol", "node", "address", "commands")] == [
+                "global_data",
+                "n3",
+                "unix",
+                2,
+            ]
             assert "global_data unix on n3" in await command("top", "--once")
             assert "processes at n3: 1 channel, 1 global_data" in await command("status")
 
-            # The node is told to leave before it has read the jobs and the event.
+            # The node gets SIGTERM before it has read the jobs and the event.
             await listen(worker, "last")
             local.pause()
             await app.run("for ($n = 0; $n < 20; $n++) Client::enqueue('q', $n); Client::publish('last', -1);")
@@ -287,7 +294,7 @@ async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_j
             await until(lambda: worker.told == list(range(-1, 20)), "all jobs")
 
 
-async def test_a_reload_changes_the_limit_of_connections():
+async def test_a_reload_changes_the_connection_limit():
     async with cluster(1, args=PORTS) as c, frames(c[0], "global_data") as first:
         get = {"cmd": "get", "key": "n"}
         first.send(get)

@@ -1,4 +1,4 @@
-"""Clients ask for much and never read, or read slowly. The node goes on and hardly grows."""
+"""Slow consumers request much data and read it slowly or never. The node keeps serving, with bounded memory."""
 
 import contextlib
 
@@ -8,15 +8,15 @@ from harness.bulk import Bulk
 
 MIB = 1024 * 1024
 SILENT = 33
-# The answers to these would take 900 MB.
+# The replies to these requests would take 900 MB.
 REQUESTS = 60
-# Half a megabyte a channel: as much as one answer carries.
+# Half a megabyte a channel: the maximum size of one reply.
 PUBLICATIONS = 8
 DATA = "x" * 60_000
-# A client is sent at most three answers ahead.
+# The node buffers at most three replies for a client.
 KEPT_MAX = SILENT * 3 * (PUBLICATIONS * len(DATA) + 1024)
 GROWTH_MAX = KEPT_MAX + 8 * MIB
-# The allocator fills areas of this size. After it begins a new one, free blocks in the old one stay unused for a moment.
+# The allocator fills regions of this size. When it starts a new one, free blocks in the old one briefly stay unused.
 AREA = 32 * MIB
 DROPPING = """
 [namespaces.board]
@@ -40,16 +40,14 @@ async def reader(stack: contextlib.AsyncExitStack, node: Node, user: str, channe
 
 
 @pytest.mark.has_timing
-async def test_answers_that_nobody_reads_take_little_memory() -> None:
+async def test_unread_replies_take_little_memory() -> None:
     channels = [f"chat:{n}" for n in range(SILENT)]
     async with cluster(1, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
         async with Bulk(c.nodes) as bulk:
             for _ in range(PUBLICATIONS):
                 await bulk.broadcast(channels, data=DATA)
         silent = [await reader(stack, c[0], f"u{n}", channel) for n, channel in enumerate(channels)]
-        witness = await stack.enter_async_context(
-            await connect("python", c[0], token=token("witness"))
-        )
+        witness = await stack.enter_async_context(await connect("python", c[0], token=token("witness")))
         await witness.subscribe("chat:witness")
         before, commands = c[0].memory_bytes(), await c[0].counter("orbweb_gateway_commands_total")
         for raw, channel in zip(silent, channels, strict=True):
@@ -74,7 +72,7 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
             await eventually(lambda: c[0].memory_bytes() - before < GROWTH_MAX, what="what is free has gone back")
         assert await c[0].counter("orbweb_gateway_reads_delayed_total") > 0
         assert await c[0].counter("orbweb_gateway_closed_slow_total") == 0
-        # A client that reads again gets all its answers, in the order in which it asked.
+        # A client that resumes reading gets all its replies, in the order of its requests.
         silent[0].socket.transport.resume_reading()
         for n in range(REQUESTS):
             while "id" not in (answer := await silent[0].receive()):
@@ -83,7 +81,7 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
             assert len(answer["history"]["publications"]) == PUBLICATIONS
 
 
-async def test_slow_clients_miss_what_their_channels_may_drop() -> None:
+async def test_slow_consumers_miss_publications_in_channels_that_allow_dropping() -> None:
     async with cluster(1, more=DROPPING, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
         raws = {name: await reader(stack, c[0], name, f"{name}:a") for name in ("board", "game")}
         for raw in raws.values():
@@ -91,14 +89,9 @@ async def test_slow_clients_miss_what_their_channels_may_drop() -> None:
         counters = {"board": "dropped_replaced", "game": "dropped_oldest"}
         last = 0
         async with Bulk(c.nodes) as bulk:
-            # The node can't drop what is in the kernel's buffers.
-            while not all(
-                [
-                    await c[0].counter(f"orbweb_gateway_{name}_total") > 0
-                    for name in counters.values()
-                ]
-            ):
-                assert last < 400, "nothing is dropped"
+            # The node can't drop data that is already in the kernel's buffers.
+            while not all([await c[0].counter(f"orbweb_gateway_{name}_total") > 0 for name in counters.values()]):
+                assert last < 400, "no publication was dropped"
                 for _ in range(20):
                     last += 1
                     await bulk.broadcast(["board:a", "game:a"], data={"n": last, "fill": DATA})

@@ -1,4 +1,4 @@
-"""Clients that ask for less: only what changed, or only publications with certain tags."""
+"""Subscription options that reduce traffic: delta compression and tag filters."""
 
 import pytest
 from harness import Cable, cluster, connect, token
@@ -8,8 +8,8 @@ PRICES = [{"name": "Zürich 𝄞 a long name of a share", "price": price} for pr
 
 
 @pytest.mark.parametrize("protobuf", [False, True])
-async def test_the_sdk_puts_payloads_together_from_what_changed(protobuf: bool) -> None:
-    """Also from those that it missed, and from the next ones after them."""
+async def test_the_sdk_reconstructs_payloads_from_deltas(protobuf: bool) -> None:
+    """This includes recovered publications and those that follow them."""
     async with (
         cluster(2, args=OPTIONS) as c,
         Cable(c[0]) as cable,
@@ -29,7 +29,7 @@ async def test_the_sdk_puts_payloads_together_from_what_changed(protobuf: bool) 
 
 
 @pytest.mark.parametrize("protobuf", [False, True])
-async def test_the_sdk_gets_only_the_tags_that_it_names(protobuf: bool) -> None:
+async def test_the_sdk_gets_only_publications_that_match_its_tag_filter(protobuf: bool) -> None:
     wanted = {"key": "lang", "cmp": "in", "vals": ["en", "fr"]}
     async with (
         cluster(2, args=OPTIONS) as c,
