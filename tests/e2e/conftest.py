@@ -1,5 +1,5 @@
-"""Runs `async def` tests, each on an event loop of its own and within a time limit.
-Deselects opt-in tests, and fails tests that are skipped unexpectedly."""
+"""Runs `async def` tests, each on its own event loop and with a timeout. Deselects opt-in tests, and fails tests
+that are skipped unexpectedly."""
 
 import asyncio
 import inspect
@@ -9,9 +9,9 @@ import re
 import pytest
 from harness import skips, timing
 
-# Ends a test that hangs outside of any wait with a deadline.
+# Stops a test that hangs outside of any wait with a deadline.
 TEST_S = 600
-# Marker → the variable that names what its tests need. They run only if it is set, or if `-m` names the marker.
+# Marker → the environment variable that its tests need. They run only if it is set, or if `-m` selects the marker.
 OPT_IN = {"originals": "WORKERMAN_ORIGINALS", "upgrade": "ORBWEB_RELEASED"}
 
 

@@ -1,7 +1,8 @@
-"""The figures of a three-node cluster on loopback, as a table and as JSON; run by `tests/bench/measure`.
+"""Benchmarks a three-node cluster on loopback, with results as a table and as JSON; run by `tests/bench/measure`.
 
-Publisher, owner and subscriber sit on three different nodes. Everything, clients included, shares
-this machine's cores, so what is told is an upper bound."""
+Publisher, owner and subscriber are on three different nodes. All processes, including the clients, share this
+machine's cores, so the results are upper bounds.
+"""
 
 import asyncio
 import statistics
@@ -55,7 +56,7 @@ async def subscribed(raw):
 
 
 async def death():
-    """Seconds from SIGKILL to the last view without the node."""
+    """Seconds from SIGKILL until no view contains the node."""
     async with cluster(3) as c:
         await c.lined()
         key = await c.key(c[2])
@@ -66,7 +67,7 @@ async def death():
 
 
 async def idle(c, seconds):
-    """Share of a core that each node uses when nothing happens, in percent; resident megabytes."""
+    """Each idle node's CPU usage in percent of a core, and its resident memory in megabytes."""
     _, cpu = await used(c, asyncio.sleep(seconds))
     return {
         "cpu_percent": [round(each * 100 / seconds, 2) for each in cpu],
@@ -122,9 +123,7 @@ def rows_of(found):
             )
         )
     idle_ = found["idle"]
-    rows.append(
-        ("idle, a node", f"{max(idle_['cpu_percent'])} % of a core, {max(idle_['memory_mb'])} MB")
-    )
+    rows.append(("idle, a node", f"{max(idle_['cpu_percent'])} % of a core, {max(idle_['memory_mb'])} MB"))
     return rows
 
 

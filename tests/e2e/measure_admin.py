@@ -1,7 +1,8 @@
-"""Measures the cost of looking at a cluster with many channels: how long nodes take to answer, and how much CPU
-they need for a page that stays open; run by `tests/bench/measure admin`.
+"""Measures the cost of monitoring a cluster with many channels: response times, and the CPU that nodes use for an
+open admin page; run by `tests/bench/measure admin`.
 
-Three nodes. Every channel has one subscriber and one publication in its history."""
+Three nodes. Every channel has one subscriber and one publication in its history.
+"""
 
 import argparse
 import asyncio
@@ -16,11 +17,11 @@ from harness import API_KEY, Raw, cluster, token
 from harness.cluster import Cluster
 from harness.figures import add_numbers, machine, parser, tell
 
-# Channels of one client, beside its inbox, and of one broadcast.
+# Channels per client, in addition to its inbox, and per broadcast.
 EACH = 999
-# No pings while it lasts: the clients read nothing.
+# No pings during the run: the clients read nothing.
 OPTIONS = ["--set", "client.ping_interval=10m", "--set", "client.channels_max=1000"]
-# Somebody who looks: asks again and again, over one connection.
+# A viewer: it polls over one connection.
 Look = Callable[[aiohttp.ClientSession], Coroutine[Any, Any, None]]
 
 
@@ -35,7 +36,7 @@ async def fill(c: Cluster, channels: int, stack: contextlib.AsyncExitStack) -> N
 
 
 async def cpu(c: Cluster, seconds: float) -> float:
-    """Hundredths of a core that all nodes need together."""
+    """The total CPU usage of all nodes, in percent of a core."""
     before = sum(node.cpu_seconds() for node in c)
     await asyncio.sleep(seconds)
     return 100 * (sum(node.cpu_seconds() for node in c) - before) / seconds
@@ -53,14 +54,14 @@ async def ask(session: aiohttp.ClientSession, method: str, **body: object) -> di
 
 
 async def lists(session: aiohttp.ClientSession) -> None:
-    """The view Top of the admin page."""
+    """The admin page's Top view."""
     while True:
         await ask(session, "top")
         await asyncio.sleep(2.5)
 
 
 async def nodes(session: aiohttp.ClientSession) -> None:
-    """The view Cluster."""
+    """The admin page's Cluster view."""
     seen: dict[str, object] = {}
     while True:
         seen = {"mark": (await ask(session, "overview", **seen))["mark"]}
@@ -68,7 +69,7 @@ async def nodes(session: aiohttp.ClientSession) -> None:
 
 
 async def script(session: aiohttp.ClientSession) -> None:
-    """A script that asks for the same each second, without waiting for news."""
+    """A script that repeats a request every second, without long polling."""
     while True:
         await ask(session, "status")
         await ask(session, "cluster_events")
@@ -80,12 +81,12 @@ LOOKS: dict[str, Look] = {
     "the page shows Cluster": nodes,
     "a script calls `status` and `cluster_events` each second": script,
 }
-# People who look at one time. One alone costs less than what nodes do by themselves varies.
+# Concurrent viewers. The cost of a single one is below the noise of the nodes' background work.
 PEOPLE = 10
 
 
 async def later(seconds: float, look: Coroutine[Any, Any, None]) -> None:
-    """People don't all ask in the same moment: nodes would do much of the work once for all."""
+    """Staggers the viewers. For simultaneous requests, nodes would do much of the work only once."""
     await asyncio.sleep(seconds)
     await look
 
@@ -102,7 +103,7 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
         more: dict[str, list[float]] = {name: [] for name in LOOKS}
         session = aiohttp.ClientSession(c[0].http, headers={"X-API-Key": API_KEY})
         await stack.enter_async_context(session)
-        # In turns, because what nodes do by themselves isn't always the same.
+        # The runs are interleaved, because the nodes' background work varies.
         for _ in range(options.rounds):
             for name, look in LOOKS.items():
                 before = await cpu(c, options.seconds)

@@ -1,13 +1,14 @@
-"""Measures what others notice of trouble that isn't theirs: latencies of a quiet channel alone, beside a hot
-channel, beside one with very many subscribers, beside clients that read slowly or not at all, and beside a
-node with a slow link; run by `tests/bench/measure beside`.
+"""Measures isolation from noisy neighbors; run by `tests/bench/measure beside`.
 
-Three nodes in a network of their own. The quiet channel's publisher and subscriber, its owner and the
-other copy are on the first two; the first owns the other channels, too. The nodes and the quiet channel's
-clients take a core from the clients that make the trouble as soon as they need it, as if the latter were on
-other machines. The nodes that have the trouble do share this machine's cores with the quiet channel: to tell
-one from the other, each trouble is also made to three other nodes on this machine, which have nothing to do
-with it. A run that other machines on the same host held up is made again."""
+It reports the latencies of a quiet channel: alone, and next to a hot channel, a channel with very many subscribers,
+slow or stalled consumers, and a node with a slow link.
+
+Three nodes in their own network namespace. The quiet channel's publisher, subscriber, owner and follower are on the
+first two; the first also owns the other channels. The nodes and the quiet channel's clients preempt the load
+generators, as if those ran on other machines. The loaded nodes still share this machine's cores with the quiet
+channel. As a control for that, each load is also applied to a separate three-node cluster on this machine. A run
+with too much CPU steal time is repeated.
+"""
 
 import asyncio
 import contextlib
@@ -29,29 +30,29 @@ from harness.settings import token
 
 NODES = 3
 QUIET_RATE = 200
-# The hot channel: so many a second, in batches.
+# The hot channel: publications per second, and the batch size.
 HOT_RATE, HOT_BATCH = 3000, 60
-# The large room: its subscribers, and what they get.
+# The large channel: its number of subscribers, and the rate and size of its publications.
 ROOM, ROOM_RATE, ROOM_BYTES = 1000, 30, 100
-# The busy channel: what is published to clients that don't read, and over the slow link.
+# The busy channel: the rate and size of publications to stalled consumers, and over the slow link.
 BUSY_RATE, BUSY_BYTES = 100, 32_768
 CLIENTS = 5
-# The capacity of the slow link: a third of what is to go over it; the rest is dropped.
+# The bandwidth of the slow link: a third of the offered load. The rest is dropped.
 LINK_KBYTES = 1000
-# Frames that a slow client reads a second.
+# Frames that a slow consumer reads per second.
 READS_RATE = 10
 FIGURES = ("p50", "p99", "p999")
-# The share of its cores that the machine may be without during a run.
+# The maximum share of CPU steal time during a run.
 STOLEN_MAX = 0.005
-# A process that runs so takes a core at once from one that runs as usual. Otherwise it may wait for the end of a tick,
-# though nobody but a thread that is to give way runs there.
+# A real-time process preempts a normal one immediately. Otherwise it may wait until the end of a scheduler tick, even
+# if only a low-priority thread runs on that core.
 FIRST = ("chrt", "--rr", "1")
 
 
 @contextlib.asynccontextmanager
 async def paced(rate, act, found, name, each=1):
-    """Acts so often while the block runs, as time allows; how often a second it was is put down, each
-    time for as many as it is worth."""
+    """Calls `act` up to `rate` times per second while the block runs. Records the achieved rate, multiplied by
+    `each`."""
     loop = asyncio.get_running_loop()
     began, done = loop.time(), 0
 
@@ -67,20 +68,20 @@ async def paced(rate, act, found, name, each=1):
 
 
 async def read_slowly(clients):
-    """Takes a frame now and then, of the many that there are."""
+    """Reads frames much more slowly than they arrive."""
 
     async def read(client):
         async for _ in client.messages():
             await asyncio.sleep(1 / READS_RATE)
 
     await asyncio.gather(*map(read, clients))
-    # They may well be parted with.
+    # The node may disconnect them.
     await asyncio.Event().wait()
 
 
 @contextlib.asynccontextmanager
 async def busy(node, channel, found):
-    """Somebody publishes much to a channel."""
+    """Publishes to a channel at a high data rate."""
     async with await Raw.dial(node.ws) as publisher:
         await publisher.connect(token=token("busy"))
         await publisher.call(subscribe={"channel": channel})
@@ -93,7 +94,7 @@ async def busy(node, channel, found):
 
 @contextlib.asynccontextmanager
 async def alone(_):
-    """Nothing goes on beside."""
+    """The baseline: no other load."""
     yield {}
 
 
@@ -105,17 +106,15 @@ async def hot_channel(c):
         for node in c.nodes[1:]:
             clients = await stack.enter_async_context(subscribers(node, hot, 2, "hot"))
             await stack.enter_async_context(running(read_all(clients)))
-        publish = paced(
-            HOT_RATE / HOT_BATCH, lambda: bulk.commands(batch), found, "publications_a_second", HOT_BATCH
-        )
+        publish = paced(HOT_RATE / HOT_BATCH, lambda: bulk.commands(batch), found, "publications_a_second", HOT_BATCH)
         await stack.enter_async_context(publish)
         yield found
 
 
 @contextlib.asynccontextmanager
 async def large_room(c):
-    """All are on the node of the quiet channel's subscriber. They get so little that it finds room in their
-    sockets, and spend no time on reading it."""
+    """All subscribers are on the same node as the quiet channel's subscriber. Their data fits into their socket
+    buffers, so they spend no CPU on reading it."""
     room, found = await c.key(c[0], "room-"), {"subscribers": ROOM}
     async with Bulk(c.nodes[:1]) as bulk, subscribers(c[1], room, ROOM, "guest") as guests:
         for guest in guests:
@@ -165,7 +164,7 @@ TROUBLES = {
 
 
 def kinds(c, other, names):
-    """The measurements, by name: each of these troubles among other nodes and among these."""
+    """The measurements by name: each load on the control cluster and on the measured cluster."""
     found = {"alone": lambda: alone(c)}
     for name in names:
         trouble = TROUBLES[name]
@@ -175,7 +174,7 @@ def kinds(c, other, names):
 
 
 def limit(port):
-    """UDP from and to this port gets through as far as the limit allows."""
+    """Limits the bandwidth of UDP from and to this port."""
     nft("add table inet slow")
     nft("add chain inet slow input { type filter hook input priority 0 ; }")
     for side in ("sport", "dport"):
@@ -184,7 +183,7 @@ def limit(port):
 
 
 def dropped():
-    """Packets that went beyond the limit so far."""
+    """The number of packets that the limit has dropped so far."""
     return sum(map(int, re.findall(r"counter packets (\d+)", nft("list table inet slow"))))
 
 
@@ -199,7 +198,7 @@ async def closed(c):
 
 
 async def undisturbed(once, tries):
-    """A run that had the machine's cores, or of so many the one that most nearly had them."""
+    """Returns the first run with little CPU steal time, or the best of `tries` runs."""
     runs = []
     for _ in range(tries):
         runs.append(await once())
@@ -209,7 +208,7 @@ async def undisturbed(once, tries):
 
 
 async def quiet_channel(c):
-    """A channel with history that the first node owns and the second has the other copy of."""
+    """A channel with history whose owner is the first node and whose follower is the second."""
     wanted = [c[0].name, c[1].name]
     for n in range(2000):
         if (await c[0].placement(f"long:{n}"))[:2] == wanted:
@@ -220,7 +219,7 @@ async def quiet_channel(c):
 async def measure(options):
     runs = {}
     found = {"machine": machine(), "rate": QUIET_RATE, "seconds": options.seconds}
-    # No pings while it lasts: the room reads nothing, so that it would answer none.
+    # No pings during the run: the large channel's subscribers read nothing, so they wouldn't respond.
     more = 'copies = 2\nclient.ping_interval = "10m"\n'
     # The nodes inherit it.
     os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
@@ -268,9 +267,7 @@ def main():
             "tries": (4, "how often a run is made, at most, that other machines held up"),
         },
     )
-    words.add_argument(
-        "--trouble", action="append", choices=list(TROUBLES), help="only this one; may be given again"
-    )
+    words.add_argument("--trouble", action="append", choices=list(TROUBLES), help="only this one; may be given again")
     options = words.parse_args()
     found = asyncio.run(measure(options))
     tell(found, rows_of(found), options.json)

@@ -1,7 +1,9 @@
-"""All nodes are killed at once under load and started again, many times; run by `tests/bench/measure blackout`. A client of an
-SDK must resume each time. Fails if something is lost that was acknowledged before the last write; with `--sync-ms 0`, if
-anything acknowledged is lost. With `--copies 1 --lose-disk 1`, one disk is lost each time, and the run fails unless that is
-noticed."""
+"""Repeatedly kills all nodes at once under load and restarts them; run by `tests/bench/measure blackout`.
+
+An SDK client must resume each time. Fails if a publication is lost that was acknowledged before the last disk
+write; with `--sync-ms 0`, if any acknowledged publication is lost. With `--copies 1 --lose-disk 1`, one disk is
+lost each time, and the run fails unless it detects the loss.
+"""
 
 import asyncio
 import dataclasses

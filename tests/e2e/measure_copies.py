@@ -1,8 +1,9 @@
-"""Measures the cost of copies: CPU and latency of an acknowledged publication with 1, 2 and 3 of them, on four
-nodes, in turns; run by `tests/bench/measure copies`.
+"""Measures the cost of replication: CPU and latency of an acknowledged publication with replication factors 1, 2
+and 3, on four nodes, in interleaved runs; run by `tests/bench/measure copies`.
 
-Publisher, owner and subscriber sit on three different nodes. CPU is that of all four nodes, without
-what they use when nothing happens; the clients share this machine's cores."""
+Publisher, owner and subscriber are on three different nodes. CPU is the total of all four nodes, minus their idle
+usage. The clients share this machine's cores.
+"""
 
 import asyncio
 import statistics
@@ -16,7 +17,7 @@ COPIES = (1, 2, 3)
 
 
 async def publish(copies, rate, seconds, rest):
-    """One run on a cluster of its own; names and ports apart, each is the same."""
+    """One run on a new cluster. The clusters differ only in names and ports."""
     async with cluster(NODES, more=f"copies = {copies}\n") as c:
         publisher, owner, subscriber, _ = c
         channel = await c.key(owner, "long:")
@@ -30,13 +31,11 @@ async def publish(copies, rate, seconds, rest):
 
 
 def median(runs):
-    """The median run of each figure."""
+    """The median over the runs, for each metric."""
     found = {"cpu_us": statistics.median(run["cpu_us"] for run in runs)}
     found["cpu_us_with_idle"] = statistics.median(run["cpu_us_with_idle"] for run in runs)
     for figure in ("acknowledge_us", "deliver_us"):
-        found[figure] = {
-            name: statistics.median(run[figure][name] for run in runs) for name in runs[0][figure]
-        }
+        found[figure] = {name: statistics.median(run[figure][name] for run in runs) for name in runs[0][figure]}
     return {**found, "runs": runs}
 
 

@@ -1,12 +1,15 @@
-"""Measures what disks cost: CPU, latency and bytes written for each acknowledged publication without `data_dir`, and with
-`data_sync` of 100 ms and 0 s; then how long a cluster takes to start with many publications on its disks. Run by
-`tests/bench/measure disk`.
+"""Measures the cost of persistence; run by `tests/bench/measure disk`.
 
-With `--nats`, JetStream does the same work in turns with Orbweb. It names a nats-server; `tests/bench/peers/setup`
-installs one. Its streams lie in memory, in files that are synced every 100 ms, and in files that are always synced.
+It reports CPU, latency and bytes written per acknowledged publication: without `data_dir`, and with a `data_sync`
+of 100 ms and 0 s. Then it measures the startup time of a cluster with many publications on disk.
 
-Three nodes. One client publishes through the first, and another receives from the third. Both are written in Python, by
-hand for both systems, and share this machine's cores."""
+With `--nats`, JetStream runs the same workload, interleaved with Orbweb. The option names a nats-server binary;
+`tests/bench/peers/setup` installs one. Its streams are stored in memory, in files that are synced every 100 ms, and
+in files that are synced on every write.
+
+Three nodes. One client publishes through the first, and another receives from the third. For both systems, the
+clients are written in Python without an SDK, and share this machine's cores.
+"""
 
 import argparse
 import asyncio
@@ -29,17 +32,17 @@ from harness.guests import HANDSHAKE
 from harness.jetstream import Line, jetstream
 
 NODES = 3
-# The payload of each publication: a string of JSON.
+# The payload of each publication: a JSON string.
 DATA = json.dumps("x" * 126)
-# Orbweb's settings, and how JetStream keeps and syncs a stream.
+# Orbweb's settings, and JetStream's storage type and sync interval.
 WAYS = {
     "in memory": ([], ("memory", "100ms")),
     "synced every 100 ms": (["data_sync=100ms"], ("file", "100ms")),
     "acknowledged when synced": (["data_sync=0s"], ("file", "always")),
 }
-# The publisher isn't subscribed, and nobody answers pings.
+# The publisher isn't subscribed, and the clients don't respond to pings.
 SETTINGS = ("client.ping_interval=10m", "namespaces.long.allow_publish_for_client=true")
-# Channels that hold the many publications, and calls that fill them at the same time.
+# The number of channels for the startup measurement, and of concurrent calls that fill them.
 CHANNELS = 50
 AT_ONCE = 4
 PATIENCE_S = 60
@@ -48,19 +51,19 @@ READY_S = 300
 
 @dataclasses.dataclass
 class Work:
-    """A system that runs, and the two clients."""
+    """A running system under test, and its two clients."""
 
     pids: list[int]
     writer: asyncio.StreamWriter
     reader: asyncio.StreamReader
-    # The bytes that publish, and what an acknowledgement looks like. Both have a number.
+    # The encoded publish command, and the pattern of an acknowledgement. Both contain a sequence number.
     publication: Callable[[int], bytes]
     acknowledged: re.Pattern[bytes]
     receiver: asyncio.StreamReader
 
 
 def masked(text: str) -> bytes:
-    """A frame of a WebSocket client. The mask is zero, which leaves the text as it is."""
+    """Encodes a WebSocket client frame. The mask is zero, so the payload is unchanged."""
     data = text.encode()
     size = bytes([0x80 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2)
     return b"\x81" + size + bytes(4) + data
@@ -126,10 +129,8 @@ async def nats(program: pathlib.Path, copies: int, storage: str, sync: str) -> A
         receiver.writer.close()
 
 
-async def count(
-    reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, tell: Callable[[], Any]
-) -> None:
-    """Tells of each match until there were as many as wanted."""
+async def count(reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, tell: Callable[[], Any]) -> None:
+    """Calls `tell` for each match, until there have been `wanted` matches."""
     rest = b""
     while wanted:
         part = await reader.read(65536)
@@ -140,7 +141,7 @@ async def count(
             end = match.end()
             wanted -= 1
             tell()
-        # The end may be the beginning of another match.
+        # The buffer may end with the beginning of another match.
         rest = rest[max(end, len(rest) - 64) :]
 
 
@@ -159,7 +160,7 @@ def written_bytes(pids: list[int]) -> int:
 
 
 async def publish(work: Work, rate: int, seconds: int, rest: int) -> dict[str, Any]:
-    """Publishes evenly, and waits for all acknowledgements and deliveries."""
+    """Publishes at a constant rate, and waits for all acknowledgements and deliveries."""
     before = cpu_seconds(work.pids)
     await asyncio.sleep(rest)
     idle = (cpu_seconds(work.pids) - before) / rest
@@ -194,7 +195,7 @@ async def publish(work: Work, rate: int, seconds: int, rest: int) -> dict[str, A
 
 
 def median(runs: list[dict[str, Any]]) -> dict[str, Any]:
-    """The median of each figure."""
+    """The median of each metric."""
     latencies = [run["acknowledge_us"] for run in runs]
     return {
         "acknowledge_us": {name: statistics.median(it[name] for it in latencies) for name in latencies[0]},
@@ -204,7 +205,7 @@ def median(runs: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 async def fill(c: Cluster, publications: int) -> int:
-    """Publishes as many to long channels. Returns how many there are: as many in each channel."""
+    """Fills `long:` channels with at least `publications` publications, the same number in each. Returns the total."""
     channels = [f"long:{number}" for number in range(CHANNELS)]
     command = {"broadcast": {"channels": channels, "data": json.loads(DATA)}}
     left = rounds = -(-publications // CHANNELS)
@@ -234,7 +235,8 @@ async def held(c: Cluster) -> int:
 
 
 async def start(copies: int, publications: int) -> dict[str, Any]:
-    """The time from the start of all processes until all are ready, after an orderly stop and after a crash of all."""
+    """The time from starting all processes until all are ready, after a graceful shutdown and after a full-cluster
+    crash."""
     async with nodes(copies, ["data_sync=100ms"]) as c:
         count = await fill(c, publications)
         found: dict[str, Any] = {"publications": count}
@@ -269,9 +271,7 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
                 async with system as work:
                     run = await publish(work, options.rate, options.seconds, options.idle)
                 runs.setdefault(name, {}).setdefault(way, []).append(run)
-    found["systems"] = {
-        name: {way: median(each) for way, each in ways.items()} for name, ways in runs.items()
-    }
+    found["systems"] = {name: {way: median(each) for way, each in ways.items()} for name, ways in runs.items()}
     if options.publications:
         found["start"] = await start(options.copies, options.publications)
     return found

@@ -1,8 +1,9 @@
-"""Measures a node at its door with the usual soft limit of 1,024 open files: how many clients it takes, and
-how health checks fare meanwhile; run by `tests/bench/measure door`.
+"""Measures a node's admission control with the usual soft limit of 1,024 open files: how many clients it accepts,
+and how health checks perform meanwhile; run by `tests/bench/measure door`.
 
-Clients come faster than the node can take them, first to a node that is full of them, then all at once to one
-that has just started. They share this machine's cores."""
+Clients connect faster than the node can accept them: first to a node at its connection limit, then all at once to a
+node that has just started. They share this machine's cores.
+"""
 
 import argparse
 import asyncio
@@ -20,14 +21,14 @@ from harness.guests import Answer, Guests
 from harness.rush import rush_to
 
 SOFT_LIMIT = 1024
-# A health check that takes longer has failed for most load balancers.
+# Most load balancers treat a slower health check as failed.
 HEALTH_S = 2.0
-# No client is to be pinged here.
+# No pings during the run.
 QUIET = 'client.ping_interval = "10m"\nclient.pong_timeout = "5m"\n'
 
 
 class Health:
-    """Asks a node every 50 ms whether it lives, each time over a connection of its own."""
+    """Checks a node's liveness every 50 ms, each time over a new connection."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -61,13 +62,13 @@ class Health:
 
 
 def statuses(answers: list[Answer | None]) -> dict[str, int]:
-    """How often each answer came; "none" for none in time."""
+    """Counts the responses by status; "none" counts the timeouts."""
     found = collections.Counter(str(answer.status) if answer else "none" for answer in answers)
     return dict(sorted(found.items()))
 
 
 async def full(c: Cluster, tokens: list[str], seconds: int) -> dict:
-    """More clients than files, and more of them that try for a while."""
+    """Connects more clients than the node has file descriptors, while further clients keep trying for a while."""
     node = c[0]
     async with Guests() as guests, Health(node) as health:
         answers = await guests.flock(node, tokens, within=3.0)
@@ -86,7 +87,7 @@ async def full(c: Cluster, tokens: list[str], seconds: int) -> dict:
 
 
 async def rush(tokens: list[str], files: int) -> dict:
-    """All clients come at once to a node that has just started; those that are refused come again."""
+    """All clients connect at once to a node that has just started. Rejected clients retry."""
     async with cluster(1, more=QUIET, prefix=["prlimit", f"--nofile={files}"]) as c:
         cpu = c[0].cpu_seconds()
         async with Health(c[0]) as health:

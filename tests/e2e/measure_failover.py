@@ -1,7 +1,8 @@
-"""Many kills and publications: what was lost, and how long each failover took; run by
-`tests/bench/measure failover`. Tells its progress and a table on standard error, JSON on standard output.
-Fails if anything was lost that was acknowledged, or if subscribers heard nothing for longer than is
-promised of one failure among three nodes."""
+"""Kills nodes many times under load, and measures losses and failover times; run by `tests/bench/measure failover`.
+
+Prints progress and a table on standard error, and JSON on standard output. Fails if an acknowledged publication was
+lost, or if delivery paused for longer than is guaranteed for one failure among three nodes.
+"""
 
 import asyncio
 import dataclasses

@@ -1,9 +1,11 @@
-"""Measures how much clients can make nodes hold: one that fills new channels with publications of nearly 64 KiB on a cluster
-of three, and connections that ask a node alone for history and never read the answers; run by
-`tests/bench/measure full`.
+"""Measures how much memory clients can make nodes hold; run by `tests/bench/measure full`.
 
-Memory is resident memory of each process. A run ends when the nodes together take `--most` megabytes, so that
-it can't take the machine down."""
+In one workload, a client fills new channels of a three-node cluster with publications of nearly 64 KiB. In the
+other, connections request history from a single node and never read the responses.
+
+Memory is each process's resident memory. A run stops when the nodes together use `--most` megabytes, so that it
+can't take the machine down.
+"""
 
 import argparse
 import asyncio
@@ -18,15 +20,15 @@ from harness.figures import add_numbers, machine, parser, tell
 from harness.full import Filler
 from harness.node import orbweb
 
-# Publications of nearly 64 KiB in the channel that is asked for.
+# The number of publications, each nearly 64 KiB, in the requested channel.
 LONG_ANSWER = 10
-# How often a connection asks: the answers are 29 MB. Binaries without a bound for a node close a connection
-# behind which 32 MiB wait.
+# Requests per connection; the responses total 29 MB. Binaries without a node-wide limit close a connection whose
+# backlog reaches 32 MiB.
 ASKS = 60
 
 
 def limit(mebibytes: int) -> str:
-    """The setting as a line of the configuration; nothing for a binary that doesn't know it."""
+    """The setting as a configuration line; empty for a binary that doesn't support it."""
     line = f'memory_max = "{mebibytes}MiB"\n'
     with tempfile.TemporaryDirectory() as folder:
         path = pathlib.Path(folder, "orbweb.toml")
@@ -36,7 +38,7 @@ def limit(mebibytes: int) -> str:
 
 
 class Course:
-    """The memory of nodes over time, in megabytes, until they take too much together."""
+    """The nodes' memory over time, in megabytes, until their total exceeds the limit."""
 
     def __init__(self, nodes: Iterable[Node], most: int) -> None:
         self.nodes, self.most = list(nodes), most
@@ -44,13 +46,13 @@ class Course:
         self.points: list[list[float]] = []
 
     def look(self) -> bool:
-        """Notes what each takes; 0 for one that is gone. Whether that is little enough to go on."""
+        """Records each node's memory, or 0 if it has exited. Returns whether the total is low enough to continue."""
         each = [round(n.memory_bytes() / 1e6) if n.running else 0 for n in self.nodes]
         self.points.append([round(time.monotonic() - self.began, 1), *each])
         return sum(each) < self.most and all(each)
 
     async def follow(self, seconds: float, work: Coroutine) -> dict:
-        """Looks on while `work` goes on, for so long at most."""
+        """Samples memory while `work` runs, for at most `seconds`."""
         task = asyncio.create_task(work)
         while self.look() and time.monotonic() - self.began < seconds and not task.done():
             await asyncio.sleep(0.25)
@@ -65,7 +67,7 @@ class Course:
 
 
 async def fill(options: argparse.Namespace) -> dict:
-    """One client publishes to a new channel each time, for as long as it is let."""
+    """One client publishes to a new channel each time, for as long as the node accepts that."""
     async with cluster(3, more=limit(options.memory_max)) as c, Filler(c[0]) as filler:
         course = Course(c, options.most)
         found = await course.follow(options.seconds, filler.fill(until_refused=False))
@@ -73,7 +75,7 @@ async def fill(options: argparse.Namespace) -> dict:
 
 
 async def unread(options: argparse.Namespace) -> dict:
-    """Connections ask for long answers and read none."""
+    """Connections request large responses and read none."""
     async with cluster(1, more=limit(options.memory_max)) as c, Bulk(c) as bulk:
         for _ in range(LONG_ANSWER):
             await bulk.call("publish", channel="chat:long", data="x" * 60_000)

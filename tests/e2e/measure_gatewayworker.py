@@ -1,10 +1,12 @@
-"""Measures the servers of an application of GatewayWorker: the CPU of all of them together for a message, and the memory
-of an idle connection; run by `tests/bench/measure gatewayworker`. What the servers use when nothing happens is told apart, and
-isn't a part of what a message costs. "One address" is Orbweb, too: there is a worker beside each node, and it reaches
-only that one, which hands on to the others.
+"""Measures the servers of a GatewayWorker application: their total CPU per message, and the memory per idle
+connection; run by `tests/bench/measure gatewayworker`.
 
-With `--original`, the Register and the Gateways of GatewayWorker itself are measured in the same run, with the same
-clients and the same worker. It names a folder in which `composer require workerman/gateway-worker` has installed it."""
+Idle CPU usage is reported separately, and isn't included in the cost of a message. "One address" is Orbweb in
+single-address mode: each node has a local worker that reaches only this node, which forwards to the others.
+
+With `--original`, GatewayWorker's own Register and Gateways are measured in the same run, with the same clients and
+the same worker. The option names a directory in which `composer require workerman/gateway-worker` was run.
+"""
 
 import argparse
 import asyncio
@@ -43,13 +45,11 @@ PATIENCE_S = 60
 
 
 class Servers:
-    """The processes that take the place of Register and Gateways."""
+    """The processes that act as Register and Gateways."""
 
-    def __init__(
-        self, register: int, clients: list[int], pids: list[int], beside: list[int] | None = None
-    ) -> None:
+    def __init__(self, register: int, clients: list[int], pids: list[int], beside: list[int] | None = None) -> None:
         self.register, self.clients, self.pids = register, clients, pids
-        # With one address: the ports at which workers reach the nodes beside them.
+        # In single-address mode: the ports at which workers reach their local nodes.
         self.beside = beside
 
     def cpu_seconds(self) -> float:
@@ -69,7 +69,7 @@ def cpu_seconds(pid: int) -> float:
 async def orbweb(size: int, one_address: bool = False, linger: str = "0s") -> AsyncIterator[Servers]:
     async with gateways(size, one_address, linger) as c:
         if size > 1:
-            # Until then, nodes copy what others hold.
+            # Until then, nodes are still transferring snapshots.
             await c.whole()
         beside = [node.php_workers for node in c] if one_address else None
         yield Servers(c[0].php_workers, [node.php_clients for node in c], [node.pid for node in c], beside)
@@ -89,7 +89,7 @@ def launch(wanted: dict[str, Any], output: pathlib.Path) -> subprocess.Popen:
 
 @contextlib.asynccontextmanager
 async def original(installed: pathlib.Path, size: int) -> AsyncIterator[Servers]:
-    """A Register, and as many Gateways."""
+    """Starts GatewayWorker's own Register and `size` Gateways."""
     register, clients = free_port(), [free_port() for _ in range(size)]
     with tempfile.TemporaryDirectory() as files:
         wanted = {
@@ -120,7 +120,7 @@ async def original(installed: pathlib.Path, size: int) -> AsyncIterator[Servers]
 
 
 class Crowd:
-    """Clients that count what they get."""
+    """Clients that count the messages that they receive."""
 
     def __init__(self, browsers: list[Browser]) -> None:
         self.browsers = browsers
@@ -136,7 +136,7 @@ class Crowd:
                 self.done.set()
 
     async def get(self, messages: int, rate: int, send: Callable[[int], None], each: int = 1) -> None:
-        """Sends as many messages, evenly, and waits until each has come to `each` clients."""
+        """Sends `messages` messages at a constant rate, and waits until each has reached `each` clients."""
         self.got, self.wanted = 0, messages * each
         self.done.clear()
         loop = asyncio.get_running_loop()
@@ -150,7 +150,7 @@ class Crowd:
 
 @contextlib.asynccontextmanager
 async def connected(servers: Servers, number: int) -> AsyncIterator[list[Browser]]:
-    """Clients, spread evenly."""
+    """Clients, spread evenly over the servers."""
     browsers: list[Browser] = []
     turns = iter(range(number))
 
@@ -169,7 +169,7 @@ async def connected(servers: Servers, number: int) -> AsyncIterator[list[Browser
 
 
 async def cpu_of(servers: Servers, worker: Worker, options: argparse.Namespace) -> dict[str, float]:
-    """Microseconds of CPU of all servers for a message of each kind, and for a second at rest."""
+    """The total CPU of all servers in microseconds, per message of each kind and per idle second."""
     members = options.members
     async with connected(servers, members) as browsers, asyncio.TaskGroup() as readers:
         for member in range(members):
@@ -211,8 +211,8 @@ async def cpu_of(servers: Servers, worker: Worker, options: argparse.Namespace) 
 
 
 async def memory_of(servers: Servers, worker: Worker, number: int) -> float:
-    """Bytes that the servers take for an idle connection."""
-    # The first ones make room that the others use, too.
+    """The servers' memory per idle connection, in bytes."""
+    # Warm-up: the first connections allocate memory that the others share.
     async with connected(servers, number // 4):
         for _ in range(number // 4):
             await worker.clients.get()

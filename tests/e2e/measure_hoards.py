@@ -1,7 +1,8 @@
-"""Measures how much memory clients can make a node take, and how long another client waits meanwhile; run by
+"""Measures how much memory clients can make a node use, and another client's latency meanwhile; run by
 `tests/bench/measure hoards`.
 
-Each kind has a node of its own. Memory is resident memory, without pages of files such as the program itself."""
+Each workload has its own node. Memory is resident memory, without file-backed pages such as the binary.
+"""
 
 import argparse
 import asyncio

@@ -1,8 +1,8 @@
-"""Measures the memory of an idle connection, by the way on which its client receives; run by
-`tests/bench/measure idle`.
+"""Measures the memory of an idle connection for each transport; run by `tests/bench/measure idle`.
 
-Each kind has a node of its own. Memory is what the process has more than before, the system's buffers
-excepted. No client has a channel but its inbox."""
+Each transport has its own node. Memory is the growth of the process, without kernel buffers. Each client is
+subscribed only to its inbox.
+"""
 
 import argparse
 import asyncio
@@ -14,11 +14,11 @@ from harness import Node, cluster, token
 from harness.figures import add_numbers, machine, parser, tell
 from harness.guests import Guests
 
-# The kind that the others are compared with.
+# The baseline for the other transports.
 WEBSOCKET = "websocket"
 FEEDS = ("http_stream", "sse", "uni_sse")
 AT_ONCE = 50
-# So that no ping comes meanwhile.
+# No pings during the run.
 QUIET = ["--set", "client.ping_interval=10m"]
 
 
@@ -37,7 +37,7 @@ async def open_feed(node: Node, kind: str, user: str) -> asyncio.StreamWriter:
 
 
 def leave(writer: asyncio.StreamWriter) -> None:
-    """Ends a connection. Until then the writer must be kept, or its socket closes."""
+    """Closes a connection. The caller must keep the writer until then, or its socket closes early."""
     writer.transport.abort()
 
 
@@ -54,11 +54,11 @@ async def feeds(node: Node, kind: str, users: list[str], stack: contextlib.Async
 
 
 async def measure(kind: str, number: int) -> dict[str, Any]:
-    """The memory of as many connections of a kind."""
+    """Measures the memory of `number` connections of one transport."""
     async with cluster(1, args=QUIET) as c, contextlib.AsyncExitStack() as stack:
         guests = await stack.enter_async_context(Guests())
         found = [c[0].memory_bytes()]
-        # The first ones make room that the others use, too.
+        # Warm-up: the first connections allocate memory that the others share.
         for part, users in (("first", number // 4), ("others", number)):
             names = [f"{part}-{n}" for n in range(users)]
             if kind == WEBSOCKET:

@@ -1,7 +1,9 @@
-"""Measures what it costs when very many members of a presence channel come and go: pages that speak Pusher, beside pages
-with a Centrifuge SDK; run by `tests/bench/measure members`.
+"""Measures the cost of very many members joining and leaving a presence channel, with Pusher clients and with
+Centrifuge clients; run by `tests/bench/measure members`.
 
-Three nodes. The members come one after the other, each hears of all later ones, and then all but one leave at once."""
+Three nodes. The members join in sequence, and each receives the joins of all later ones. Then all but one leave at
+once.
+"""
 
 import asyncio
 import statistics

@@ -1,9 +1,10 @@
-"""Measures the memory that kept state takes: users with a subscription and an attribute each, and streams of
-some publications each, on three nodes with two copies; and how a node alone that holds as many
-channels answers; run by `tests/bench/measure memory`.
+"""Measures the memory of stored state; run by `tests/bench/measure memory`.
 
-Memory is what the processes have more than before, all nodes and copies together, freed memory that
-the allocator keeps included."""
+The state is users with one subscription and one attribute each, and streams with a few publications each, on three
+nodes with replication factor 2. It also measures the latency of a single node with as many channels.
+
+Memory is the total growth of all processes, including all replicas and freed memory that the allocator retains.
+"""
 
 import asyncio
 import time
@@ -23,7 +24,7 @@ RATE = 1000
 
 
 def memory(nodes):
-    """Megabytes of each node: resident, and with shared pages counted in part."""
+    """Each node's RSS and PSS, in megabytes."""
     return {
         "rss_mb": [round(node.memory_bytes() / 1e6, 1) for node in nodes],
         "pss_mb": [round(node.pss_bytes() / 1e6, 1) for node in nodes],
@@ -31,7 +32,7 @@ def memory(nodes):
 
 
 def grown(before, after, number):
-    """The cost of so many things."""
+    """The memory growth for `number` items."""
     more = {key: sum(after[key]) - sum(before[key]) for key in before}
     return {
         "number": number,
@@ -43,7 +44,7 @@ def grown(before, after, number):
 
 
 async def held(c, number):
-    """Waits until the nodes say that they hold so many streams; inboxes may add a few."""
+    """Waits until the nodes report `number` streams; inboxes may add a few."""
 
     async def all_held():
         return sum([await node.counter("orbweb_stream_held") for node in c]) >= number
@@ -74,7 +75,7 @@ async def users(number):
 
 
 async def streams(number, publications, latency_s):
-    """Every stream has as many publications."""
+    """Every stream has `publications` publications."""
     async with cluster(NODES, more=f"copies = {COPIES}\n", args=LONG) as c, Bulk(c) as bulk:
         before, began = memory(c), time.monotonic()
         channels = [f"long:{n}" for n in range(number)]
@@ -90,7 +91,7 @@ async def streams(number, publications, latency_s):
 
 
 async def alone(number, latency_s):
-    """Latencies at a node alone: with nothing, and with as many channels."""
+    """The latencies of a single node: when empty, and with `number` channels."""
     async with cluster(1, args=LONG) as c, Bulk(c) as bulk:
         node = c[0]
         empty = await latency(node, node, "long:0", RATE, latency_s)
@@ -124,9 +125,7 @@ def rows_of(found):
     rows.append((words, millis(found["streams"]["then"]["deliver_us"])))
     part = found["alone"]
     for name, words in (("empty", "no"), ("full", part["number"])):
-        rows.append(
-            (f"publish → deliver, a node with {words} channels", millis(part[name]["deliver_us"]))
-        )
+        rows.append((f"publish → deliver, a node with {words} channels", millis(part[name]["deliver_us"])))
     return rows
 
 

@@ -1,11 +1,12 @@
-"""A planned move of much state: a node joins three that hold it, then one of the three drains, while
-publishers go on; what failed, was lost or came twice, and how long publishes waited for their
-answers; run by `tests/bench/measure move`. Fails if anything failed, was lost or came twice, or if a slot
-was parked for longer than is promised.
+"""Measures the planned rebalancing of a large state under load; run by `tests/bench/measure move`.
 
-A publish that comes while its slot changes hands waits: the longest wait is the time for which a
-slot is parked, and what the busy machine adds. How late the client itself was is told beside it, and
-taken off before the time is judged."""
+A node joins three that store the state, then one of the three drains. It reports failed, lost and duplicated
+publications, and publish latencies. Fails if there are any such publications, or if a slot was parked for longer
+than is guaranteed.
+
+A publish waits while its slot is handed over. So the maximum latency is the time for which a slot is parked, plus
+delays of the busy machine. The client's own event loop lag is reported too, and subtracted before the check.
+"""
 
 import asyncio
 import contextlib
@@ -21,23 +22,23 @@ from harness.traffic import Traffic
 
 NODES, COPIES = 3, 2
 KEEPERS = 6
-# Below the limit of a publication, with room for what is around it.
+# Below the size limit of a publication, with space for the envelope.
 PAYLOAD_BYTES = 64_000
 PUBLICATIONS_EACH = 4
-# Two keepers a node share them, and a connection may have 128.
+# Two `Keeper`s per node share them, and a connection may have 128.
 CHANNELS = [f"long:live-{number}" for number in range(200)]
 ARGS = ["--set", "namespaces.long.history_ttl=1h", "--set", "drain_timeout=10m"]
 MOVED_S = 300.0
 CAUGHT_UP_S = 30.0
 LAG_S = 0.005
-# The phases in which slots change hands, all as planned.
+# The phases with planned slot handovers.
 MOVES = ("join", "drain")
 SHARES = {"p50": 0.5, "p99": 0.99, "max": 1.0}
 
 
 @dataclasses.dataclass
 class Phase:
-    """A part of the run, and how late the client's event loop was at worst meanwhile."""
+    """A phase of the run, and the maximum lag of the client's event loop during it."""
 
     name: str
     began: float
@@ -46,7 +47,7 @@ class Phase:
 
 
 class Phases:
-    """One after the other, each timed."""
+    """A sequence of timed phases."""
 
     def __init__(self):
         self.all = []
@@ -77,7 +78,7 @@ class Phases:
 
 
 async def fill(c, megabytes):
-    """Streams with large publications, spread over the slots; the bytes of their payloads."""
+    """Fills streams across the slots with large publications. Returns the total payload size in bytes."""
     number = max(1, megabytes * 1_000_000 // (PAYLOAD_BYTES * PUBLICATIONS_EACH))
     async with Bulk(c) as bulk:
         await bulk.commands(
@@ -131,7 +132,7 @@ def words_of(figures):
 
 
 def waits(recorder, phase):
-    """How long the publishes of a phase waited, in milliseconds."""
+    """The publish latencies of a phase, in milliseconds."""
     found = recorder.waits(phase.began, phase.ended)
     _, slowest = max(found)
     return {
@@ -144,8 +145,7 @@ def waits(recorder, phase):
 
 
 def parked(found, most_ms):
-    """Of each move that parked a slot for longer than this: how long, beyond what the client itself
-    was late."""
+    """For each move that parked a slot for longer than `most_ms`: the duration, minus the client's own lag."""
     waited = {
         name: round(part["waited_ms"]["max"] - part["client_late_ms"], 1)
         for name, part in found["phases"].items()

@@ -1,8 +1,9 @@
-"""Nodes are killed, one after the other, while users come and go: is each `offline` told, and only if it is true? Run by
-`tests/bench/measure offline`. Tells its progress on standard error.
+"""Kills nodes in sequence while users connect and disconnect, and checks the `offline` events; run by
+`tests/bench/measure offline`. Prints progress on standard error.
 
-At each kill, every second user of that node stays away until the backend has heard so, and the others connect to
-another node at once. Fails if an `offline` isn't told, or if one is told of a user who is there."""
+At each kill, every second user of that node stays offline until the backend has received the event. The others
+reconnect to another node immediately. Fails if an `offline` event is missing, or is sent for a user who is online.
+"""
 
 import argparse
 import asyncio
@@ -30,7 +31,7 @@ SETTINGS = (
 
 
 class Users:
-    """Each is connected to a node, or away on purpose."""
+    """The users. Each is connected to a node, or deliberately offline."""
 
     def __init__(self, backend: Backend, count: int) -> None:
         self.backend = backend
@@ -51,9 +52,9 @@ class Users:
         self.at[name] = (node, await eventually(dial, 15, f"{name} connects to {node.name}"))
 
     def hear(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Notes what the backend is told. Users who are away are there again only once it knows."""
+        """Records the events that the backend receives. Offline users reconnect only after their event has arrived."""
         for event in body["events"]:
-            # The nodes' version may have ids that only a user's events share.
+            # In some node versions, event ids are unique only per user.
             key = f"{event['id']} {event.get('user')}"
             if self.events.setdefault(key, event) is event and event["type"] == "offline":
                 if event["user"] in self.away:
@@ -63,12 +64,12 @@ class Users:
         return {}
 
     def last(self, name: str) -> str | None:
-        """The type of the latest event that the backend was told of a user."""
+        """The type of the latest event that the backend received for a user."""
         events = [event for event in self.events.values() if event.get("user") == name]
         return max(events, key=lambda event: event["id"])["type"] if events else None
 
     async def lose(self, node: Node, others: list[Node]) -> None:
-        """A node was killed."""
+        """Handles the users of a node that was killed."""
         lost = [name for name, (at, _) in self.at.items() if at is node]
         for name in lost[::2]:
             del self.at[name]

@@ -1,10 +1,12 @@
-"""Measures what others notice of clients that read much: latencies of a quiet channel alone, while all members of a
-large room ask at the same moment who is there, while one client asks again and again how many there are, and
-while one reads again and again what follows the last publication but one of a long history, and while the server API
-searches very many channels again and again. At last one reads that history as a whole, page by page. Run by `tests/bench/measure reads`.
+"""Measures how heavy reads affect the latencies of a quiet channel; run by `tests/bench/measure reads`.
 
-Three nodes. The first owns the room, the long history and the quiet channel, whose publisher and subscriber
-are on the other two. The members and the clients share this machine's cores with the nodes."""
+The channel is measured alone, and under each of these loads: all members of a large channel request presence at
+once; one client polls the presence count; one client repeatedly reads the last publication of a long history; the
+server API repeatedly searches very many channels. Finally, one client reads the whole history, page by page.
+
+Three nodes. The first owns the large channel, the long history and the quiet channel, whose publisher and
+subscriber are on the other two. All clients share this machine's cores with the nodes.
+"""
 
 import argparse
 import asyncio
@@ -29,17 +31,17 @@ NODES = 3
 RATE = 500
 # Seconds in which the latency client warms up before it measures.
 WARM_UP_S = 1.5
-# Seconds for which one client asks the same again and again.
+# Seconds for which one client repeats its request.
 INSISTS_S = 3.0
 MEGABYTE = 1_000_000
-# Publications that one answer brings when a client reads a whole history, and how often it asks in a second.
+# The page size, and the requests per second, when a client reads a whole history.
 PAGE = 100
 PAGES_A_SECOND = 500
-# Channels of each client that has many, which one token names: a connection may have 128.
+# Channels per client, all listed in one token. A connection may have 128.
 CHANNELS_EACH = 120
-# Fits none of their names, and no comparison can end early.
+# Matches none of the channel names, and no comparison can exit early.
 PATTERN = "*a" * 20 + "b"
-# No pings while it lasts: members that nobody asks anything read nothing.
+# No pings during the run: idle members read nothing.
 CONFIG = """
 client.ping_interval = "10m"
 [namespaces.crowd]
@@ -57,13 +59,13 @@ Found = dict[str, Any]
 
 
 def views_changed(c: Cluster) -> int:
-    """How often a node came into any node's view or left it, since all were started."""
+    """How often a node entered or left any node's view since the cluster started."""
     return sum(node.log.count("view.changed") for node in c)
 
 
 @contextlib.asynccontextmanager
 async def watched(c: Cluster, found: Found) -> AsyncIterator[None]:
-    """Puts down how much any node grew at most while the block ran, and whether views changed."""
+    """Records the peak memory growth of any node while the block ran, and whether views changed."""
     before, views = [node.memory_bytes() for node in c], views_changed(c)
     grown = 0
 
@@ -81,7 +83,7 @@ async def watched(c: Cluster, found: Found) -> AsyncIterator[None]:
 
 
 async def fill(c: Cluster, channel: str, publications: int) -> Found:
-    """Publishes so many short messages to one channel. Returns the position of the last but one."""
+    """Publishes `publications` short messages to one channel. Returns the position of the second to last."""
     commands = [{"publish": {"channel": channel, "data": {"n": n}}} for n in range(publications)]
     async with Bulk(c.nodes[:1]) as bulk:
         await bulk.commands(commands)
@@ -91,7 +93,7 @@ async def fill(c: Cluster, channel: str, publications: int) -> Found:
 
 @contextlib.asynccontextmanager
 async def many_channels(node: Node, channels: int) -> AsyncIterator[None]:
-    """Clients of a node have so many channels while the block runs."""
+    """Keeps a node's clients subscribed to `channels` channels while the block runs."""
     async with contextlib.AsyncExitStack() as stack:
         for first in range(0, channels, CHANNELS_EACH):
             names = [f"{'a' * 20}{n}" for n in range(first, min(channels, first + CHANNELS_EACH))]
@@ -107,7 +109,7 @@ async def page_through(c: Cluster, channel: str, publications: int) -> Found:
         await client.call(subscribe={"channel": channel})
         began, since, passed = time.monotonic(), None, [0.0]
         for page in range(publications // PAGE):
-            # Below the rate at which a connection may ask.
+            # Stays below the connection's rate limit.
             await asyncio.sleep(began + page / PAGES_A_SECOND - time.monotonic())
             asked = time.monotonic()
             found = (await client.call(history={"channel": channel, "limit": PAGE, "since": since}))["history"]
@@ -122,7 +124,7 @@ async def page_through(c: Cluster, channel: str, publications: int) -> Found:
 def troubles(
     c: Cluster, room: str, deep: str, before_last: Found, members: Crowd
 ) -> dict[str, Callable[[], Awaitable[Found]]]:
-    """The work beside the quiet channel, by name; each tells what was asked and answered."""
+    """The loads next to the quiet channel, by name. Each reports its requests and responses."""
 
     async def nothing() -> Found:
         return {}

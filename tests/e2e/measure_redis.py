@@ -1,10 +1,11 @@
-"""Measures GET, SET and PUBLISH with `redis-benchmark`, with and without pipelining, at four systems in turns; run by
-`tests/bench/measure redis`.
+"""Measures GET, SET and PUBLISH with `redis-benchmark`, with and without pipelining, on four systems in interleaved
+runs; run by `tests/bench/measure redis`.
 
-One node holds one copy, as one Redis does. Two nodes hold two, as a primary with a replica does that is sent `WAIT 1` after
-each SET or each pipeline of them. `redis-benchmark` can't send two commands, so a client of this file sends those. Clients
-connect to the first server; the one subscriber connects to the last. CPU is that of all servers, with what they use when nothing
-happens; the clients share this machine's cores."""
+One node has replication factor 1, like a single Redis. Two nodes have replication factor 2, like a Redis primary
+with a replica and `WAIT 1` after each SET or pipeline of SETs. `redis-benchmark` can't alternate two commands, so a
+client in this file sends those. Clients connect to the first server; the one subscriber connects to the last. CPU
+is the total of all servers, including their idle usage. The clients share this machine's cores.
+"""
 
 import argparse
 import asyncio
@@ -25,9 +26,9 @@ from harness.figures import add_numbers, machine, parser, tell
 from harness.programs import program
 from harness.redis import RedisClient, redis_cluster, redis_server, request
 
-# So often each client sends in a first run, which shows how many requests fit into the time.
+# Rounds per client in a calibration run, which shows how many requests fit into the time.
 TRIAL_TURNS = 20
-# So the benchmark writes the numbers in its keys.
+# The key format of `redis-benchmark`.
 KEY = "key:{:012}"
 
 
@@ -36,7 +37,7 @@ class RedisSystem:
     name: str
     ports: list[int]
     pids: list[int]
-    # Whether a client must ask for the second copy.
+    # Whether a client must send `WAIT` for the replica.
     waits: bool = False
 
     def cpu_seconds(self) -> float:
@@ -45,7 +46,7 @@ class RedisSystem:
 
 
 def benchmark(port: int, command: str, requests: int, pipeline: int, options: argparse.Namespace) -> float:
-    """Returns the seconds that it took. The benchmark ends at the first error."""
+    """Returns the duration in seconds. The benchmark stops at the first error."""
     value = "v" * options.size
     arguments = {"GET": ["key:__rand_int__"], "SET": ["key:__rand_int__", value], "PUBLISH": ["news", value]}
     words = [program("redis-benchmark"), "-p", port, "-c", options.clients, "-P", pipeline, "-n", requests]
@@ -57,7 +58,7 @@ def benchmark(port: int, command: str, requests: int, pipeline: int, options: ar
 
 
 def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Namespace) -> float:
-    """The same for SETs with a WAIT behind each pipeline. The requests are made beforehand."""
+    """Like `benchmark`, for SETs with a WAIT after each pipeline. The requests are encoded in advance."""
     keys = [KEY.format(random.randrange(options.keys)) for _ in range(options.keys)]
     sets = [request("SET", key, "v" * options.size) for key in keys]
     batches = [b"".join(random.choices(sets, k=pipeline)) + request("WAIT", 1, 0) for _ in range(options.keys)]
@@ -86,7 +87,7 @@ def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Name
 
 @contextlib.contextmanager
 def subscribed(system: RedisSystem) -> Iterator[None]:
-    """A subscriber in a process of its own, which throws its messages away."""
+    """A subscriber in a separate process, which discards its messages."""
     with socket.create_connection(("127.0.0.1", system.ports[-1])) as subscriber:
         subscriber.sendall(request("SUBSCRIBE", "news"))
         assert subscriber.recv(100).endswith(b":1\r\n")
@@ -114,7 +115,7 @@ def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Name
 
 
 async def start_systems(stack: contextlib.AsyncExitStack) -> list[RedisSystem]:
-    # With long messages, Redis takes more than it writes to the subscriber, and would close it at 32 MB.
+    # With large messages, Redis accepts data faster than it writes to the subscriber, and would disconnect it at 32 MB.
     patient = ("--client-output-buffer-limit", "pubsub 0 0 0")
     one = await stack.enter_async_context(redis_server(*patient))
     primary = await stack.enter_async_context(redis_server("--repl-diskless-sync-delay", 0))

@@ -1,10 +1,9 @@
-"""Measures the cost of a cluster as it grows: real processes at their start, at rest, while a channel is
-published to, when one of them is killed and when one joins; run by `tests/bench/measure scale`. Prints a
-table in Markdown.
+"""Measures how a cluster of real processes scales: at startup, when idle, under publish load, when a node is killed
+and when one joins; run by `tests/bench/measure scale`. Prints a Markdown table.
 
-All nodes and clients share this machine's cores, so times grow with what all nodes together have to
-do; the CPU that one node uses doesn't. A datagram is what the kernel is handed at once, maybe several
-packets for one peer."""
+All nodes and clients share this machine's cores, so times grow with the total work of all nodes; the CPU usage per
+node doesn't. A datagram is one buffer passed to the kernel, which may hold several packets for one peer.
+"""
 
 import argparse
 import asyncio
@@ -28,9 +27,9 @@ from harness.waiting import DEADLINE_S
 CAUGHT_UP_S = 20.0
 HOME_S = 180.0
 POLL_S = 0.02
-# More nodes than this leave little CPU, so they are asked less often and get more time.
+# More nodes than this leave little CPU, so they are polled less often and get longer timeouts.
 LARGE = 40
-# Headings, and where the figure below each is.
+# The column headings, and where each column's value is in the results.
 COLUMNS = {
     "nodes": ("nodes",),
     "links a node": ("links",),
@@ -54,7 +53,7 @@ COLUMNS = {
         )
     },
 }
-# The panels of the plot: for each its title, and lines by columns.
+# The panels of the plot: each has a title, and one curve per column.
 PANELS = {
     "until all is home, s": ("start, s", "kill -9, s", "join, s"),
     "CPU a node, ms": ("start, CPU a node, ms", "kill -9, CPU a node, ms", "join, CPU a node, ms"),
@@ -84,14 +83,14 @@ def loopback_bytes():
 
 
 def poll_s(c, least=POLL_S):
-    """The pause between two questions. Each is work for all nodes, and large clusters leave little CPU."""
+    """The poll interval. Each poll is work for all nodes, and large clusters leave little CPU."""
     return least if len(c.running) <= LARGE else 1.0
 
 
 async def home(c, observer):
-    """Waits until the running nodes, and no others, are one cluster: equal views, each slot with one
-    owner and all its copies. All are asked through one of them: to ask each for all others would be
-    more work than what is measured."""
+    """Waits until exactly the running nodes have converged: views are equal, and each slot has one owner and is
+    fully replicated. It polls only one node, because polling each for all others would cost more than what is
+    measured."""
     names = sorted(node.name for node in c.running)
 
     async def agreed():
@@ -114,7 +113,7 @@ async def claims_of(nodes):
 
 
 async def change(c, doing):
-    """The cost of a change of members, until all is home."""
+    """The cost of a membership change, until the cluster has converged."""
     observer, there = c[0], c.running
     claims = await claims_of(there)
     cpu = {node: node.cpu_seconds() for node in there}
@@ -134,7 +133,8 @@ async def change(c, doing):
 
 
 async def start(c, group):
-    """From launching the first process. So many start at once, and the next ones when all is home."""
+    """Measures startup from the launch of the first process. `group` nodes start at once, and the next ones after
+    convergence."""
     began = time.monotonic()
     for first in range(0, len(c), group):
         nodes = c.nodes[first : first + group]
@@ -148,7 +148,7 @@ async def start(c, group):
 
 
 async def rest(c, seconds):
-    """The cost of a node in a second in which nothing happens."""
+    """The cost of an idle node per second."""
     sent, carried = datagrams(), loopback_bytes()
     _, cpu = await used(c, asyncio.sleep(seconds))
     node_seconds = len(c) * seconds
@@ -160,7 +160,7 @@ async def rest(c, seconds):
 
 
 async def settled(c):
-    """Waits until gossip about the start is over: the bytes of a second no longer fall."""
+    """Waits until the gossip about the startup is over: the bytes per second stop falling."""
     before = await rest(c, 1)
     while (now := await rest(c, 1))["bytes"] < 0.9 * before["bytes"]:
         before = now
@@ -190,7 +190,7 @@ async def heard_everywhere(c, channel):
 
 
 async def survive(c, kills, rate):
-    """Kills owners of busy channels, one after the other. Fails if anything is lost that was acknowledged."""
+    """Kills owners of busy channels in sequence. Fails if an acknowledged publication is lost."""
     plan, recorder = Plan(nodes=len(c), rate=rate), Recorder()
     async with Traffic(c, recorder, plan.channels, rate, sdks=()) as traffic:
         for channel in itertools.islice(itertools.cycle(plan.channels), kills):
@@ -206,7 +206,7 @@ async def survive(c, kills, rate):
 
 
 async def grown(size, options):
-    """The figures of one size."""
+    """The results for one cluster size."""
     more = f'gossip_interval = "{options.gossip}ms"\n'
     async with cluster(size, start=False, one_thread=False, more=more) as c:
         found = {"nodes": size, "start": await start(c, options.group or size)}
@@ -226,7 +226,7 @@ async def grown(size, options):
 
         async def death():
             dies.kill()
-            # Until then it would be asked, too.
+            # Until then, requests would also go to the dead node.
             await c.gone(dies, key, within=10 if size <= LARGE else 30, poll=poll_s(c))
 
         async def joins():
@@ -252,21 +252,21 @@ async def measure(options):
 
 
 def figure(found, column):
-    """One figure of one size."""
+    """One metric for one cluster size."""
     for key in COLUMNS[column]:
         found = found[key]
     return found
 
 
 def plot(sizes, file):
-    """One panel for each kind of figure, over the number of nodes."""
+    """Plots one panel for each kind of metric, against the number of nodes."""
     # Only here: nothing else needs the library.
     import matplotlib
     from matplotlib.figure import Figure
     from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
     plain = FuncFormatter(lambda value, _: f"{value:g}")
-    # Text stays text, and the same figures make the same file.
+    # Keeps text as text in the SVG, and makes the output deterministic.
     matplotlib.rcParams |= {"svg.fonttype": "none", "svg.hashsalt": "scale", "font.size": 9}
     nodes = [figure(one, "nodes") for one in sizes]
     picture = Figure(figsize=(10, 6), layout="constrained")
@@ -285,7 +285,7 @@ def plot(sizes, file):
 
 
 def sizes_of(words):
-    """Numbers of nodes, of which a publication needs three."""
+    """Parses the cluster sizes. The publish measurement needs at least three nodes."""
     sizes = [int(word) for word in words.split(",")]
     if min(sizes) < 3:
         raise argparse.ArgumentTypeError("publisher, owner and subscriber are three nodes")

@@ -1,8 +1,9 @@
-"""Measures what the services of an application cost nodes: calls of the server API, clients whose login a hook
-checks, and events; run by `tests/bench/measure services`.
+"""Measures the nodes' cost of backend integration: server API calls, connections authenticated by a hook, and
+webhook events; run by `tests/bench/measure services`.
 
-Three nodes, two copies. Callers, clients and the backend are written in Python and share this machine's cores, so
-rates are what all of them reach together. The CPU is that of the nodes."""
+Three nodes, replication factor 2. Callers, clients and the backend are written in Python and share this machine's
+cores, so all of them limit the rates. CPU is that of the nodes.
+"""
 
 import argparse
 import asyncio
@@ -21,7 +22,7 @@ BATCH = 100
 # Clients that connect at the same time.
 AT_ONCE = 50
 CONNECT = b'{"id":1,"connect":{}}'
-# Channels of one client.
+# Channels per client.
 CHANNELS = 100
 HOOKS = """
 [[hooks]]
@@ -43,7 +44,7 @@ SETTINGS = ("client.connect_hook=connect", "client.ping_interval=10m", "client.p
 
 
 async def publish(c: Cluster, size: int, seconds: int, **more: bool) -> dict[str, Any]:
-    """Calls one after the other, each with so many publications."""
+    """Makes sequential calls, each with `size` publications."""
     channel = await c.key(c[1], "long:")
     one = {"publish": {"channel": channel, "data": {"text": "Hello"}}}
     body = {"commands": [one] * size, **more} if size > 1 else one["publish"]
@@ -70,8 +71,8 @@ async def publish(c: Cluster, size: int, seconds: int, **more: bool) -> dict[str
 
 
 async def connect(c: Cluster, count: int) -> dict[str, Any]:
-    """Clients without tokens: the backend says who each is. They speak by hand, because a library takes longer than
-    the nodes do."""
+    """Connects clients without tokens, which the backend authenticates. They use raw sockets, because a library
+    would be slower than the nodes."""
     turns, writers = asyncio.Semaphore(AT_ONCE), []
 
     async def one(node: Node) -> None:
@@ -81,7 +82,7 @@ async def connect(c: Cluster, count: int) -> dict[str, Any]:
             host = f"{node.host}:{node.port}"
             writer.write(HANDSHAKE.format(query="", host=host, headers="Connection: Upgrade\r\n").encode())
             assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
-            # The mask of the frame is zero, which leaves the text as it is.
+            # The mask is zero, so the payload is unchanged.
             writer.write(bytes([0x81, 0x80 | len(CONNECT)]) + bytes(4) + CONNECT)
             answer = await reader.read(4096)
             assert b'"connect"' in answer, answer
@@ -98,7 +99,7 @@ async def connect(c: Cluster, count: int) -> dict[str, Any]:
 
 
 async def events(c: Cluster, backend: Backend, count: int) -> dict[str, Any]:
-    """Each client is the first in channels of its own. How long it takes until the backend knows of all."""
+    """Each client is the first subscriber of its own channels. Measures the time until the backend has all events."""
     clients = [await Raw.dial(c[number % len(c)].ws) for number in range(count)]
     for client in clients:
         await client.connect()
@@ -127,7 +128,7 @@ async def events(c: Cluster, backend: Backend, count: int) -> dict[str, Any]:
 
 
 async def published(c: Cluster, backend: Backend, count: int) -> dict[str, Any]:
-    """Each publication is an event. How long it takes until the backend knows of all."""
+    """Each publication causes an event. Measures the time until the backend has all events."""
     channels = [f"short:{number}" for number in range(CHANNELS)]
 
     def heard() -> int:

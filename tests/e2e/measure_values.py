@@ -1,8 +1,9 @@
-"""Measures the CPU of a SET and the failover of values in a cluster of three, beside another binary; run by
-`tests/bench/measure values`.
+"""Measures the CPU per SET and the failover time of values in a three-node cluster, compared with another binary;
+run by `tests/bench/measure values`.
 
-The clusters take turns. Failover is the time from the kill of a node until a client of another node has written 300 keys,
-of which the dead node owned a third. The client repeats requests that fail."""
+The clusters' runs are interleaved. Failover is the time from killing a node until a client of another node has
+written 300 keys, of which the dead node owned a third. The client retries failed requests.
+"""
 
 import argparse
 import asyncio
@@ -47,7 +48,9 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
         clusters = {}
         for name, binary in binaries.items():
             settings = ("--set", f"partition={options.partition}")
-            nodes = await stack.enter_async_context(redis_cluster(3, one_thread=False, peers=True, binary=binary, args=settings))
+            nodes = await stack.enter_async_context(
+                redis_cluster(3, one_thread=False, peers=True, binary=binary, args=settings)
+            )
             await write(nodes[0].redis_port, range(options.keys), options.size)
             clusters[name] = nodes
 
@@ -58,7 +61,11 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
             for name, nodes in clusters.items():
                 system = RedisSystem(name, [nodes[0].redis_port], [node.pid for node in nodes])
                 for pipeline in (1, options.pipeline):
-                    note(f"µs of CPU for a SET, {pipeline} at once", name, run(system, "SET", pipeline, options)["cpu_us"])
+                    note(
+                        f"µs of CPU for a SET, {pipeline} at once",
+                        name,
+                        run(system, "SET", pipeline, options)["cpu_us"],
+                    )
         for _ in range(options.rounds):
             for name, nodes in clusters.items():
                 note("ms of failover", name, await failover_ms(nodes, options))

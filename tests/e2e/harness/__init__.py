@@ -1,4 +1,4 @@
-"""The tools of the tests on real processes: nodes, clusters, clients, cables."""
+"""The harness of the end-to-end tests, which use real processes: nodes, clusters, clients and TCP relays."""
 
 from .cable import Cable
 from .clients import SDKS, SdkError, connect, start_client

@@ -1,4 +1,4 @@
-"""A backend of an application, which nodes ask and tell by HTTP."""
+"""A mock application backend that receives the nodes' hook requests and webhook events over HTTP."""
 
 import asyncio
 import json
@@ -10,7 +10,7 @@ from aiohttp import web
 
 from .node import free_port
 
-# The events about which a node asks.
+# The events for which a node calls a hook.
 EVENTS = ("connect", "refresh", "subscribe", "sub_refresh", "publish", "rpc", "send")
 ALLOW: dict[str, Any] = {"result": {}}
 
@@ -18,7 +18,7 @@ Answer = dict[str, Any] | Callable[[dict[str, Any]], Any]
 
 
 class Backend:
-    """The application, with an address for each event. It notes what it is asked."""
+    """The mock backend, with a URL for each event. It records every request."""
 
     def __init__(self) -> None:
         self.answers: dict[str, Answer] = {"connect": {"result": {"user": "56"}}}
@@ -52,11 +52,11 @@ class Backend:
         return answer if isinstance(answer, web.StreamResponse) else web.json_response(answer)
 
     def heard(self, event: str) -> list[dict[str, Any]]:
-        """All that it was asked about an event."""
+        """All requests received for an event."""
         return [body for name, body in self.asked if name == event]
 
     def hooks(self, **options: dict[str, Any]) -> str:
-        """The hooks for all events; `options` are those of single ones."""
+        """The hook configuration for all events. `options` are the settings of individual hooks."""
         tables = []
         for event in EVENTS:
             # The timeout for `connect` must be shorter than `client.auth_timeout`, 10 s.

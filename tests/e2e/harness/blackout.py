@@ -1,4 +1,4 @@
-"""All nodes are killed at once under load, and started again with their disks."""
+"""Full-cluster crash: kills all nodes at once under load, and restarts them from their disks."""
 
 import asyncio
 import contextlib
@@ -25,10 +25,10 @@ from .settings import token
 from .waiting import eventually
 
 CHANNELS = [f"long:{number}" for number in range(20)]
-# On no disk may the last write be older than this when all nodes are killed: `data_sync`, and the time of a write on a busy
-# machine.
+# The maximum age of each disk's last write when all nodes are killed: `data_sync`, plus the duration of a write on a
+# busy machine.
 BEHIND_S_MAX = 1.0
-# A round acknowledges at least so many publications, however long that takes.
+# The minimum number of acknowledged publications per round, however long that takes.
 ACKNOWLEDGED_MIN = 50
 GONE = (cent.CentError, aiohttp.ClientError, TimeoutError)
 
@@ -38,16 +38,16 @@ class Blackout:
     """The result of one round."""
 
     acknowledged: int = 0
-    # Acknowledged publications that are gone: those that must be there, and those that were newer than the last write.
+    # Acknowledged publications that were lost: those that had to be durable, and those newer than the last write.
     lost: int = 0
     lost_late: int = 0
-    # The age of the oldest last write of a disk.
+    # The largest age of any disk's last write.
     behind_s: float = 0.0
     back_s: float = 0.0
 
 
 class Load:
-    """Publishes to all channels through all nodes until these are dead."""
+    """Publishes to all channels through all nodes until the nodes are killed."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count()
@@ -64,7 +64,7 @@ class Load:
 
 
 async def held(node: Node) -> dict[str, set[int]]:
-    """All publications that the cluster has, by channel."""
+    """All publications that the cluster stores, by channel."""
     found: dict[str, set[int]] = {}
     async with api(node) as server:
         for channel in CHANNELS:
@@ -80,14 +80,15 @@ async def held(node: Node) -> dict[str, set[int]]:
 
 
 async def born(node: Node) -> float:
-    """When the cluster would have begun to live, by a node's word and by our clock. It may have been a little later."""
+    """The cluster's start time on our clock, computed from the age that a node reports. The true time may be
+    slightly later."""
     asked = time.monotonic()
     [report] = [it for it in (await node.status())["nodes"] if it["name"] == node.name]
     return asked - float(report["lived_ms"]) / 1000
 
 
 def written(c: Cluster, node: Node) -> float:
-    """How old the cluster was when the disk of a node was last written, in seconds."""
+    """The cluster's age in seconds at the last write to a node's disk."""
     lines = orbweb("data", "inspect", str(c.folder / node.name)).stdout.splitlines()
     [lived] = [line.split()[1:] for line in lines if line.startswith("lived ")]
     units = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
@@ -96,7 +97,7 @@ def written(c: Cluster, node: Node) -> float:
 
 
 async def blackout(c: Cluster, load: Load, loaded_s: float) -> tuple[float, float]:
-    """Kills all nodes amid the load. Returns when, and when the last disk was written before that."""
+    """Kills all nodes under load. Returns the time of the kill, and the earliest of the disks' last write times."""
     publishing = [asyncio.ensure_future(load.publish(node)) for node in c for _ in range(3)]
     goal = len(load.acknowledged) + ACKNOWLEDGED_MIN
     await eventually(lambda: len(load.acknowledged) > goal, what="the load flows")
@@ -112,7 +113,7 @@ async def blackout(c: Cluster, load: Load, loaded_s: float) -> tuple[float, floa
 
 
 async def back(c: Cluster, load: Load, safe: float) -> Blackout:
-    """Starts all nodes again, and counts the publications that are lost. Those acknowledged before `safe` must be there."""
+    """Restarts all nodes and counts the lost publications. Those acknowledged before `safe` must survive."""
     began = time.monotonic()
     for node in c:
         node.launch()
@@ -149,9 +150,11 @@ async def rounds(
     say: Callable[[str], Any] = print,
     behind_s_max: float = BEHIND_S_MAX,
 ) -> list[Blackout]:
-    """Blackouts one after the other. `client(c, token)` connects a client of an SDK, which must resume each time. With
-    `sync="0s"`, everything that was acknowledged must be there. Otherwise, everything that is older than the last write
-    or than `behind_s_max`."""
+    """Runs several full-cluster crashes in sequence.
+
+    `client(c, token)` connects an SDK client, which must resume each time. With `sync="0s"`, every acknowledged
+    publication must survive. Otherwise, those older than the last write or than `behind_s_max` must survive.
+    """
     results = []
     args = ("--set", f"copies={copies}", "--set", f"data_sync={sync}")
     async with with_disks(3, *args) as c, contextlib.AsyncExitStack() as stack:

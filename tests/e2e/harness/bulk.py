@@ -1,4 +1,4 @@
-"""Makes very many calls of the server API, in batches, several at once."""
+"""Makes many server API calls, in concurrent batches."""
 
 import asyncio
 import itertools
@@ -8,7 +8,7 @@ import aiohttp
 
 from .settings import API_KEY
 
-# The most commands of a batch and channels of a broadcast; fewer if they are large.
+# The maximum number of commands per batch and of channels per broadcast; fewer if they are large.
 BATCH_MAX = 1000
 BODY_BYTES_MAX = 900_000
 AT_ONCE = 4
@@ -16,7 +16,7 @@ CALL_S = 60
 
 
 class Bulk:
-    """Calls the nodes in turn."""
+    """Calls the nodes round-robin."""
 
     def __init__(self, nodes):
         self._nodes = itertools.cycle(nodes)
@@ -32,22 +32,20 @@ class Bulk:
         await self._session.close()
 
     async def call(self, method, **body):
-        """The answer of a node to one call; a refusal fails it."""
+        """Returns a node's response to one call. Fails if the call is rejected."""
         url = f"{next(self._nodes).http}/api/{method}"
         async with self._session.post(url, data=json.dumps(body)) as answer:
             assert answer.status == 200, f"{url}: {answer.status} {await answer.text()}"
             return await answer.json()
 
     async def commands(self, commands):
-        """Carries out commands, each an object of one field, in any order; one error fails it."""
+        """Executes commands, each an object with one field, in any order. Fails on any error."""
         await self._all(self._batch(batch) for batch in batches(commands))
 
     async def broadcast(self, channels, **content):
-        """Publishes to all of these channels; one error fails it."""
+        """Publishes to all of these channels. Fails on any error."""
         starts = range(0, len(channels), BATCH_MAX)
-        await self._all(
-            self._broadcast(channels[start : start + BATCH_MAX], content) for start in starts
-        )
+        await self._all(self._broadcast(channels[start : start + BATCH_MAX], content) for start in starts)
 
     async def _batch(self, batch):
         done = await self.call("batch", commands=batch, parallel=True)
@@ -59,7 +57,7 @@ class Bulk:
 
     @staticmethod
     async def _all(calls):
-        """Awaits all of them, `AT_ONCE` at a time."""
+        """Awaits all calls, `AT_ONCE` at a time."""
         turns = iter(calls)
 
         async def work():
@@ -72,7 +70,7 @@ class Bulk:
 
 
 def batches(commands):
-    """Commands in lists that fit into one call each."""
+    """Splits commands into lists that each fit into one call."""
     batch, size = [], 0
     for command in commands:
         more = len(json.dumps(command))

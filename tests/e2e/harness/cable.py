@@ -1,7 +1,8 @@
-"""A cable between clients and nodes: a TCP relay that a test can cut, mend and move.
+"""A TCP relay between clients and nodes, which a test can disconnect, restore and redirect.
 
-It stands for the network and for a load balancer without stickiness, so that SDKs stay unmodified
-and lose their connection as they would outside."""
+It simulates the network and a load balancer without sticky sessions, so unmodified SDKs lose their connections as
+they would in production.
+"""
 
 import asyncio
 import contextlib
@@ -10,7 +11,7 @@ from .node import free_port
 
 
 class Cable:
-    """Relays each new connection to the first of its nodes that accepts it, taking turns."""
+    """Relays each new connection to the first of its nodes that accepts it, round-robin."""
 
     def __init__(self, *nodes):
         self._nodes = list(nodes)
@@ -18,7 +19,7 @@ class Cable:
         self.node = None
         self._turn = 0
         self._server = None
-        # Not one that the system hands out: a connection could take that while the cable is cut.
+        # Not an ephemeral port: another connection could take that while the relay isn't listening.
         self._port = free_port()
         self._writers = set()
 
@@ -34,7 +35,7 @@ class Cable:
         return f"ws://127.0.0.1:{self._port}/connection/websocket"
 
     def to(self, *nodes):
-        """New connections go to these nodes from now on."""
+        """Routes new connections to these nodes."""
         self._nodes, self._turn = list(nodes), 0
 
     async def cut(self):
@@ -49,7 +50,7 @@ class Cable:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", self._port)
 
     def drop(self):
-        """Resets the connections that are open; new ones are accepted."""
+        """Resets the open connections, but keeps accepting new ones."""
         for writer in list(self._writers):
             writer.transport.abort()
 

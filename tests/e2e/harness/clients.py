@@ -1,4 +1,4 @@
-"""The maintained SDKs behind one face, so that one test speaks to each of them."""
+"""A common interface to the maintained SDKs, so that one test runs against each of them."""
 
 from .errors import SdkError
 from .js_client import JsClient
@@ -10,16 +10,18 @@ __all__ = ["SDKS", "SdkError", "connect", "start_client"]
 
 
 async def start_client(sdk, to, **options):
-    """A client of an SDK that was told to connect. `to` is a node, a cable or a URL. Options: `user`
-    (development mode), `token`, `tokens` (what getToken returns, one after the other), `data`, `protobuf`, and
-    those of its class."""
+    """Returns an SDK client that has started to connect. `to` is a node, a `Cable` or a URL.
+
+    Options: `user` (development mode), `token`, `tokens` (what getToken returns, in order), `data`, `protobuf`, and
+    those of the client's class.
+    """
     client = SDKS[sdk](to if isinstance(to, str) else to.ws, **options)
     await client.start()
     return client
 
 
 async def connect(sdk, to, **options):
-    """A client of an SDK that is connected."""
+    """Returns a connected SDK client."""
     client = await start_client(sdk, to, **options)
     await client.events.next("connected")
     return client

@@ -1,4 +1,4 @@
-"""A cluster of real processes, written as a sentence: `async with cluster(3) as c:`."""
+"""A cluster of real processes: `async with cluster(3) as c:`."""
 
 import asyncio
 import contextlib
@@ -11,12 +11,12 @@ from .node import Node, orbweb
 from .waiting import DEADLINE_S, POLL_S, eventually
 
 SLOTS = 16384
-# Nodes take at least so many seconds to notice a node by its silence alone.
+# The minimum time in seconds in which nodes detect a failure by missing heartbeats alone.
 SILENCE_S = 0.4
 
 
 class Cluster:
-    """Nodes that know each other; `c[0]` is the seed of the others."""
+    """The nodes of one cluster. `c[0]` is the seed of the others."""
 
     def __init__(self, folder, **options):
         self.folder = pathlib.Path(folder)
@@ -34,15 +34,15 @@ class Cluster:
         return len(self.nodes)
 
     def new_secret(self, name):
-        """A file with a secret of its own."""
+        """Creates a file with a new secret."""
         path = self.folder / name
         path.write_text(orbweb("secret").stdout)
         path.chmod(0o600)
         return path
 
     def node(self, name=None, join=None, **options):
-        """A node that isn't started yet. It joins through the first unless told otherwise. Every second node
-        runs on one thread."""
+        """Creates a node without starting it. By default it joins through the first node. Every second node is
+        single-threaded."""
         name = name or f"n{len(self.nodes) + 1}"
         options.setdefault("one_thread", len(self.nodes) % 2 == 1)
         join = self.nodes[:1] if join is None else join
@@ -52,12 +52,12 @@ class Cluster:
         return node
 
     def introduce(self):
-        """Tells every node of all others, for its next start."""
+        """Gives every node all others as seeds, for its next start."""
         for node in self.nodes:
             node.join = [other for other in self.nodes if other is not node]
 
     async def add(self, name=None, **options):
-        """A new node, started and ready."""
+        """Starts a new node and waits until it is ready."""
         return await self.node(name, **options).start()
 
     @property
@@ -68,8 +68,8 @@ class Cluster:
         return next(node for node in self.nodes if node.name == name and node.running)
 
     async def settled(self, within=DEADLINE_S):
-        """Every running node sees exactly the running nodes, their views are equal, and all slots
-        have one owner."""
+        """Waits until every running node's view has exactly the running nodes, the views are equal, and each slot
+        has one owner."""
         names = sorted(node.name for node in self.running)
 
         async def agreed():
@@ -90,9 +90,11 @@ class Cluster:
         return self
 
     async def whole(self, within=2 * DEADLINE_S):
-        """Every node runs, is ready, serves with all copies, has the copies of all its slots, and agrees with
-        the others on who owns what. A node that was paused again and again is let in late; `within` allows
-        for the longest delay."""
+        """Waits until the cluster is healthy: all nodes are running and ready, agree on ownership, and have all
+        their slots fully replicated.
+
+        A node that was paused repeatedly is readmitted after a delay; `within` allows for the longest delay.
+        """
         assert self.running == self.nodes, f"only {self.running} run"
         await asyncio.gather(*(node.ready(within) for node in self.nodes))
         await self.settled(within)
@@ -109,7 +111,7 @@ class Cluster:
         return True
 
     async def slots(self):
-        """Name → slots owned, as the first running node is told."""
+        """Node name → number of slots owned, as the first running node reports it."""
         members = await self.running[0].members()
         return {name: member["slots_owned"] for name, member in members.items()}
 
@@ -122,7 +124,7 @@ class Cluster:
             assert number < 2000, f"{owner} owns none of 2000 keys"
 
     async def lined(self):
-        """Waits until every running node has a lifeline with every other."""
+        """Waits until every pair of running nodes has a liveness connection."""
 
         async def all_lined():
             up = [await node.counter("orbweb_lifeline_up") for node in self.running]
@@ -132,8 +134,8 @@ class Cluster:
         await eventually(all_lined, what="lifelines between all")
 
     async def gone(self, node, key, within=DEADLINE_S, poll=POLL_S):
-        """Waits until no other running node has `node` in its view, so that none takes it for the owner of a
-        key that it owned. Returns the seconds that this took. (`/api/status` would ask the dead node.)"""
+        """Waits until no other running node has `node` in its view, so that none considers it the owner of a key.
+        Returns the seconds that this took. (`/api/status` would query the dead node.)"""
         began = time.monotonic()
 
         async def unanimous():
@@ -145,7 +147,7 @@ class Cluster:
         return time.monotonic() - began
 
     def panics(self):
-        """The lines of all nodes' logs that tell of a panic."""
+        """The log lines of all nodes that report a panic."""
         logs = self.folder.glob("*.log")
         return [
             f"{log.name}: {line}"
@@ -155,7 +157,7 @@ class Cluster:
         ]
 
     def tails(self, lines=25):
-        """The ends of all logs, for a failed test."""
+        """The last lines of all logs, for a failed test."""
         return "\n".join(
             f"--- {log.name}\n" + "\n".join(log.read_text(errors="replace").splitlines()[-lines:])
             for log in sorted(self.folder.glob("*.log"))
@@ -164,9 +166,12 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def cluster(size, start=True, peers=False, **options):
-    """Starts `size` nodes, one after the other through the first, and waits until they have settled. Kills
-    all of them at the end. With `peers`, each node is told of all others, so that any of them can be started
-    again. A panic in any of them fails the test."""
+    """Starts `size` nodes in sequence, with the first as the seed, and waits until they converge. Kills them on
+    exit.
+
+    With `peers`, each node has all others as seeds, so any node can be restarted. A panic in any node fails the
+    test.
+    """
     with tempfile.TemporaryDirectory(prefix="orbweb-e2e-") as folder:
         web = Cluster(folder, **options)
         try:

@@ -1,7 +1,8 @@
-"""Very many members of one room, in a process of their own, that all ask the same at the same moment.
+"""Many subscribers of one channel, in a separate process, that all send the same request at the same time.
 
-They count bytes and parse next to nothing: thousands of clients that read a long answer each would
-themselves be the load. Only one member's answer is read as a whole."""
+They count bytes and parse almost nothing: thousands of clients that each parse a large response would be the load
+themselves. Only one subscriber's response is read in full.
+"""
 
 import asyncio
 import contextlib
@@ -20,15 +21,15 @@ from .node import Node
 from .settings import token
 
 READ_BYTES = 1 << 18
-# The beginning of an answer, which tells its kind.
+# The length of a response's prefix, which identifies its type.
 KEPT_BYTES = 200
 ANSWER_S = 30.0
-# Of the whole answer that one member tells.
+# The size limit of the one response that is reported in full.
 LINE_BYTES = 64 << 20
 
 
 class Member:
-    """One WebSocket in a room, as little of it as is needed."""
+    """A minimal WebSocket client that is subscribed to the channel."""
 
     def __init__(self, url: str, channel: str, user: str) -> None:
         place = urllib.parse.urlsplit(url)
@@ -45,14 +46,14 @@ class Member:
         self.socket.setblocking(False)
 
     def send(self, command: dict[str, Any]) -> None:
-        """A text frame of less than 64 KiB. Its mask is zero, which leaves the text as it is."""
+        """Sends a text frame of less than 64 KiB. The mask is zero, so the payload is unchanged."""
         text = json.dumps(command).encode()
         short = len(text) < 126
         length = bytes([0x80 | len(text)]) if short else b"\xfe" + len(text).to_bytes(2, "big")
         self.socket.sendall(b"\x81" + length + bytes(4) + text)
 
     def feed(self, read: memoryview) -> bool:
-        """Takes what was read. Whether it ends a message, of which `message` is the beginning."""
+        """Consumes received bytes. Returns whether they complete a message, whose prefix is in `message`."""
         assert read, f"parted with behind {bytes(self.message)!r}"
         self.bytes += len(read)
         ended = False
@@ -67,13 +68,13 @@ class Member:
             self._left -= len(part)
             read = read[len(part) :]
             if self._left == 0:
-                # The last frame of its message has this bit.
+                # The FIN bit marks the last frame of a message.
                 ended = self._header[0] & 0x80 != 0
                 self._header.clear()
         return ended
 
     def _begin(self) -> None:
-        """Reads the header of a frame if it is complete. Nobody sends empty ones."""
+        """Parses a frame header if it is complete. Frames are never empty here."""
         header = self._header
         more = {126: 2, 127: 8}.get(header[1], 0) if len(header) > 1 else 8
         if len(header) == 2 + more:
@@ -104,7 +105,7 @@ class Member:
 
 
 def ask(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
-    """Lets all members ask at the same moment, and reads until each has its answer."""
+    """Sends the command from all subscribers at once, and reads until each has its response."""
     sample = members[0]
     sample.kept_bytes = 1 << 30
     before = sum(member.bytes for member in members)
@@ -145,13 +146,13 @@ def ask(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
 
 
 class Crowd:
-    """The process with the members, as others see it."""
+    """A handle to the subscribers' process."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
 
     async def ask(self, command: dict[str, Any]) -> dict[str, Any]:
-        """The answer of `ask`."""
+        """The result of `ask` in the subscribers' process."""
         assert self._process.stdin and self._process.stdout
         self._process.stdin.write(json.dumps(command).encode() + b"\n")
         line = await self._process.stdout.readline()
@@ -161,7 +162,7 @@ class Crowd:
 
 @contextlib.asynccontextmanager
 async def crowd(nodes: Sequence[Node], channel: str, members: int) -> AsyncIterator[Crowd]:
-    """Members of a room, spread over nodes."""
+    """Subscribers of one channel, spread over the nodes."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *("-m", "harness.crowd", channel, str(members), *(node.ws for node in nodes)),
@@ -180,9 +181,9 @@ async def crowd(nodes: Sequence[Node], channel: str, members: int) -> AsyncItera
 
 
 def stand_back() -> None:
-    """Clients are elsewhere in real life: here they are not to keep the nodes from their processors."""
+    """Lowers this process's CPU priority. In production, clients don't compete with the nodes for CPU."""
     os.nice(19)
-    # Linux shares processors out among sessions first, where it has this file.
+    # If Linux has this file (autogroup scheduling), it divides CPU time among sessions first.
     os.setsid()
     with contextlib.suppress(OSError):
         pathlib.Path("/proc/self/autogroup").write_text("19")

@@ -1,8 +1,8 @@
-"""The error of an SDK."""
+"""The common error type of the SDK clients."""
 
 
 class SdkError(Exception):
-    """An error with the code that the server gave."""
+    """An error with the server's error code."""
 
     def __init__(self, code, message):
         super().__init__(f"{code}: {message}")

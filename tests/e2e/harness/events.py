@@ -1,4 +1,4 @@
-"""The events of a client, in order. A test takes each of them once."""
+"""A client's events, in order. A test consumes each event once."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from .waiting import DEADLINE_S
 
 
 class Events:
-    """A log of events (dictionaries with a `kind`) that tests take from and wait on."""
+    """A log of events (dictionaries with a `kind`) that tests consume and wait for."""
 
     def __init__(self):
         self.log = []
@@ -15,7 +15,7 @@ class Events:
         self._watcher = None
 
     def watch(self, watcher):
-        """Also calls `watcher` with each event from now on, as it comes."""
+        """Calls `watcher` with each future event when it arrives."""
         self._watcher = watcher
 
     def record(self, **event):
@@ -25,11 +25,11 @@ class Events:
             self._watcher(event)
 
     def seen(self, kind, **match):
-        """All events of a kind so far, taken or not."""
+        """All events of a kind so far, consumed or not."""
         return [event for event in self.log if self._fits(event, kind, match)]
 
     async def next(self, kind, within=DEADLINE_S, **match):
-        """Takes the first event of a kind that fits and wasn't taken, or waits for it."""
+        """Consumes the first unconsumed matching event of a kind, waiting for it if necessary."""
         try:
             async with asyncio.timeout(within):
                 while True:
@@ -46,7 +46,7 @@ class Events:
             ) from None
 
     async def count(self, number, kind, within=DEADLINE_S, **match):
-        """Waits for `number` events of a kind in all, and returns them."""
+        """Waits for a total of `number` events of a kind, and returns them."""
         try:
             async with asyncio.timeout(within):
                 while len(found := self.seen(kind, **match)) < number:
@@ -55,12 +55,8 @@ class Events:
                 return found
         except TimeoutError:
             found = len(self.seen(kind, **match))
-            raise AssertionError(
-                f"{found} of {number} events {kind} {match or ''} within {within} s"
-            ) from None
+            raise AssertionError(f"{found} of {number} events {kind} {match or ''} within {within} s") from None
 
     @staticmethod
     def _fits(event, kind, match):
-        return event["kind"] == kind and all(
-            key in event and event[key] == value for key, value in match.items()
-        )
+        return event["kind"] == kind and all(key in event and event[key] == value for key, value in match.items())

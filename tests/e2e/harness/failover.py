@@ -1,5 +1,5 @@
-"""The run that proves "nothing acknowledged is lost": a cluster under traffic and faults, and the
-report of what its clients recorded."""
+"""Checks that no acknowledged publication is lost: runs a cluster under traffic and faults, and reports what its
+clients recorded."""
 
 import dataclasses
 import math
@@ -13,42 +13,41 @@ from .recorder import CUT, REFUSED, UNANSWERED, Recorder
 from .traffic import Traffic
 from .waiting import DEADLINE_S
 
-# Streams must keep everything: `long:` holds 20,000 publications.
+# Streams must retain everything: `long:` stores 20,000 publications.
 CHANNELS_MIN = 12
 CHANNEL_PUBLICATIONS_MAX = 12_000
-# A client follows half of them, and may follow 128.
+# A client subscribes to half of them, and its limit is 128.
 CHANNELS_MAX = 250
-# How many publications a client recovers in a channel. No outage may hold up more. An outage lasts `OUTAGE_S`
-# longer than the pause that causes it.
+# The maximum number of publications that a client recovers per channel, so no outage may span more. An outage lasts
+# `OUTAGE_S` longer than the pause that causes it.
 RECOVERED_MAX = 300
 OUTAGE_S = 3
-# The share of an SDK publisher in the publications of its channel.
+# An SDK publisher's share of the publications in its channel.
 SDK_SHARE = 0.4
-# The promise if one of three or more nodes fails: seconds until subscribers hear again. Each limit
-# counts only from so many kills on: fewer say nothing, and a single one may have met a machine that stood
-# still.
+# The guarantee when one of three or more nodes fails: seconds until delivery resumes. Each limit applies only from the
+# given number of kills: fewer aren't significant, and a single kill may coincide with a machine stall.
 RESUMED_S_MAX = {"p50": (10, 0.8), "p99": (50, 1.5), "max": (1, 5.0)}
 
 
 @dataclasses.dataclass
 class Plan:
-    """The plan of a run. Each field can be set in the environment, as `ORBWEB_FAILOVER_SEED`."""
+    """The parameters of a run. Each field can be set by an environment variable, such as `ORBWEB_FAILOVER_SEED`."""
 
     kills: int = 6
     pauses: int = 0
-    # Seconds of the longest pause; the shortest is 0.1 s.
+    # The longest pause in seconds; the shortest is 0.1 s.
     pause_max: int = 3
-    # How many publications are acknowledged at least; more if the faults take longer.
+    # The minimum number of acknowledged publications; more if the faults take longer.
     publications: int = 20_000
-    # Publications a second of all light publishers together.
+    # Publications per second of all lightweight publishers together.
     rate: int = 600
     seed: int = 1
     copies: int = 2
     nodes: int = 4
-    # Whether nodes notice deaths by gossip alone.
+    # Whether nodes detect failures by gossip alone.
     gossip_only: bool = False
-    # Seconds without faults before each fault. A cluster of two needs 10 to know its stable membership;
-    # without that, a survivor doesn't go on alone.
+    # Seconds without faults before each fault. A two-node cluster needs 10 to establish its stable membership; without
+    # that, the survivor doesn't serve alone.
     rest: int = 0
     sdks: tuple = ("js", "python", "js", "python")
 
@@ -61,7 +60,7 @@ class Plan:
 
     @property
     def channel_rate(self):
-        """Publications a second of one channel, at most."""
+        """The maximum number of publications per second in one channel."""
         return RECOVERED_MAX / (OUTAGE_S + self.pause_max)
 
     @property
@@ -81,12 +80,12 @@ class Report:
     seconds: float
     faults: list
     recorder: Recorder
-    # Account → acknowledged publications that never reached it.
+    # Subscriber's `Account` → acknowledged publications that it never received.
     lacking: dict
 
     @property
     def lost(self):
-        """Publications that some subscriber lacks."""
+        """Publications that some subscriber is missing."""
         return set().union(*self.lacking.values())
 
     @property
@@ -106,20 +105,20 @@ class Report:
 
     @property
     def refused(self):
-        """Publishes that got an error or no answer while their connection lived."""
+        """Publishes that got an error or timed out on an open connection."""
         return self.recorder.count(REFUSED) + self.recorder.count(UNANSWERED)
 
     @property
     def cut(self):
-        """Publishes whose connection ended before the answer."""
+        """Publishes whose connection closed before the response."""
         return self.recorder.count(CUT)
 
     def problems(self):
-        """Everything that broke a promise, in words."""
+        """Descriptions of all violated guarantees."""
         return self.violations() + self.slow_failovers()
 
     def violations(self):
-        """The problems that don't depend on speed. Pauses can reorder and repeat."""
+        """The problems that don't depend on timing. Pauses can cause reordering and duplicates."""
         promised = {
             "acknowledged and lost": sorted(map(self.recorder.name, self.lost)),
             "positions lost": self.gaps,
@@ -131,7 +130,7 @@ class Report:
         return [f"{len(found)} {what}: {found[:5]}" for what, found in promised.items() if found]
 
     def slow_failovers(self):
-        """The failovers of each role that took longer than promised, in words."""
+        """Descriptions of the failovers that exceeded their time limits, by role."""
         if self.plan.nodes < 3:
             return []
         return [
@@ -188,13 +187,11 @@ class Report:
 
 
 def by_role(faults, figure):
-    return {
-        role: figure(mine) for role in ROLES if (mine := [x for x in faults if x.role == role])
-    }
+    return {role: figure(mine) for role in ROLES if (mine := [x for x in faults if x.role == role])}
 
 
 def spread(kills):
-    """The failover pauses, and the number of kills."""
+    """Percentiles of the failover time, and the number of kills."""
     pauses = percentiles((kill.resumed_s for kill in kills), p50=0.5, p99=0.99, max=1.0)
     return {"n": len(kills), **pauses}
 
@@ -204,7 +201,7 @@ def words(figures):
 
 
 async def failover(plan, say=print):
-    """Carries out a plan and reports."""
+    """Executes a plan and returns its report."""
     say(f"failover, replayed by {plan}")
     began = time.monotonic()
     recorder = Recorder()

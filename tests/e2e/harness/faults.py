@@ -1,4 +1,4 @@
-"""Faults on nodes, drawn from a seed. Each begins when the cluster is whole again."""
+"""Injects node faults, generated from a seed. Each fault begins when the cluster is healthy again."""
 
 import asyncio
 import contextlib
@@ -12,13 +12,13 @@ from .waiting import DEADLINE_S
 ROLES = ("owner", "follower", "gateway")
 PROBE_S = 0.02
 PAUSE_S_MIN = 0.1
-# The share of killed nodes that start again before any node can have noticed.
+# The share of killed nodes that restart before any node can have detected the failure.
 AT_ONCE = 0.25
 
 
 @dataclasses.dataclass
 class Fault:
-    """A fault of the node that then has a role for the channel or client number `pick`."""
+    """A fault of the node that has the given role, at that time, for the channel or client with index `pick`."""
 
     kind: str
     role: str
@@ -27,7 +27,7 @@ class Fault:
     at_once: bool = False
     victim: str = ""
     channel: str = ""
-    # Seconds from the kill to the next delivery, at the last subscriber that heard again.
+    # Seconds from the kill to the next delivery, at the slowest subscriber.
     resumed_s: float | None = None
 
     def __str__(self):
@@ -39,7 +39,7 @@ class Fault:
 
 
 def schedule(seed, kills, pauses, pause_s_max):
-    """The faults of a seed: roles in turn, pauses among the kills."""
+    """Generates the faults for a seed: roles rotate, and pauses are mixed in with the kills."""
     rng = random.Random(seed)
     lengths = pause_lengths(rng, pauses, pause_s_max)
     kinds = ["kill"] * kills + ["pause"] * pauses
@@ -59,8 +59,7 @@ def schedule(seed, kills, pauses, pause_s_max):
 
 
 def pause_lengths(rng, number, most_s):
-    """Seconds of so many pauses: the longest, the shortest, and between them as many of each order of
-    magnitude."""
+    """Returns `number` pause durations in seconds: the longest, the shortest, and a log-uniform spread between them."""
     drawn = [PAUSE_S_MIN * (most_s / PAUSE_S_MIN) ** rng.random() for _ in range(number)]
     lengths = [round(length, 2) for length in [most_s, PAUSE_S_MIN, *drawn][:number]]
     rng.shuffle(lengths)
@@ -68,7 +67,7 @@ def pause_lengths(rng, number, most_s):
 
 
 class Probe:
-    """Publishes to a channel every 20 ms on a node that survives, and listens on all that survive."""
+    """Publishes to a channel every 20 ms on one surviving node, and subscribes on all surviving nodes."""
 
     def __init__(self, recorder, channel, nodes):
         self._recorder, self.channel, self._nodes = recorder, channel, nodes
@@ -76,7 +75,7 @@ class Probe:
         self.listeners = []
 
     async def __aenter__(self):
-        """Waits until every listener has heard of it."""
+        """Waits until every subscriber has received a publication of the probe."""
         await self._stack.__aenter__()
         for node in self._nodes:
             account = self._recorder.visitor(f"probe-{node.name}", "probe", [self.channel])
@@ -107,7 +106,7 @@ class Probe:
 
 
 class Faults:
-    """Carries out a schedule on a cluster under traffic."""
+    """Executes a fault schedule on a cluster under traffic."""
 
     def __init__(self, c, traffic, say=print, rest=0):
         self._cluster, self._traffic, self._say, self._rest = c, traffic, say, rest
@@ -138,7 +137,7 @@ class Faults:
             victim.launch()
 
     def _accounts_on(self, node, channels):
-        """The accounts of clients whose gateway is this node, if they listen to any of these channels."""
+        """The `Account`s of the clients that are connected to this node and subscribed to any of these channels."""
         accounts = [client.account for client in self._traffic.clients if client.node is node]
         return [account for account in accounts if account.channels & channels]
 
@@ -151,7 +150,7 @@ class Faults:
             victim.resume()
 
     async def _victim(self, fault):
-        """The node that has the role now. Notes it and a channel in the fault."""
+        """Returns the node that currently has the role. Records it and a channel in the fault."""
         if fault.role == "gateway":
             victim = await self._gateway(fault)
         else:
@@ -163,8 +162,8 @@ class Faults:
         return victim
 
     async def _gateway(self, fault):
-        """The gateway of a client. Notes a channel of the client that this node doesn't own, if there is one,
-        so that only the client's way is cut."""
+        """Returns a client's gateway. Records one of the client's channels that this node doesn't own, if there is
+        one, so that the fault affects only the client's connection."""
         clients = [client for client in self._traffic.clients if client.node is not None]
         client = clients[fault.pick % len(clients)]
         own = sorted(client.account.channels)

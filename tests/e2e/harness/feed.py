@@ -1,4 +1,4 @@
-"""Publications that every client must get, in spite of any fault of nodes and connections."""
+"""Publications that every client must receive, despite any node or connection failure."""
 
 from cent import PublishRequest
 
@@ -21,7 +21,7 @@ class Feed:
             await client.events.next("publication", channel=channel, data=self.sent - 1)
 
     async def reached_exactly(self, client):
-        """Checks that all publications came, once and in order, and that no position was lost."""
+        """Checks that all publications arrived once and in order, and that no position was lost."""
         await self.publish(1)
         await self.reached(client)
         for channel in self._channels:
@@ -32,11 +32,11 @@ class Feed:
 
 
 def is_new_epoch(subscribed):
-    """Whether this only tells where a server-side subscription goes on."""
+    """Whether this event only announces the new position of a server-side subscription."""
     return subscribed["server"] and not subscribed["was_recovering"]
 
 
 async def resumed(client, *channels):
-    """Waits until a client that was cut off is subscribed again, with its positions."""
+    """Waits until a disconnected client has resubscribed from its positions."""
     for channel in channels:
         await client.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)

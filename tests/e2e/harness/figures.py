@@ -1,4 +1,4 @@
-"""The common parts of the measurements: arguments, percentiles, and how figures are shown."""
+"""Shared code of the benchmarks: arguments, percentiles and output formatting."""
 
 import argparse
 import json
@@ -9,21 +9,21 @@ import platform
 
 
 def parser(doc, command=""):
-    """The arguments that every measurement has."""
+    """A parser with the arguments that every benchmark has."""
     words = argparse.ArgumentParser(prog=f"tests/bench/measure {command}".strip(), description=doc)
     words.add_argument("--json", type=pathlib.Path, help="also write the figures to this file")
     return words
 
 
 def add_numbers(words, numbers):
-    """Adds options that are whole numbers: name → default and meaning."""
+    """Adds integer options: name → default and help text."""
     for name, (default, text) in numbers.items():
         words.add_argument(f"--{name.replace('_', '-')}", type=int, default=default, help=f"{text} [{default}]")
     return words
 
 
 def machine():
-    """The machine of the figures, and how busy it was before."""
+    """Describes the benchmark machine and its load before the run."""
     return {
         "cores": os.cpu_count(),
         "system": platform.platform(),
@@ -32,27 +32,24 @@ def machine():
 
 
 def stolen():
-    """Core-seconds so far in which this machine, if it is virtual, had work but others had its cores."""
+    """CPU steal time so far, in core-seconds: the time for which this virtual machine waited for the host's cores."""
     return int(pathlib.Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def percentiles(values, digits=3, **shares):
     """Nearest-rank percentiles: `p50=0.5` is the median."""
     values = sorted(values)
-    return {
-        name: round(values[max(0, math.ceil(share * len(values)) - 1)], digits)
-        for name, share in shares.items()
-    }
+    return {name: round(values[max(0, math.ceil(share * len(values)) - 1)], digits) for name, share in shares.items()}
 
 
 def table(rows):
-    """Two columns as text."""
+    """Formats two columns as text."""
     width = max(len(name) for name, _ in rows)
     return "\n".join(f"{name:<{width}}  {value}" for name, value in rows)
 
 
 def tell(found, rows, file=None):
-    """Prints a table, and writes the figures to a file if there is one."""
+    """Prints a table, and writes the results to a file if one is given."""
     if file:
         file.write_text(json.dumps(found, indent=2) + "\n")
     where = found["machine"]
@@ -60,8 +57,5 @@ def tell(found, rows, file=None):
 
 
 def millis(micros):
-    """Latencies in words."""
-    return (
-        f"p50 {micros['p50'] / 1000:.2f} ms, p99 {micros['p99'] / 1000:.2f} ms, "
-        f"max {micros['max'] / 1000:.1f} ms"
-    )
+    """Formats latencies in milliseconds."""
+    return f"p50 {micros['p50'] / 1000:.2f} ms, p99 {micros['p99'] / 1000:.2f} ms, max {micros['max'] / 1000:.1f} ms"

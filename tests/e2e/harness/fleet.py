@@ -1,4 +1,4 @@
-"""Many clients of the JavaScript SDK in one process, as a site's visitors are. It tells how long each was away."""
+"""Many JavaScript SDK clients in one process, simulating a site's visitors. Reports each client's downtime."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ ARRIVED_S = 60.0
 
 @dataclasses.dataclass(frozen=True)
 class Absence:
-    """One time that a client had no subscription, be it for want of a connection or not."""
+    """One period in which a client wasn't subscribed, whether it was connected or not."""
 
     client: int
     seconds: float
@@ -28,31 +28,31 @@ class Absence:
 
 
 class Fleet:
-    """The process with the clients, as others see it."""
+    """A handle to the clients' process."""
 
     def __init__(self, process: asyncio.subprocess.Process, size: int) -> None:
         self.size = size
-        # From the start of each client until it was there for the first time, and then when it was away.
+        # Each client's time from its start to its first subscription; then the later downtimes.
         self.arrivals: list[Absence] = []
         self.absences: list[Absence] = []
         self.errors: list[str] = []
         self._process = process
-        # Client → since when it is away, and why.
+        # Client → since when it is unsubscribed, and why.
         self._away: dict[int, tuple[float, str]] = {}
         self._heard: set[str] = set()
         self._changed = asyncio.Event()
 
     async def arrived(self) -> None:
-        """Waits until every client is there for the first time."""
+        """Waits until every client has subscribed for the first time."""
         await self._until(lambda: len(self.absences) >= self.size, ARRIVED_S)
         self.arrivals, self.absences = self.absences, []
 
     async def all_heard(self, data: str, within: float) -> None:
-        """Waits until every client has got a publication with this data."""
+        """Waits until every client has received a publication with this data."""
         await self._until(lambda: data in self._heard, within)
 
     def longest(self, number: int = 3) -> list[Absence]:
-        """The longest absences, those that go on among them."""
+        """The longest downtimes, including ongoing ones."""
         now = time.monotonic()
         lasting = [Absence(client, now - since, why) for client, (since, why) in self._away.items()]
         return sorted(self.absences + lasting, key=lambda absence: -absence.seconds)[:number]
@@ -68,7 +68,7 @@ class Fleet:
             raise AssertionError(f"after {within} s, {away}; last errors: {self.errors[-3:]}") from None
 
     async def read(self) -> None:
-        """Takes in what the clients tell, until the process ends."""
+        """Reads the clients' reports until the process exits."""
         assert self._process.stdout
         async for line in self._process.stdout:
             self._take(json.loads(line))
@@ -89,8 +89,8 @@ class Fleet:
 
 @contextlib.asynccontextmanager
 async def fleet(url: str, size: int, channel: str, authority: str) -> AsyncIterator[Fleet]:
-    """Clients that are connected to a URL and subscribed to a channel. `authority` is the file with the
-    certificate that they trust."""
+    """Clients that are connected to a URL and subscribed to a channel. `authority` is the CA certificate file that
+    they trust."""
     process = await asyncio.create_subprocess_exec(
         *("node", str(MODULES / "fleet.js"), url, channel),
         stdin=asyncio.subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""Clients that fill streams with large publications, and the memory of nodes meanwhile."""
+"""Clients that fill streams with large publications, and a monitor of the nodes' memory."""
 
 import asyncio
 import itertools
@@ -12,14 +12,14 @@ from .settings import token
 
 NO_MEMORY = 507
 UNKNOWN = 100
-# With its shell a frame of nearly 64 KiB, the most that a client may send.
+# With its envelope, this is a frame of nearly 64 KiB, the maximum that a client may send.
 TEXT = "x" * 65_000
-# Publications sent before the answer to the first is read.
+# The number of pipelined publications.
 AT_ONCE = 8
-# Commands in a second, below what a connection may send, lest it is parted with.
+# Commands per second. This is below the connection's rate limit, so that the node doesn't close it.
 RATE = 900
 LOOK_S = 0.1
-# For each publication.
+# Commands per publication.
 COMMANDS = 3
 
 
@@ -43,7 +43,7 @@ class Filler:
         await self._raw.__aexit__()
 
     async def fill(self, *, until_refused: bool = True, publications: int = 10_000) -> None:
-        """Publishes so often at most, or until something is refused."""
+        """Publishes at most `publications` times, or until a command is rejected."""
         began = time.monotonic()
         for number in range(0, publications, AT_ONCE):
             await self._publish(list(itertools.islice(self.channels, AT_ONCE)))
@@ -60,17 +60,17 @@ class Filler:
         await self._all("unsubscribe", joined, [{"channel": it} for it in joined])
 
     async def _all(self, method: str, channels: list[str], requests: list[dict]) -> list[str]:
-        """The channels for which this was done."""
+        """Returns the channels for which the command succeeded."""
         for number, request in enumerate(requests, 1000):
             await self._raw.send({"id": number, method: request})
         done: list[dict] = []
         while len(done) < len(channels):
             answer = await self._raw.receive()
-            # Its own publications come back, too.
+            # The client also receives its own publications.
             if "id" in answer:
                 done.append(answer)
         for answer in done:
-            # A node that is held up says 100: what became of the publication isn't known.
+            # A stalled node returns error 100: the outcome of the publication is unknown.
             if answer.get("error", {}).get("code") not in (None, UNKNOWN):
                 self.refusals.add(answer["error"]["code"])
                 self.refused = channels[answer["id"] - 1000]
@@ -78,7 +78,7 @@ class Filler:
 
 
 class Gauge:
-    """Looks at the memory of nodes all the time."""
+    """Samples the nodes' memory continuously."""
 
     def __init__(self, nodes: Iterable[Node], bytes_of: Callable[[Node], int] = Node.memory_bytes) -> None:
         self.nodes = list(nodes)

@@ -1,4 +1,5 @@
-"""Nodes that serve applications of GatewayWorker, and light clients and workers that cost less than the servers."""
+"""Nodes that serve GatewayWorker applications, and lightweight clients and workers that use less CPU than the
+servers."""
 
 import asyncio
 import contextlib
@@ -31,9 +32,11 @@ HANDSHAKE = (
 async def gateways(
     size: int, one_address: bool = False, linger: str = "0s", proxies: str = "", file: str = "", **more: str
 ) -> AsyncIterator[Cluster]:
-    """Nodes that serve clients and workers of GatewayWorker. `more` are settings of `gatewayworker`. With one address, a
-    worker reaches only the node beside it, as if each node had a machine of its own. `proxies` are trusted. `file` is a part of
-    the configuration."""
+    """Nodes that serve GatewayWorker clients and workers.
+
+    `more` are settings of `gatewayworker`. In single-address mode, a worker reaches only its local node, as if each
+    node had its own machine. `proxies` are trusted proxies. `file` is a configuration fragment.
+    """
     async with cluster(size, start=False, more=file) as c:
         common = f"127.0.0.1:{free_port()}"
         for node in c:
@@ -50,7 +53,7 @@ async def gateways(
             node.args.append(f"--set=linger={linger}")
             if proxies:
                 node.args.append(f"--set=client.trusted_proxies=[{json.dumps(proxies)}]")
-            # The log then tells what nodes know of each other's clients.
+            # The log then shows what nodes know about each other's clients.
             node.args.append("--log-level=info,orbweb::gatewayworker=debug")
             node.launch()
         await asyncio.gather(*(node.ready() for node in c))
@@ -60,7 +63,7 @@ async def gateways(
 
 
 def frame(command: int, client: int = 0, ext: str = "", body: str = "") -> bytes:
-    """A frame of a worker with a plain body."""
+    """Encodes a worker's frame with an unserialized body."""
     rest = ext.encode() + body.encode()
     length = HEAD.size + len(rest)
     return HEAD.pack(length, command, 0, 0, 0, 0, client, 1, 0, len(ext.encode())) + rest
@@ -97,8 +100,8 @@ class Browser:
 
 
 class Worker:
-    """A worker with a lasting connection to each gateway; with one address, a worker beside each node. It answers
-    each message of a client with the same one."""
+    """A worker with a persistent connection to each gateway; in single-address mode, one worker per node. It echoes
+    each client message."""
 
     def __init__(self, one_address: bool) -> None:
         self.one_address = one_address
@@ -109,8 +112,8 @@ class Worker:
     @classmethod
     @contextlib.asynccontextmanager
     async def meet(cls, register: int, gateways: int, beside: list[int] | None = None) -> AsyncIterator[Self]:
-        """Connects to all gateways, as soon as the register knows so many. `beside`: with one address, the port of
-        each node for the worker beside it."""
+        """Connects to all gateways once the Register lists `gateways` of them. `beside`: in single-address mode,
+        each node's port for its local worker."""
         worker = cls(bool(beside))
         reader, writer = await asyncio.open_connection("127.0.0.1", register)
         hello = {"event": "worker_connect", "secret_key": SECRET}
@@ -135,7 +138,7 @@ class Worker:
         host, port = address.split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         hello = {"worker_key": "Measure:0", "secret_key": SECRET}
-        # A gateway that answers has read what came before, so it and others at its address know this worker.
+        # A gateway that responds has read the earlier frames, so it and the others at its address know this worker.
         writer.write(frame(WORKER, body=json.dumps(hello)) + frame(COUNT))
         answer = int.from_bytes(await reader.readexactly(4))
         await reader.readexactly(answer)
@@ -153,7 +156,8 @@ class Worker:
                 self.gateways[number].write(frame(SEND_TO_ONE, client, body=rest[ext:].decode()))
 
     async def knows(self, group: str, members: int) -> None:
-        """With one address: waits until the first node has heard from the others how many clients are in a group."""
+        """In single-address mode: waits until the other nodes have reported a group's client count to the first
+        node."""
         if not self.one_address:
             return
         reader, writer = await asyncio.open_connection(*self.gateways[0].get_extra_info("peername"))

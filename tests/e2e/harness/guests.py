@@ -1,5 +1,5 @@
-"""Clients that cost little, so that one process can have thousands of them. They see what an SDK hides: the
-status and the headers of a refused handshake."""
+"""Lightweight clients, so that one process can run thousands. They expose what an SDK hides: the status and headers
+of a rejected handshake."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ HANDSHAKE = (
 
 @dataclasses.dataclass
 class Answer:
-    """A node's answer to a handshake."""
+    """A node's response to a handshake."""
 
     status: int
     headers: dict[str, str]
@@ -27,7 +27,7 @@ class Answer:
 
 
 class Guest:
-    """One client. It answers no pings, so a node that must keep it for longer needs a long ping interval."""
+    """One client. It doesn't respond to pings, so a node that must keep it connected needs a long ping interval."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -42,7 +42,7 @@ class Guest:
         host: str | None = None,
         headers: tuple[str, ...] = ("Connection: Upgrade",),
     ) -> Self:
-        """Does a handshake with these header lines; `answer` says how it went."""
+        """Performs a handshake with these header lines. `answer` has the response."""
         guest = cls(*await asyncio.open_connection(node.host, node.port))
         lines = "".join(f"{line}\r\n" for line in headers)
         host = host or f"{node.host}:{node.port}"
@@ -90,7 +90,7 @@ class Guest:
 
 
 class Guests:
-    """Guests that stay until the end."""
+    """A set of clients that stay connected until the set is closed."""
 
     def __init__(self) -> None:
         self.present: list[Guest] = []
@@ -109,8 +109,8 @@ class Guests:
         within: float = DEADLINE_S,
         headers: tuple[str, ...] = ("Connection: Upgrade",),
     ) -> Answer | None:
-        """Connects one more guest as the token's user. Returns the answer to its handshake, or nothing if
-        there was none in time. With status 101 it has connected."""
+        """Connects one more client as the token's user. Returns the handshake response, or `None` on a timeout.
+        Status 101 means that it has connected."""
         guest = None
         with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
             async with asyncio.timeout(within):
@@ -129,7 +129,7 @@ class Guests:
     async def flock(
         self, node: Node, tokens: list[str], at_once: int = 50, within: float = DEADLINE_S
     ) -> list[Answer | None]:
-        """Connects all of these, `at_once` at the same time. Returns their answers."""
+        """Connects a client for each token, `at_once` at a time. Returns the handshake responses."""
         answers: list[Answer | None] = []
         turns = iter(tokens)
 

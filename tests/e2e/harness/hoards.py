@@ -1,6 +1,8 @@
-"""Ways in which clients make a node keep something. Each is a row of `KINDS`, and would take more memory than the
-smallest node may use for it. Tokens that say much aren't here, because it takes long to check so many: see
-`src/frontends/gateway/tests/memory.rs`."""
+"""Client workloads that make a node hold memory.
+
+Each is a row of `KINDS`, and would exceed the memory budget of the smallest node. Large tokens aren't covered here,
+because verifying so many is slow: see `src/frontends/gateway/tests/memory.rs`.
+"""
 
 import asyncio
 import contextlib
@@ -19,17 +21,17 @@ from .settings import token
 from .waiting import DEADLINE_S, eventually
 
 TEXT, TEXT_BEGINS = 0x81, 0x01
-# The payload of such a frame is packed.
+# The frame flag for a compressed payload.
 PACKED = 0x40
-# Longest parts of a message, and of the head of a request, that clients leave unfinished.
+# The maximum sizes of the incomplete messages and request headers that clients send.
 MESSAGE_BYTES = 256 * 1024
 HEAD_BYTES = 200 * 1024
-# So many clients connect at the same time.
+# The number of clients that connect concurrently.
 AT_ONCE = 50
-# How long a backend leaves its node without an answer.
+# How long the backend delays its response.
 SLOW_S = 4
 
-# Namespaces for the kinds that need one, and a backend that is asked about clients without a token.
+# Namespaces for the workloads that need one, and a backend that authenticates clients without a token.
 CONFIG = """
 [namespaces.tagged]
 allow_subscribe = true
@@ -47,12 +49,12 @@ compression = true
 
 
 def config(backend: Backend) -> str:
-    """What the configuration of a node needs for all kinds."""
+    """The node configuration that all workloads need."""
     return backend.hooks(connect={"timeout": "5s"}) + "\n" + CONFIG
 
 
 def frame(payload: bytes, first: int = TEXT) -> bytes:
-    """A frame whose mask changes nothing."""
+    """Encodes a frame with a zero mask."""
     size = len(payload)
     if size < 126:
         length = bytes([0x80 | size])
@@ -77,7 +79,7 @@ def command(number: int, **method: object) -> bytes:
 
 
 class Hoarder:
-    """One client. It sends what it is told, and can leave answers unread."""
+    """One client. It sends the given bytes, and can leave responses unread."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, number: int) -> None:
         self.reader, self.writer, self.number = reader, writer, number
@@ -86,9 +88,7 @@ class Hoarder:
     async def dial(cls, node: Node, number: int, packed: bool = True) -> Self:
         client = cls(*await asyncio.open_connection(node.host, node.port), number)
         packs = "Sec-WebSocket-Extensions: permessage-deflate\r\n" if packed else ""
-        lines = HANDSHAKE.format(
-            query="", host=f"{node.host}:{node.port}", headers=f"Connection: Upgrade\r\n{packs}"
-        )
+        lines = HANDSHAKE.format(query="", host=f"{node.host}:{node.port}", headers=f"Connection: Upgrade\r\n{packs}")
         client.writer.write(lines.encode())
         answer = await client.reader.readuntil(b"\r\n\r\n")
         if not answer.startswith(b"HTTP/1.1 101 "):
@@ -102,7 +102,7 @@ class Hoarder:
             await self.writer.drain()
 
     async def next(self) -> tuple[int, bytes]:
-        """The kind and the payload of the next frame."""
+        """The opcode and payload of the next frame."""
         kind, size = await self.reader.readexactly(2)
         if size >= 126:
             size = int.from_bytes(await self.reader.readexactly(2 if size == 126 else 8))
@@ -110,7 +110,7 @@ class Hoarder:
         return kind & 15, unpacked(payload) if kind & PACKED else payload
 
     async def answer(self, number: int) -> dict[str, Any]:
-        """The answer to a command. Others are dropped, and pings are answered."""
+        """Returns the response to a command. Discards other messages and responds to pings."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 kind, payload = await self.next()
@@ -136,12 +136,12 @@ class Hoarder:
 
 
 async def unfinished(client: Hoarder) -> None:
-    """All of a message but its last byte."""
+    """Sends a message without its last byte."""
     await client.send(frame(b" " * MESSAGE_BYTES)[:-1])
 
 
 async def heads(client: Hoarder) -> None:
-    """Headers of a request that never end, on a new connection."""
+    """Sends incomplete request headers on a new connection."""
     host, port = client.writer.get_extra_info("peername")[:2]
     client.leave()
     client.reader, client.writer = await asyncio.open_connection(host, port)
@@ -149,18 +149,18 @@ async def heads(client: Hoarder) -> None:
 
 
 async def fragments(client: Hoarder) -> None:
-    """A message whose last fragment never comes."""
+    """Sends a message without its final fragment."""
     first = frame(b" " * 1024, TEXT_BEGINS)
     await client.send(first, *[frame(b" " * 1024, 0)] * (MESSAGE_BYTES // 1024 - 2))
 
 
 async def packed_fragments(client: Hoarder) -> None:
-    """A message that is a thousand times as long as what is sent of it, and never ends."""
+    """Sends an incomplete compressed message that expands to a thousand times its size."""
     await client.send(frame(packed(b" " * (MESSAGE_BYTES - 1)), TEXT_BEGINS | PACKED))
 
 
 async def behind_a_backend(client: Hoarder) -> None:
-    """Commands behind a connect command that a backend decides about."""
+    """Pipelines commands after a connect command that waits for the backend."""
     await client.send(frame(command(1, connect={})), frame(command(2, rpc={"data": "x" * 60_000})) * 2)
 
 
@@ -170,7 +170,7 @@ async def unfinished_of_known(client: Hoarder) -> None:
 
 
 async def filters(client: Hoarder) -> None:
-    """Filters with many values, which take eight times their text."""
+    """Subscribes with filters of many values, which take eight times their encoded size in memory."""
     await client.connect()
     tags = {"key": "a", "cmp": "in", "vals": [""] * 670}
     asks = [{"channel": f"tagged:{client.number}-{n}", "tf": tags} for n in range(120)]
@@ -179,7 +179,7 @@ async def filters(client: Hoarder) -> None:
 
 
 async def long_names(client: Hoarder) -> None:
-    """Subscriptions to channels with long names."""
+    """Subscribes to channels with long names."""
     await client.connect()
     asks = [{"channel": f"tagged:{client.number:04}-{n:03}".ljust(250, "x")} for n in range(120)]
     await client.send(*(frame(command(n, subscribe=ask)) for n, ask in enumerate(asks, 2)))
@@ -187,7 +187,7 @@ async def long_names(client: Hoarder) -> None:
 
 
 async def bases(client: Hoarder) -> None:
-    """The last publications of channels whose subscribers want only what changes."""
+    """Makes the node store delta bases: the last publications of channels with delta compression."""
     await client.connect()
     names = [f"changes:{client.number}-{n}" for n in range(40)]
     for number, name in enumerate(names, 1):
@@ -199,14 +199,14 @@ async def bases(client: Hoarder) -> None:
 
 
 async def publications(client: Hoarder) -> None:
-    """Many long publications at once."""
+    """Sends many large publications at once."""
     await client.connect()
     whole = frame(command(2, publish={"channel": f"p{client.number}", "data": "x" * 60_000}))
     await client.send(*[whole] * 100)
 
 
 async def unread(client: Hoarder) -> None:
-    """Answers that nobody reads."""
+    """Requests responses and never reads them."""
     await client.connect()
     await client.send(frame(command(2, subscribe={"channel": "chat:long"})))
     await client.answer(2)
@@ -216,7 +216,7 @@ async def unread(client: Hoarder) -> None:
 
 
 async def recovered(client: Hoarder) -> None:
-    """Publications that a client has missed and doesn't read."""
+    """Recovers missed publications and never reads them."""
     await client.connect()
     client.stop_reading()
     missed = {"channel": "chat:long", "recover": True, "offset": 0}
@@ -225,12 +225,13 @@ async def recovered(client: Hoarder) -> None:
 
 @dataclasses.dataclass
 class Kind:
-    """What each of so many clients does. `strangers`: they haven't connected, so they mustn't keep others out."""
+    """A workload: a number of clients and what each does. `strangers`: they are unauthenticated, so they must not
+    lock other clients out."""
 
     clients: int
     act: Callable[[Hoarder], Awaitable[None]]
     strangers: bool = False
-    # Whether the node packs what it sends them.
+    # Whether the node compresses the messages to these clients.
     packed: bool = True
 
 
@@ -252,12 +253,12 @@ KINDS = {
 
 
 class Crowd:
-    """The clients of a kind, who stay until the end."""
+    """The clients of one workload. They stay connected until it finishes."""
 
     def __init__(self, node: Node, kind: Kind) -> None:
         self.node, self.kind = node, kind
         self.present: list[Hoarder] = []
-        # The clients that could do all that they wanted.
+        # The number of clients that completed their workload.
         self.done = 0
 
     async def __aenter__(self) -> Self:
@@ -282,14 +283,14 @@ class Crowd:
 
 
 class Witness:
-    """A client that asks all the time, and notes how long it waits."""
+    """A probe client that sends requests continuously and records their latency."""
 
     def __init__(self, node: Node) -> None:
         self.node, self.longest = node, 0.0
         self._task: asyncio.Task
 
     async def __aenter__(self) -> Self:
-        # After a crowd has come, the node may ask others to come a few seconds later.
+        # After a burst of connections, the node may ask new clients to retry a few seconds later.
         self.client = await eventually(lambda: Hoarder.dial(self.node, -1), what="the node takes clients again")
         await self.client.connect()
         self._task = asyncio.create_task(self._ask())
@@ -313,7 +314,7 @@ class Witness:
 
 
 async def late_guest(node: Node) -> None:
-    """A client with a long token, whose connect command comes in parts, gets in."""
+    """Checks that a client can connect with a long token and a connect command that arrives in parts."""
     client = await Hoarder.dial(node, -2)
     whole = frame(command(1, connect={"token": token("late", info={"text": "x" * 40_000})}))
     for part in (whole[:20_000], whole[20_000:40_000], whole[40_000:]):
@@ -325,6 +326,6 @@ async def late_guest(node: Node) -> None:
 
 
 async def fill(bulk: Bulk) -> None:
-    """Publishes what some kinds read."""
+    """Publishes the data that some workloads read."""
     for _ in range(100):
         await bulk.call("publish", channel="chat:long", data="x" * 50_000)

@@ -1,7 +1,8 @@
-"""Hosts on a switch: network namespaces with one address each.
+"""Simulated hosts on a switch: network namespaces with one address each.
 
-The tests run in a network namespace of their own (`.ci/test hosts` makes it with `unshare`). So they don't
-touch the machine's network, and the kernel removes everything when they end."""
+The tests run in their own network namespace (`.ci/test hosts` creates it with `unshare`). So they don't touch the
+machine's network, and the kernel removes everything when they exit.
+"""
 
 import contextlib
 import os
@@ -18,7 +19,7 @@ def run(*words):
 
 
 class Host:
-    """One host: `prefix` starts a command on it."""
+    """One host. `prefix` is the command prefix that runs a command on it."""
 
     def __init__(self, number):
         self.name = f"host{number}"
@@ -45,14 +46,14 @@ class Host:
         run("ip", "-n", self.name, "link", "set", "lo", "up")
 
     def unplug(self):
-        """Pulls the cable out: nothing comes or goes."""
+        """Disconnects the host from the network, in both directions."""
         run("ip", "link", "set", self.port, "down")
 
     def plug(self):
         run("ip", "link", "set", self.port, "up")
 
     def cut_peers(self, *others, deaf=True, mute=True):
-        """Drops UDP from (`deaf`) and to (`mute`) other hosts, all if none is named; TCP goes on."""
+        """Drops UDP from (`deaf`) and to (`mute`) the given hosts, or all hosts if none is given. TCP is unaffected."""
         run(*self.prefix, "nft", "add table inet cut")
         ways = [("input", "saddr")] * deaf + [("output", "daddr")] * mute
         for chain, side in ways:
@@ -66,14 +67,14 @@ class Host:
                 )
 
     def take_only_answers(self):
-        """Drops the first packets of others by UDP, as a firewall does that keeps states; answers come in."""
+        """Drops unsolicited inbound UDP, like a stateful firewall. Replies still arrive."""
         run(*self.prefix, "nft", "add table inet answers")
         hook = "{ type filter hook input priority 0 ; }"
         run(*self.prefix, "nft", f"add chain inet answers input {hook}")
         run(*self.prefix, "nft", "add rule inet answers input meta l4proto udp ct state new drop")
 
     def block_tcp(self, *ports):
-        """Drops TCP to and from these ports, wherever they are; UDP goes on."""
+        """Drops TCP to and from these ports, on any host. UDP is unaffected."""
         listed = ", ".join(map(str, ports))
         run(*self.prefix, "nft", "add table inet block")
         hook = "{ type filter hook input priority 0 ; }"
@@ -91,7 +92,7 @@ class Host:
 
 @contextlib.contextmanager
 def hosts(number):
-    """`number` hosts on one switch that this process is on, too."""
+    """Creates `number` hosts on one switch, to which this process is also attached."""
     assert os.environ.get(MARK) == "1", "run these by `.ci/test hosts`, as root"
     run("ip", "link", "add", "switch", "type", "bridge")
     try:

@@ -1,4 +1,4 @@
-"""One client that asks the same again and again, as often as its node allows."""
+"""One client that repeats a request as fast as its node allows."""
 
 import asyncio
 import contextlib
@@ -11,18 +11,17 @@ from .node import Node
 from .raw import Raw
 from .settings import token
 
-# Less than a connection may send in a second; otherwise the node would close it.
+# Below the connection's rate limit per second; otherwise the node would close it.
 RATE = 950
 AT_ONCE = 10
-# Of the 256 requests that may wait for an answer. A client that comes late to its turn on a busy machine would
-# otherwise make up for it with more.
+# Below the limit of 256 pending requests. Without this bound, a client that falls behind schedule on a busy machine
+# would exceed the limit while it catches up.
 WAITING_MAX = 250
 
 
 @contextlib.asynccontextmanager
 async def insist(node: Node, method: str, channel: str, **more: object) -> AsyncIterator[Counter[str]]:
-    """Asks something of a channel while the block runs. Counts the answers, and the refusals by their
-    codes."""
+    """Repeats a request about a channel while the block runs. Counts the responses, and the errors by code."""
     command = {method: {"channel": channel, **more}}
     found: Counter[str] = Counter()
     loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""A cluster of nats-server that keeps its messages in files, to measure beside Orbweb."""
+"""A nats-server cluster with file storage, as a benchmark baseline for Orbweb."""
 
 import asyncio
 import contextlib
@@ -34,7 +34,7 @@ class Line:
         await self.reader.readuntil(b"PONG\r\n")
 
     async def ask(self, subject: str, body: dict[str, Any]) -> dict[str, Any]:
-        """One question to JetStream, and its answer."""
+        """Sends one request to JetStream and returns the response."""
         data = json.dumps(body)
         self.writer.write(f"PUB {subject} answer {len(data)}\r\n{data}\r\n".encode())
         async with asyncio.timeout(ANSWER_S):
@@ -45,7 +45,7 @@ class Line:
 
 
 async def streaming(port: int, copies: int, storage: str) -> bool:
-    """Makes the stream, as soon as the cluster can."""
+    """Creates the stream as soon as the cluster is ready."""
     line = await Line.dial(port)
     try:
         await line.subscribe("answer")
@@ -60,7 +60,7 @@ async def streaming(port: int, copies: int, storage: str) -> bool:
 async def jetstream(
     program: pathlib.Path, nodes: int, copies: int, storage: str, sync: str
 ) -> AsyncIterator[tuple[list[int], list[int]]]:
-    """The ports for clients and the processes of a cluster with a stream of the subjects `room.*`."""
+    """Starts a cluster with a stream for the subjects `room.*`. Yields its client ports and processes."""
     clients, routes = [free_port() for _ in range(nodes)], [free_port() for _ in range(nodes)]
     with tempfile.TemporaryDirectory(prefix="orbweb-nats-") as name, contextlib.ExitStack() as stack:
         folder = pathlib.Path(name)
@@ -76,9 +76,7 @@ async def jetstream(
             log = stack.enter_context((folder / f"{number}.log").open("wb"))
             words = [str(program), "--config", str(config)]
             nothing = asyncio.subprocess.DEVNULL
-            processes.append(
-                await asyncio.create_subprocess_exec(*words, stdin=nothing, stdout=log, stderr=log)
-            )
+            processes.append(await asyncio.create_subprocess_exec(*words, stdin=nothing, stdout=log, stderr=log))
         try:
             await eventually(lambda: streaming(clients[0], copies, storage), START_S, "a stream of JetStream")
             yield clients, [process.pid for process in processes]

@@ -1,7 +1,8 @@
-"""npm centrifuge, in a Node process of its own, with the interface that all SDKs have in `clients.py`.
+"""npm centrifuge in a separate Node.js process, with the common SDK interface of `clients.py`.
 
-The driver (`js/driver.js`) holds one connection and speaks JSON lines. It reads commands with an id, and
-writes answers with that id and events without one."""
+The driver (`js/driver.js`) holds one connection and speaks JSON lines. It reads commands with an id, and writes
+responses with that id and events without one.
+"""
 
 import asyncio
 import itertools
@@ -17,8 +18,7 @@ MODULES = pathlib.Path(os.environ.get("ORBWEB_E2E_JS", "target/e2e/js")).resolve
 
 
 class JsClient:
-    """One connection of the JavaScript SDK. `version` is empty for the newest one, or of those in
-    `js/package.json`."""
+    """One connection of the JavaScript SDK. `version` is one of those in `js/package.json`, or empty for the newest."""
 
     sdk = "js"
     driver = "driver.js"

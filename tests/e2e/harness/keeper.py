@@ -1,7 +1,8 @@
-"""A light client for much traffic, which keeps its positions as SDKs do.
+"""A lightweight client for heavy traffic, which tracks its positions as SDKs do.
 
-It holds one connection to one node, and after that ends, to any other. It subscribes again from the epoch and
-offset that it has. It never sends a publication twice."""
+It holds one connection to one node. When that closes, it connects to any other node and resubscribes from its epoch
+and offset. It never sends a publication twice.
+"""
 
 import asyncio
 import contextlib
@@ -20,21 +21,20 @@ RESUBSCRIBE = 2500
 
 
 class Keeper:
-    """A subscriber, and a publisher of lines whose channels it is subscribed to."""
+    """A subscriber that also publishes, for each `Line` whose channel it is subscribed to."""
 
     def __init__(self, name, nodes, account, learns_epochs=True, seed=0):
         self.name, self.account = name, account
         self.channels = sorted(account.channels)
         self.node = None
         self.session = 0
-        # The flag of the JavaScript SDK: the client takes a new epoch from the publication that comes with
-        # it.
+        # The flag that the JavaScript SDK sets: the client adopts a new epoch from the publication that carries it.
         self._flag = {"flag": 1} if learns_epochs else {}
         self._nodes = list(nodes)
         self._random = random.Random(f"{seed} {name}")
         self._raw = None
         self._id = 0
-        # The highest command that was answered: all earlier ones had reached the server.
+        # The highest command id with a response. All earlier commands have reached the server.
         self._answered_id = 0
         self._positions = {}
         self._subscribed = set()
@@ -72,8 +72,8 @@ class Keeper:
         return line.channel in self._subscribed
 
     async def publish(self, lines):
-        """Sends the next publication of each of these lines in one frame, and doesn't wait for the answers.
-        Leaves out lines whose channel isn't subscribed now. Returns the numbers."""
+        """Sends the next publication of each `Line` in one frame, without waiting for the responses. Skips those
+        whose channel isn't currently subscribed. Returns the sequence numbers."""
         session, commands, sent = self.session, [], []
         for line in filter(self.can_publish, lines):
             number = line.send(session)
@@ -81,14 +81,14 @@ class Keeper:
             commands.append({"id": self._next(), "publish": content})
             self._publishing[self._id] = (line, number)
             sent.append((line, number))
-        # A connection that is gone answers none of them: `_lose` says so.
+        # On a closed connection none of them gets a response; `_lose` records that.
         with contextlib.suppress(websockets.ConnectionClosed, OSError):
             if commands:
                 await self._raw.send(*commands)
         return sent
 
     async def publish_until_acknowledged(self, line, within=DEADLINE_S):
-        """Publishes new numbers of a line until one is acknowledged, and returns that one."""
+        """Publishes new sequence numbers of a `Line` until one is acknowledged, and returns that number."""
         async with asyncio.timeout(within):
             while True:
                 await self._all_subscribed.wait()
@@ -99,7 +99,7 @@ class Keeper:
                 await asyncio.sleep(RETRY_S)
 
     async def all_answered(self, within):
-        """Waits until everything that was sent has its answer, or time is up."""
+        """Waits until every command sent has its response, or until the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within):
                 while self._publishing:
@@ -116,7 +116,7 @@ class Keeper:
             self._random.shuffle(nodes)
 
     async def _serve(self, node):
-        """One connection, to its end."""
+        """Runs one connection until it closes."""
         async with await Raw.dial(node.ws, open_timeout=DIAL_S) as raw:
             try:
                 self._raw, self.session = raw, self.session + 1

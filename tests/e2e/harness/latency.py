@@ -1,5 +1,4 @@
-"""Runs the latency client (`tests/bench/latency.rs`) on nodes of a cluster, and measures what it costs
-them."""
+"""Runs the latency client (`tests/bench/latency.rs`) against a cluster, and measures the nodes' CPU usage."""
 
 import asyncio
 import json
@@ -8,13 +7,13 @@ import os
 from .node import BINARY
 from .settings import token
 
-# Built beside the binary, unless another one is named.
+# By default, it is built in the binary's directory.
 LATENCY = os.environ.get("ORBWEB_LATENCY", str(BINARY.parent / "examples" / "latency"))
 
 
 async def latency(publisher, subscriber, channel, rate, seconds, by=()):
-    """Publish → deliver and publish → acknowledge between two nodes, in microseconds. `by` are words before
-    the client's command."""
+    """Publish → deliver and publish → acknowledge latencies between two nodes, in microseconds. `by` is a prefix
+    for the client's command line."""
     process = await asyncio.create_subprocess_exec(
         *by,
         LATENCY,

@@ -1,4 +1,4 @@
-"""Clients that listen while a test looks at something else."""
+"""Background subscribers that read while a test checks something else."""
 
 import asyncio
 import contextlib
@@ -6,13 +6,13 @@ import contextlib
 from .raw import Raw
 from .settings import token
 
-# How many clients connect at a time. One by one, a thousand would take three times as long.
+# The number of concurrent connects. Sequentially, a thousand would take three times as long.
 DIALLED_AT_ONCE = 16
 
 
 @contextlib.asynccontextmanager
 async def running(doing):
-    """Runs `doing` until the block ends. If it fails, so does the block."""
+    """Runs `doing` in the background until the block exits. If it fails, so does the block."""
     task = asyncio.ensure_future(doing)
     try:
         yield
@@ -24,7 +24,7 @@ async def running(doing):
 
 @contextlib.asynccontextmanager
 async def subscribers(node, channel, number, prefix):
-    """Clients that are subscribed to a channel and haven't been sent anything yet."""
+    """Clients that are subscribed to a channel and haven't received anything yet."""
     async with contextlib.AsyncExitStack() as stack:
         room = asyncio.Semaphore(DIALLED_AT_ONCE)
 
@@ -41,7 +41,7 @@ async def subscribers(node, channel, number, prefix):
 
 
 async def read_all(clients):
-    """Reads everything that comes. Fails if a connection is closed."""
+    """Reads all incoming messages. Fails if a connection is closed."""
 
     async def read(client):
         async for message in client.messages():

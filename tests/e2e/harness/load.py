@@ -8,7 +8,7 @@ from .waiting import DEADLINE_S
 
 
 class Load:
-    """One publisher for each channel at a steady pace, and listeners that are subscribed to every channel."""
+    """One publisher per channel at a constant rate, and subscribers to all channels."""
 
     def __init__(self, channels, pause):
         self.channels = channels
@@ -20,7 +20,7 @@ class Load:
         self._tasks = []
 
     async def listen(self, name, to, sdk="python", **options):
-        """Adds a listener connected to a node or cable."""
+        """Adds a subscriber that is connected to a node or a `Cable`."""
         client = await connect(sdk, to, token=token(f"listener-{name}"), **options)
         for channel in self.channels:
             await client.subscribe(channel)
@@ -28,7 +28,7 @@ class Load:
         return client
 
     async def publish_on(self, *nodes):
-        """Starts publishing. The channels are shared out among these nodes."""
+        """Starts publishing. The channels are distributed over these nodes."""
         for number, node in enumerate(nodes):
             client = await connect("python", node, token=token(f"publisher-{number}"))
             self._publishers.append(client)
@@ -49,21 +49,21 @@ class Load:
             await asyncio.sleep(self.pause)
 
     async def flows(self, number=3, within=DEADLINE_S):
-        """Waits until every channel got `number` more publications through."""
+        """Waits until `number` more publications have succeeded in every channel."""
         goal = {channel: sent + number for channel, sent in self.sent.items()}
         async with asyncio.timeout(within):
             while any(self.sent[channel] < goal[channel] for channel in self.channels):
                 await asyncio.sleep(self.pause)
 
     async def stop(self):
-        """Ends the publishing. Everything that was answered until then counts."""
+        """Stops publishing. Every publish that has a response by then counts."""
         await asyncio.sleep(self.pause)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def arrived(self, name, channel, within=DEADLINE_S):
-        """The payloads that a listener got in a channel, once everything that was acknowledged is there."""
+        """The payloads that a subscriber received in a channel, once all acknowledged ones have arrived."""
         sent = self.sent[channel]
         events = self.listeners[name].events
         got = [event["data"] for event in events.seen("publication", channel=channel)]
@@ -73,13 +73,12 @@ class Load:
         return [event["data"] for event in events.seen("publication", channel=channel)]
 
     async def check(self):
-        """Checks that no publish failed, and that every listener got everything in every channel, once and in
-        order."""
+        """Checks that no publish failed, and that every subscriber received every publication once and in order."""
         assert self.failed == [], self.failed[:5]
         for name in self.listeners:
             for channel in self.channels:
                 got = await self.arrived(name, channel)
-                # A publish that was cancelled under way may have arrived, too.
+                # A publish that was cancelled in flight may have arrived, too.
                 expected = list(range(max(self.sent[channel], len(got))))
                 assert got == expected, f"{name} got of {channel}: {got}"
                 assert len(got) <= self.sent[channel] + 1

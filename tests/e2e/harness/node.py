@@ -1,4 +1,4 @@
-"""One node: a real process with ports and a log, and with questions to it over HTTP."""
+"""One node: a real process with its ports and log, and an HTTP client for it."""
 
 import asyncio
 import os
@@ -15,9 +15,9 @@ from . import settings
 from .waiting import DEADLINE_S, POLL_S, Ended, eventually
 
 BINARY = pathlib.Path(os.environ.get("ORBWEB_BINARY", "target/debug/orbweb")).resolve()
-# Error codes after which a publish may be tried again.
+# Error codes after which a publish may be retried.
 TEMPORARY = (100, 111)
-# Below those that Linux hands out, so that no connection or listener gets a port before the node that it is meant for.
+# Below Linux's ephemeral port range, so that no other socket takes a port before its node binds it.
 ALL_PORTS = range(12_000, 32_768)
 # Each worker of pytest-xdist ("gw0", "gw1", …) has its own ports: a port is unbound until its node starts, and
 # between two starts.
@@ -27,7 +27,7 @@ _given_ports = set()
 
 
 def free_port(host="127.0.0.1"):
-    """A port that is free for TCP and UDP and that no other node of this run was given."""
+    """A port that is free for TCP and UDP, and not assigned to another node of this run."""
     while True:
         port = random.SystemRandom().choice(PORTS)
         with (
@@ -45,7 +45,7 @@ def free_port(host="127.0.0.1"):
 
 
 def orbweb(*arguments, within=DEADLINE_S, env=None, check=True):
-    """Runs a command of the binary to its end and returns it."""
+    """Runs a subcommand of the binary to completion and returns the finished process."""
     done = subprocess.run(
         [str(BINARY), *arguments],
         stdin=subprocess.DEVNULL,
@@ -60,13 +60,13 @@ def orbweb(*arguments, within=DEADLINE_S, env=None, check=True):
 
 
 def clean_environment():
-    """The environment without any settings of nodes, but for the notice: no balancer waits for one."""
+    """The environment without node settings, except a drain notice of zero: no load balancer needs one here."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("ORBWEB_")}
     return {**kept, "RUST_BACKTRACE": "1", "NO_COLOR": "1", "ORBWEB_DRAIN_NOTICE": "0s"}
 
 
 class Node:
-    """A node that was or can be started. Each start is a new incarnation."""
+    """A node, running or not. Each start is a new incarnation."""
 
     def __init__(
         self,
@@ -124,7 +124,7 @@ class Node:
 
     @property
     def log_path(self):
-        # The name has the port, so that two nodes of one name have a log each.
+        # The file name includes the port, so that two nodes with the same name have separate logs.
         return self.folder / f"{self.name}.{self.port}.{self.starts}.log"
 
     @property
@@ -132,7 +132,7 @@ class Node:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     async def says(self, *words):
-        """Waits until the log has these words. A node answers before it writes its log."""
+        """Waits until the log contains these strings. A node responds before it writes its log."""
         await eventually(lambda: all(word in self.log for word in words), what=f"the log has {words}")
 
     @property
@@ -144,7 +144,7 @@ class Node:
         return self.process is not None and self.process.poll() is None
 
     def move(self):
-        """Gives the node other ports, from its next start on."""
+        """Assigns new ports to the node, effective at its next start."""
         self.port, self.mesh_port = free_port(), free_port()
 
     def command(self):
@@ -178,8 +178,8 @@ class Node:
         return self
 
     def _take_tcp(self):
-        """Holds the TCP port beside the mesh's and doesn't listen on it, so that the node goes on without
-        lifelines."""
+        """Binds the TCP port with the mesh port's number without listening on it, so that the node runs without
+        liveness connections."""
         self._taken = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self._taken.bind((self.host, self.mesh_port))
 
@@ -200,7 +200,7 @@ class Node:
     def kill(self):
         """SIGKILL: the node can't react to it."""
         self.process.send_signal(signal.SIGKILL)
-        # With a timeout Python would poll, in pauses that add to what tests measure.
+        # With a timeout, Python would poll, and the poll interval would add to the times that tests measure.
         self.process.wait()
 
     def terminate(self):
@@ -208,20 +208,18 @@ class Node:
         self.process.send_signal(signal.SIGTERM)
 
     def pause(self):
-        """SIGSTOP: the process stands still, but its kernel goes on answering for it."""
+        """SIGSTOP: the process is suspended, but its kernel still responds on its sockets."""
         self.process.send_signal(signal.SIGSTOP)
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
 
     async def exit_code(self, within=DEADLINE_S):
-        """Waits for the end of the process."""
+        """Waits for the process to exit."""
         try:
             return await asyncio.to_thread(self.process.wait, within)
         except subprocess.TimeoutExpired:
-            raise AssertionError(
-                f"{self} still runs after {within} s:\n{self.log[-4000:]}"
-            ) from None
+            raise AssertionError(f"{self} still runs after {within} s:\n{self.log[-4000:]}") from None
 
     async def get_status_code(self, path, **headers):
         async with aiohttp.ClientSession() as session:
@@ -231,7 +229,7 @@ class Node:
                 return answer.status
 
     async def get(self, path, **params):
-        """The result of a lookup of the server API."""
+        """The result of a GET request to the server API."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
             timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             async with session.get(self.http + path, params=params, timeout=timeout) as answer:
@@ -239,7 +237,7 @@ class Node:
                 return (await answer.json())["result"]
 
     async def post(self, method, /, **body):
-        """The answer of the server API to a call: a result or an error."""
+        """The response to a server API call: a result or an error."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
             timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             url = f"{self.http}/api/{method}"
@@ -248,14 +246,14 @@ class Node:
                 return await answer.json()
 
     async def call(self, method, /, **body):
-        """The result of a call of the server API."""
+        """The result of a server API call."""
         answer = await self.post(method, **body)
         assert "error" not in answer, answer
         return answer["result"]
 
     async def publish_until_acknowledged(self, channel, data, within=DEADLINE_S):
-        """The result of one publication. Tries again as long as the error is a temporary one. All tries have
-        the same idempotency key, so it is published once."""
+        """Publishes and returns the result. Retries on temporary errors. All attempts have the same idempotency
+        key, so the data is published once."""
         key = secrets.token_hex(8)
 
         async def acknowledged():
@@ -273,7 +271,7 @@ class Node:
                 return await answer.text()
 
     async def counter(self, name, **labels):
-        """The value of one metric, 0 if it isn't there."""
+        """The value of one metric, or 0 if it is absent."""
         wanted = {f'{label}="{value}"' for label, value in labels.items()}
         for line in (await self.metrics()).splitlines():
             written, _, value = line.rpartition(" ")
@@ -286,21 +284,21 @@ class Node:
         return await self.get("/api/status")
 
     async def members(self):
-        """Name → what this node reports of it, for the nodes in its view."""
+        """Name → status as this node reports it, for each node in its view."""
         nodes = (await self.status())["nodes"]
         return {node["name"]: node for node in nodes if node["state"] == "up"}
 
     async def owner(self, key):
-        """The name of the node that owns a key by this node's view."""
+        """The name of a key's owner, in this node's view."""
         return (await self.placement(key))[0]
 
     async def placement(self, key):
-        """The names of the node that owns a key and of its followers, by this node's view."""
+        """The names of a key's owner and followers, in this node's view."""
         found = await self.get("/api/owner", key=key)
         return [node["name"] for node in [found["owner"], *found["successors"]]]
 
     async def incarnation(self, name):
-        """The incarnation of a node that this one knows; `None` if that isn't up."""
+        """Another node's incarnation as this node knows it, or `None` if that node isn't up."""
         return (await self.members()).get(name, {}).get("incarnation")
 
     def cpu_seconds(self):
@@ -314,11 +312,11 @@ class Node:
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     def own_bytes(self):
-        """The same without the pages of files, such as the program itself: the system can take those back."""
+        """Resident memory without file-backed pages, such as the binary, which the kernel can reclaim."""
         _, resident, shared, *_ = pathlib.Path(f"/proc/{self.pid}/statm").read_text().split()
         return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
 
     def pss_bytes(self):
-        """Resident memory of the process; pages that it shares count in part."""
+        """Proportional set size (PSS): resident memory, with shared pages counted proportionally."""
         lines = pathlib.Path(f"/proc/{self.pid}/smaps_rollup").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) * 1024

@@ -1,4 +1,4 @@
-"""Released versions of the Python SDK, each in a venv of its own, driven by `old_sdk_driver.py`."""
+"""Released versions of the Python SDK, each in its own venv, driven by `old_sdk_driver.py`."""
 
 import asyncio
 import fcntl
@@ -16,12 +16,12 @@ VENVS = pathlib.Path("target/e2e/old").resolve()
 
 
 def interpreter(version: str) -> str:
-    """The Python that has this version of the SDK."""
+    """The Python interpreter that has this version of the SDK."""
     return str(VENVS / version / "bin" / "python")
 
 
 def install(version: str) -> None:
-    """Installs a version if it isn't there. Parallel test processes take turns."""
+    """Installs a version if it is missing. Parallel test processes install one at a time."""
     wanted = E2E / f"requirements-python-sdk-{version}.txt"
     venv = VENVS / version
     installed = venv / "installed.txt"
@@ -39,7 +39,7 @@ def install(version: str) -> None:
 
 
 class OldClient:
-    """One connection of such an SDK; `events` has what happens to it."""
+    """One connection of a released SDK. `events` has its events."""
 
     def __init__(self, version: str, url: str, token: str, *channels: str, protobuf: bool = False) -> None:
         self.events = Events()
@@ -56,7 +56,7 @@ class OldClient:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the connection with its process."""
+        """Closes the connection by stopping its process."""
         if self._process.returncode is None:
             self._process.kill()
         await self._process.wait()

@@ -1,5 +1,8 @@
-"""One connection of the Python SDK that this interpreter has. It connects, subscribes, and prints each event
-as a line of JSON. `old_sdk.py` starts it. It knows nothing of the rest of the harness."""
+"""Runs one connection with the Python SDK that is installed for this interpreter.
+
+It connects, subscribes, and prints each event as a JSON line. `old_sdk.py` starts it. It doesn't depend on the rest
+of the harness.
+"""
 
 import asyncio
 import json
@@ -19,7 +22,7 @@ def number(payload: bytes | int | dict[str, int]) -> int:
 
 
 class Connection(centrifuge.ClientEventHandler):
-    """Tells the events of the connection and to the server's subscriptions."""
+    """Prints the events of the connection and of its server-side subscriptions."""
 
     async def on_connecting(self, ctx: centrifuge.ConnectingContext) -> None:
         say("connecting", code=ctx.code)
@@ -38,7 +41,7 @@ class Connection(centrifuge.ClientEventHandler):
 
 
 class Subscription(centrifuge.SubscriptionEventHandler):
-    """Tells the events of a channel of the client's own."""
+    """Prints the events of a client-side subscription."""
 
     def __init__(self, channel: str) -> None:
         self.channel = channel

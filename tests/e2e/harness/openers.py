@@ -1,5 +1,5 @@
-"""Clients that only open a WebSocket through a proxy, and open another one when it is closed. They cost so little
-that a test can have a thousand of them."""
+"""Clients that only open a WebSocket through a proxy, and reconnect when it closes. They are so lightweight that a
+test can run a thousand."""
 
 import asyncio
 import contextlib
@@ -12,9 +12,9 @@ from .guests import HANDSHAKE
 from .proxies import HOST, Proxy
 from .waiting import DEADLINE_S
 
-# SDKs wait as long before their second try.
+# The SDKs' backoff before the second attempt.
 PAUSE_S = (0.2, 0.7)
-# They give up a handshake after this.
+# The SDKs' handshake timeout.
 PATIENCE_S = 5.0
 HANDSHAKES_AT_ONCE = 64
 
@@ -47,7 +47,7 @@ class Openers:
         return time.monotonic() - began
 
     async def stay(self) -> None:
-        """One client. It comes back until it is cancelled."""
+        """Runs one client, which reconnects until it is cancelled."""
         while True:
             with contextlib.suppress(OSError, EOFError, TimeoutError):
                 await self._visit()
@@ -82,7 +82,7 @@ class Openers:
 
 @contextlib.asynccontextmanager
 async def openers(proxy: Proxy, size: int) -> AsyncIterator[Openers]:
-    """So many clients; they are all in when the block begins."""
+    """Starts `size` clients. All are connected when the block begins."""
     clients = Openers(proxy, size)
     tasks = [asyncio.create_task(clients.stay()) for _ in range(size)]
     try:

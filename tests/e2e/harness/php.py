@@ -1,4 +1,4 @@
-"""Processes in PHP that do what workers and GatewayClients of GatewayWorker do, and browsers."""
+"""PHP processes that act as GatewayWorker's workers and GatewayClients, and browser clients."""
 
 import asyncio
 import contextlib
@@ -20,24 +20,24 @@ Socket = websockets.ClientConnection
 Json = Any
 # A process whose input and output are pipes.
 Process = Any
-# A node that `gateways` has made.
+# A node created by `gateways`.
 Gateway = Any
 
 
 class Php:
-    """A PHP process that speaks in lines of JSON."""
+    """A PHP process that communicates in JSON lines."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
 
     async def next(self) -> Json:
-        """The next line; `None` at the end."""
+        """The next line, or `None` at EOF."""
         async with asyncio.timeout(DEADLINE_S):
             line = await self.process.stdout.readline()
         return json.loads(line) if line else None
 
     async def events(self, *names: str) -> list[Json]:
-        """The next events of clients, which must have these names. Gateways may come and go meanwhile."""
+        """The next client events, which must have these names. Gateways may connect and disconnect meanwhile."""
         seen: list[Json] = []
         while len(seen) < len(names):
             event = await self.next()
@@ -54,7 +54,8 @@ class Php:
 
 @contextlib.asynccontextmanager
 async def php(script: str, beside: Gateway, *arguments: str, secret: str = SECRET) -> AsyncIterator[Php]:
-    """Runs a script whose Register is a node. If all nodes have one address, it reaches this one there."""
+    """Runs a script with a node as its Register. In single-address mode, the script reaches this node at that
+    address."""
     pipe = asyncio.subprocess.PIPE
     own = f"127.0.0.1:{beside.php_workers}"
     process = await asyncio.create_subprocess_exec(
@@ -81,7 +82,7 @@ async def worker(c: Cluster, name: str = "App:0", at: int = 0) -> AsyncIterator[
 
 
 async def told_of(process: Php, c: Cluster) -> None:
-    """Waits until the worker's Register names exactly the addresses of the running nodes."""
+    """Waits until the worker's Register lists exactly the addresses of the running nodes."""
     wanted = sorted({node.php_address for node in c.running})
     while (told := await process.next())[0] != "gateways" or sorted(told[1]) != wanted:
         assert told[0] in ("gateways", "lost"), told
@@ -99,7 +100,7 @@ async def heard(socket: Socket) -> Json:
 
 
 async def ask(socket: Socket, *calls: list[Json]) -> list[Json]:
-    """The results of calls in the callback of one message. Other messages that come before are skipped."""
+    """The results of calls made in the callback of one message. Skips other messages that arrive first."""
     await socket.send(json.dumps(calls))
     while True:
         answer = await heard(socket)

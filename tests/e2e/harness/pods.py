@@ -1,5 +1,8 @@
-"""Kubernetes as the nodes of docs/deploy/kubernetes/orbweb.yaml see it: pods with addresses of their own, and a name
-server that lists them under the name of their service. What a pod runs, with which environment, is read from the manifests."""
+"""Simulates Kubernetes for the nodes of docs/deploy/kubernetes/orbweb.yaml.
+
+Each pod has its own address, and a DNS server lists the pods under their service's name. A pod's command and
+environment are read from the manifests.
+"""
 
 import asyncio
 import contextlib
@@ -18,12 +21,12 @@ MANIFESTS = pathlib.Path(__file__).parents[3] / "docs" / "deploy" / "kubernetes"
 DOMAIN = "default.svc.cluster.local"
 SERVER = f"{SUBNET}.254"
 RESOLVER = f"nameserver {SERVER}\nsearch {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"
-# The type of a DNS record with an IPv4 address, and the code for a name that doesn't exist.
+# The DNS record type for an IPv4 address, and the response code NXDOMAIN.
 A, NO_SUCH_NAME = 1, 3
 
 
 class Names(asyncio.DatagramProtocol):
-    """The cluster's name server. It knows one headless service, whose name stands for all its pods."""
+    """The cluster's DNS server. It has one headless service, whose name resolves to all its pods."""
 
     def __init__(self, service: str) -> None:
         self._service = service
@@ -44,7 +47,7 @@ class Names(asyncio.DatagramProtocol):
         flags = 0x8580 | (0 if found else NO_SUCH_NAME)
         found = found if kind == A else []
         header = b"".join(n.to_bytes(2) for n in (flags, 1, len(found), 0, 0))
-        # The name is that of the question, 12 bytes from the start; the answer holds for a second.
+        # The name is a pointer to the query's name, at offset 12. The TTL is one second.
         record = b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x01\x00\x04"
         answers = b"".join(record + bytes(map(int, address.split("."))) for address in found)
         self._transport.sendto(query[:2] + header + query[12 : end + 5] + answers, asker)
@@ -67,7 +70,7 @@ class Kubernetes:
         self._container = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
 
     def pod(self, number: int, host: Host) -> Node:
-        """A pod that isn't started yet."""
+        """Creates a pod without starting it."""
         name = f"orbweb-{number}"
         variables = {**self._secrets, **{item["name"]: self._value(item, name) for item in self._container["env"]}}
         settings = [f"{key}={value}" for key, value in variables.items()]
@@ -87,14 +90,14 @@ class Kubernetes:
 
 
 def only(objects: list[dict[str, Any]], kind: str, name: str | None = None) -> dict[str, Any]:
-    """The one object of a kind, or of a kind and a name."""
+    """The only object of this kind, or of this kind and name."""
     [found] = [each for each in objects if each["kind"] == kind and name in (None, each["metadata"]["name"])]
     return found
 
 
 @contextlib.asynccontextmanager
 async def kubernetes(nodes: Cluster) -> AsyncIterator[Kubernetes]:
-    """Runs the name server, and lets this process and its children ask it. Needs `hosts`."""
+    """Runs the DNS server as the resolver of this process and its children. Needs `hosts`."""
     objects = list(yaml.safe_load_all(MANIFESTS.read_text()))
     service = only(objects, "StatefulSet")["spec"]["serviceName"]
     assert only(objects, "Service", service)["spec"]["publishNotReadyAddresses"] is True
@@ -102,7 +105,7 @@ async def kubernetes(nodes: Cluster) -> AsyncIterator[Kubernetes]:
     resolver.write_text(RESOLVER)
     loop = asyncio.get_running_loop()
     transport, names = await loop.create_datagram_endpoint(lambda: Names(service), local_addr=(SERVER, 53))
-    # Only for the tests on hosts, which have mounts of their own.
+    # This affects only the `hosts` tests, which have their own mount namespace.
     run("mount", "--bind", str(resolver), "/etc/resolv.conf")
     try:
         yield Kubernetes(nodes, names, objects)

@@ -1,4 +1,4 @@
-"""A PostgreSQL server of Debian's packages, for one test."""
+"""A PostgreSQL server from Debian's packages, for one test."""
 
 import contextlib
 import os
@@ -15,12 +15,12 @@ from .waiting import Ended, eventually
 HOST = "127.0.0.1"
 DATABASE = "shop"
 USER = "orbweb"
-# PostgreSQL refuses to run as root: so it sees itself as another user, who owns root's files.
+# PostgreSQL refuses to run as root, so a user namespace maps root and its files to another user.
 AS_USER = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.getuid() == 0 else []
 
 
 def installed(name: str) -> str:
-    """The path of a program of PostgreSQL. Debian puts none of them on the PATH."""
+    """The path of a PostgreSQL program. Debian puts none of them on the PATH."""
     kept = pathlib.Path("/usr/lib/postgresql")
     found = program(name) or next(map(str, sorted(kept.glob(f"*/bin/{name}"), reverse=True)), None)
     assert found, f"there is no {name}: run .ci/test setup"
@@ -57,7 +57,7 @@ class Postgres:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def certify(self) -> pathlib.Path:
-        """Gives it a certificate by the commands of PostgreSQL's manual (19.9.5). Returns the file of the authority."""
+        """Creates a server certificate with the commands from PostgreSQL's manual (19.9.5). Returns the CA file."""
         for words in (
             "req -new -nodes -text -out root.csr -keyout root.key -subj /CN=root.yourdomain.com",
             "x509 -req -in root.csr -text -days 3650 -extfile /etc/ssl/openssl.cnf -extensions v3_ca -signkey root.key -out root.crt",
@@ -80,7 +80,7 @@ class Postgres:
         return self.sql("SELECT 1", "postgres") == "1"
 
     def stop(self) -> None:
-        """Ends it with all of its connections."""
+        """Stops the server and closes all its connections."""
         assert self.process
         self.process.send_signal(signal.SIGINT)
         self.process.wait()

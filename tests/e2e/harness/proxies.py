@@ -34,12 +34,12 @@ class Proxy:
 
     @property
     def http(self) -> str:
-        """For backends: where `api` and `call` find the server API."""
+        """The base URL of the server API, which `api` and `call` use."""
         return f"http://{HOST}:{self.api_port}"
 
     @property
     def authority(self) -> str:
-        """The certificate that clients must trust."""
+        """The CA certificate that clients must trust."""
         return str(self.folder / "cert.pem")
 
     @property
@@ -49,8 +49,7 @@ class Proxy:
 
 @dataclasses.dataclass(frozen=True)
 class Kind:
-    """How one of the programs is started, and what the tests replace in its example besides the addresses of
-    the nodes."""
+    """How to start one proxy, and what the tests replace in its example configuration besides the node addresses."""
 
     program: str
     example: str
@@ -77,7 +76,7 @@ def haproxy(proxy: Proxy) -> dict[str, str]:
         "bind 127.0.0.1:8000": f"bind {HOST}:{proxy.api_port}",
         "/etc/ssl/orbweb": str(proxy.folder),
         "maxconn 50000": "maxconn 2000",
-        # They needn't exist here, and only root can change to them.
+        # This user and group may not exist here, and only root can switch to them.
         "    user haproxy\n    group haproxy\n": "",
     }
 
@@ -88,7 +87,7 @@ def balancer(proxy: Proxy) -> dict[str, str]:
 
 
 def caddy(proxy: Proxy) -> dict[str, str]:
-    # Without these options it also listens on port 80, and on one for its administration.
+    # Without these options, Caddy also listens on port 80 and on an admin port.
     options = "{\n\tadmin off\n\tauto_https disable_redirects\n}\n"
     own = f"\tbind {HOST}\n\ttls {proxy.folder}/cert.pem {proxy.folder}/key.pem"
     return {"chat.example.org {": f"{options}\nlocalhost:{proxy.port} {{\n{own}"}
@@ -98,9 +97,9 @@ def run_haproxy(config: pathlib.Path, _folder: pathlib.Path) -> list[str]:
     return ["-db", "-f", str(config)]
 
 
-# Things for which nginx keeps files.
+# The kinds of temporary files that nginx writes.
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-# Those with an example.
+# The proxies that have an example configuration.
 PROXIES = ("nginx", "haproxy", "caddy")
 KINDS = {
     "nginx": Kind(
@@ -113,7 +112,7 @@ KINDS = {
         nginx,
     ),
     "haproxy": Kind("haproxy", "haproxy.cfg", run_haproxy, haproxy),
-    # Like many balancers, it only checks the nodes, and repeats nothing.
+    # Like many load balancers, it only does health checks, and never retries.
     "balancer": Kind("haproxy", "haproxy.cfg", run_haproxy, balancer),
     "caddy": Kind(
         "caddy",
@@ -126,7 +125,7 @@ KINDS = {
 
 
 def certificate(folder: pathlib.Path) -> None:
-    """A certificate for localhost, in the forms that the programs want."""
+    """A certificate for localhost, in the formats that the proxies need."""
     words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost"
     names = ["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
     files = ["-keyout", str(folder / "key.pem"), "-out", str(folder / "cert.pem")]
@@ -136,7 +135,7 @@ def certificate(folder: pathlib.Path) -> None:
 
 
 def configure(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> pathlib.Path:
-    """The example, with ports and paths of the test, and what else it replaces."""
+    """The example configuration, with the test's ports, paths and other replacements."""
     text = (EXAMPLES / kind.example).read_text()
     behind = (f"{node.host}:{node.port}" for node in itertools.cycle(nodes))
     replaced = dict(zip((f"10.0.0.{number}:8000" for number in (1, 2, 3)), behind))
@@ -159,7 +158,7 @@ def start(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> sub
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            # Caddy keeps things there.
+            # Caddy stores its state there.
             env={**os.environ, "XDG_DATA_HOME": str(proxy.folder), "XDG_CONFIG_HOME": str(proxy.folder)},
             start_new_session=True,
         )
@@ -167,7 +166,7 @@ def start(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> sub
 
 @contextlib.asynccontextmanager
 async def proxied(name: str, nodes: Cluster, more: dict[str, str] | None = None) -> AsyncIterator[Proxy]:
-    """One of the programs, in front of the nodes of a cluster. `more` is replaced in its example."""
+    """Runs a proxy in front of a cluster's nodes. `more` are further replacements in its example configuration."""
     folder = nodes.folder / name
     folder.mkdir()
     certificate(folder)

@@ -1,4 +1,4 @@
-"""Pages and services that speak Pusher, with the libraries that they have elsewhere."""
+"""Pusher clients and backends, using the standard Pusher libraries."""
 
 import contextlib
 import hashlib
@@ -27,7 +27,7 @@ history_ttl = "30m"
 
 
 def signed(method: str, path: str, body: bytes = b"", **parameters: str) -> str:
-    """The path of a request with the signature of the application, as libraries of PHP make it."""
+    """A request path with the application's signature, as the PHP libraries compute it."""
     parameters |= {"auth_key": APP["key"], "auth_timestamp": str(int(time.time()))}
     if body:
         parameters["body_md5"] = hashlib.md5(body).hexdigest()
@@ -38,7 +38,7 @@ def signed(method: str, path: str, body: bytes = b"", **parameters: str) -> str:
 
 
 class Page(JsClient):
-    """A page of a user. `library`: `pusher-js` or `laravel-echo`."""
+    """A user's Pusher client. `library`: `pusher-js` or `laravel-echo`."""
 
     driver = "pusher.js"
 
@@ -52,13 +52,13 @@ class Page(JsClient):
         await self._call("sign_in")
 
     async def trigger(self, node: Node, channel: str, name: str, data: object) -> None:
-        """Sends an event as the page's backend, with the library for Node.js."""
+        """Sends an event as the backend, with the Node.js library."""
         await self._call("trigger", host=node.host, port=node.port, channel=channel, name=name, data=data)
 
 
 @contextlib.asynccontextmanager
 async def page(node: Node, user: str, library: str = "pusher-js") -> AsyncIterator[Page]:
-    """A page that is connected."""
+    """A connected Pusher client."""
     async with Page(node, user, library) as client:
         await client.start()
         client.socket = (await client.events.next("connected"))["socket"]

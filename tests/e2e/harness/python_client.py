@@ -1,4 +1,4 @@
-"""PyPI centrifuge-python with the interface that all SDKs have in `clients.py`."""
+"""PyPI centrifuge-python, with the common SDK interface of `clients.py`."""
 
 import asyncio
 import json
@@ -12,12 +12,12 @@ from .waiting import SDK_TIMEOUT_S
 
 
 def outgoing(payload):
-    """A payload in the form in which the SDK takes it with Protobuf, which is bytes."""
+    """Encodes a payload for the SDK, which takes bytes with Protobuf."""
     return payload if isinstance(payload, bytes) else json.dumps(payload).encode()
 
 
 def incoming(payload):
-    """The content of a payload. With Protobuf it comes as bytes, which may be no JSON."""
+    """Decodes a payload. With Protobuf it arrives as bytes, which may not be JSON."""
     if not isinstance(payload, bytes):
         return payload
     try:
@@ -53,7 +53,7 @@ def subscribed(ctx, channel, server):
 
 
 class Subscription(centrifuge.SubscriptionEventHandler):
-    """Records what happens on one channel."""
+    """Records the events of one channel."""
 
     def __init__(self, channel, events):
         self.channel, self.events = channel, events
@@ -62,9 +62,7 @@ class Subscription(centrifuge.SubscriptionEventHandler):
         self.events.record(kind="subscribed", **subscribed(ctx, self.channel, False))
 
     async def on_unsubscribed(self, ctx):
-        self.events.record(
-            kind="unsubscribed", channel=self.channel, code=ctx.code, reason=ctx.reason
-        )
+        self.events.record(kind="unsubscribed", channel=self.channel, code=ctx.code, reason=ctx.reason)
 
     async def on_publication(self, ctx):
         self.events.record(kind="publication", **publication(ctx.pub, self.channel, False))
@@ -79,7 +77,7 @@ class Subscription(centrifuge.SubscriptionEventHandler):
 
 
 class Connection(centrifuge.ClientEventHandler):
-    """Records what happens to the connection and to its server-side subscriptions."""
+    """Records the events of the connection and of its server-side subscriptions."""
 
     def __init__(self, events):
         self.events = events
@@ -107,7 +105,7 @@ class Connection(centrifuge.ClientEventHandler):
 
 
 def call(method):
-    """Turns the SDK's errors into ours."""
+    """Converts the SDK's errors into `SdkError`."""
 
     async def called(*arguments, **options):
         try:
@@ -166,8 +164,7 @@ class PythonClient:
         )
         await sub.subscribe()
         answers = [
-            asyncio.ensure_future(self.events.next(kind, channel=channel))
-            for kind in ("subscribed", "unsubscribed")
+            asyncio.ensure_future(self.events.next(kind, channel=channel)) for kind in ("subscribed", "unsubscribed")
         ]
         done, others = await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
         for other in others:

@@ -1,4 +1,4 @@
-"""A client without an SDK. It can send what an SDK never would, and sees close codes as they are."""
+"""A client without an SDK. It can send what an SDK never would, and exposes raw close codes."""
 
 import asyncio
 import json
@@ -10,7 +10,7 @@ from .waiting import DEADLINE_S
 
 
 class Raw:
-    """One WebSocket that speaks the protocol by hand."""
+    """One WebSocket that speaks the client protocol directly."""
 
     def __init__(self, socket):
         self.socket = socket
@@ -33,11 +33,11 @@ class Raw:
         self.socket.transport.abort()
 
     async def send(self, *commands):
-        """One frame with these commands."""
+        """Sends these commands in one frame."""
         await self.socket.send("\n".join(json.dumps(command) for command in commands))
 
     async def receive(self, within=DEADLINE_S):
-        """The next JSON object; several may share a frame. Answers pings."""
+        """The next JSON object; several may share a frame. Responds to pings."""
         async with asyncio.timeout(within):
             while True:
                 while not self._lines:
@@ -51,7 +51,7 @@ class Raw:
                 await self.socket.send("{}")
 
     async def messages(self):
-        """All JSON objects until the other side closes, also pings (empty ones)."""
+        """All JSON objects, including pings (empty objects), until the server closes the connection."""
         while True:
             for line in self._lines:
                 if line:
@@ -75,7 +75,7 @@ class Raw:
         return reply["connect"]
 
     async def close_code(self, within=DEADLINE_S):
-        """Reads until the other side closes, and returns its code."""
+        """Reads until the server closes the connection, and returns the close code."""
         try:
             async with asyncio.timeout(within):
                 while True:

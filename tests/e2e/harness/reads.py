@@ -1,5 +1,5 @@
-"""Reads of one node's server API. They are so close together that some fall into any moment of a failover.
-Each notes when it was asked and what the answer was."""
+"""Polls one node's server API, so often that reads hit every phase of a failover. Records the time and the response
+of each request."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ PAUSE_S = 0.02
 
 @dataclasses.dataclass
 class Read:
-    """One question; `result` stays `None` if it was refused or never answered."""
+    """One request. `result` stays `None` if it was rejected or got no response."""
 
     method: str
     asked: float
@@ -24,7 +24,7 @@ class Read:
 
 
 class Reads:
-    """Asks a node steadily for the history and the presence of a channel, without waiting for answers."""
+    """Requests a channel's history and presence from a node at a constant rate, without waiting for responses."""
 
     def __init__(self, node, channel):
         self.all = []
@@ -48,19 +48,19 @@ class Reads:
         await self._session.close()
 
     async def more(self, number=20, within=DEADLINE_S):
-        """Waits until so many more questions were asked."""
+        """Waits until `number` more requests have been sent."""
         goal = len(self.all) + number
         async with asyncio.timeout(within):
             while len(self.all) < goal:
                 await asyncio.sleep(PAUSE_S)
 
     async def stop(self):
-        """Ends the asking. Waits until every question has its answer, if there is one."""
+        """Stops polling, and waits for the pending requests to finish."""
         self._task.cancel()
         await asyncio.gather(*self._asking)
 
     def answers(self, method, since=0.0, until=float("inf")):
-        """The answers to the questions of this time, without refusals."""
+        """The successful responses to the requests of this period."""
         return [
             read.result
             for read in self.all
@@ -68,12 +68,12 @@ class Reads:
         ]
 
     def histories(self, since=0.0, until=float("inf")):
-        """The data of the publications in each answer."""
+        """The data of the publications in each response."""
         answers = self.answers("history", since, until)
         return [[pub["data"] for pub in answer["publications"]] for answer in answers]
 
     def users(self, since=0.0, until=float("inf")):
-        """The users that each answer names."""
+        """The users that each response lists."""
         answers = self.answers("presence", since, until)
         return [{info["user"] for info in answer["presence"].values()} for answer in answers]
 

@@ -1,7 +1,8 @@
-"""Records what was sent, acknowledged and received, as the clients saw it. No server is asked.
+"""Records what the clients sent, had acknowledged and received. It never queries a server.
 
-A publication is `[line, number]`. A line is one sender in one channel. Its numbers count from 0, and each is
-sent once. A publication without an acknowledgement is *unknown*: it may have arrived, but never twice."""
+A publication is `[line, number]`. A `Line` is one publisher in one channel. Its sequence numbers start at 0, and
+each is sent once. A publication without an acknowledgement is *unknown*: it may have arrived, but never twice.
+"""
 
 import array
 import asyncio
@@ -13,15 +14,15 @@ import time
 from .waiting import DEADLINE_S
 
 UNANSWERED, ACKNOWLEDGED, REFUSED, CUT = range(4)
-# Longer than a publish is under way to a running server, plus the server's close on the way back, until an
-# SDK on a busy machine tells of it. A draining node may have accepted a publish that it can't answer. It
-# waits for 5 s before it closes that connection.
+# An upper bound for one round trip on a busy machine: a publish reaches a running server, the server's close frame
+# comes back, and the SDK reports it. A draining node may have accepted a publish to which it can't respond. It waits
+# for 5 s before it closes that connection.
 UNDER_WAY_S = 0.8
 
 
 class Line:
-    """One sender in one channel. A `session` is one connection of the sender. Order is promised within a
-    session, and between an acknowledged publication and everything sent after that."""
+    """One publisher in one channel. A `session` is one connection of the publisher. Order is guaranteed within a
+    session, and between an acknowledged publication and everything sent after the acknowledgement."""
 
     def __init__(self, books, number, channel, sender):
         self._books = books
@@ -33,7 +34,7 @@ class Line:
         self.pending = 0
 
     def send(self, session):
-        """The number of the publication that is about to be sent."""
+        """Returns the sequence number of the publication that is about to be sent."""
         self.states.append(UNANSWERED)
         self.sessions.append(session)
         self.sent_at.append(time.monotonic())
@@ -42,9 +43,12 @@ class Line:
         return len(self.states) - 1
 
     def answer(self, number, state, overtaken=False):
-        """Notes the result of a publication: `ACKNOWLEDGED`, `REFUSED` (an error, or no answer in time on a
-        connection that lived) or `CUT` (the connection ended first). It was `overtaken` if something that was
-        sent later on that connection was answered. Then it had reached the server, too."""
+        """Records the result of a publication.
+
+        The state is `ACKNOWLEDGED`, `REFUSED` (an error, or a timeout on an open connection) or `CUT` (the
+        connection closed first). It is `overtaken` if a later command on that connection got a response, which
+        proves that it reached the server, too.
+        """
         self.states[number] = state
         self.waited[number] = time.monotonic() - self.sent_at[number]
         self.pending -= 1
@@ -61,19 +65,19 @@ class Line:
 
 
 class Account:
-    """Everything that one subscriber got in its channels, from their first publication on."""
+    """Everything that one subscriber received in its channels, from their first publication on."""
 
     def __init__(self, name, kind, channels, lines):
         self.name, self.kind, self.channels = name, kind, set(channels)
-        # Publications that came again.
+        # Duplicate publications.
         self.again = []
-        # Publications that nobody sent to that channel.
+        # Publications that were never sent to that channel.
         self.foreign = []
-        # Publications that came after a later one of the same session.
+        # Publications that arrived after a later one of the same session.
         self.disorder = []
-        # Publications that came after one of a later session. That is disorder if they were acknowledged.
+        # Publications that arrived after one of a later session. They are out of order if they were acknowledged.
         self.late = []
-        # Channels whose position was lost, and how the client was told.
+        # Channels whose position was lost, and how the client was notified.
         self.gaps = []
         self.resumption = None
         self._lines = lines
@@ -108,13 +112,13 @@ class Account:
                 self._complete.set()
 
     def subscribed(self, channel, recovered):
-        """A subscription began. If there was one before, only recovery keeps its position."""
+        """Records the start of a subscription. A resubscription keeps its position only if it recovered."""
         if channel in self._subscribed and not recovered:
             self.gaps.append((channel, "not recovered"))
         self._subscribed.add(channel)
 
     def ended(self, channel, reason):
-        """A subscription ended for good."""
+        """Records that a subscription ended permanently."""
         self.gaps.append((channel, reason))
 
     def has(self, line, number):
@@ -122,7 +126,7 @@ class Account:
         return number < len(got) and got[number] > 0
 
     def lacks(self):
-        """The acknowledged publications of its channels that it hasn't got, as (line, number)."""
+        """The acknowledged publications in its channels that it is missing, as (line, number)."""
         return [
             (line.number, number)
             for line in self._lines
@@ -136,7 +140,7 @@ class Account:
         return self.disorder + [late for late in self.late if lines[late[0]].acknowledged(late[1])]
 
     async def gets(self, wanted, within):
-        """Waits until it has all of `wanted`; returns what it still lacks when time is up."""
+        """Waits until it has all of `wanted`. Returns what is still missing at the timeout."""
         self._missing = {item for item in wanted if not self.has(self._lines[item[0]], item[1])}
         self._complete.clear()
         if self._missing:
@@ -165,7 +169,7 @@ class Account:
 
 
 class Resumption:
-    """Measures, from now on, when each of some subscribers first gets something that is sent after now."""
+    """Measures when each of the given subscribers first receives a publication that is sent after now."""
 
     def __init__(self, accounts, channels):
         self.began = time.monotonic()
@@ -184,7 +188,7 @@ class Resumption:
                 self._done.set()
 
     async def worst(self, within):
-        """Seconds until the last of them heard again. Fails if one didn't within the time."""
+        """Seconds until delivery resumed for the slowest subscriber. Fails on a timeout."""
         try:
             if self._waiting:
                 async with asyncio.timeout(within):
@@ -198,14 +202,14 @@ class Resumption:
 
 
 class Recorder:
-    """All lines and accounts of a run."""
+    """Every `Line` and `Account` of a run."""
 
     def __init__(self):
         self.lines = []
         self.accounts = []
         self.acknowledged = 0
-        # Publishes whose connection ended first: line, number, seconds waited, and whether something that was
-        # sent later on it was answered.
+        # Publishes whose connection closed first: `Line`, sequence number, seconds waited, and whether a later command
+        # on that connection got a response.
         self.cuts = []
         self._goal = None
         self._reached = asyncio.Event()
@@ -215,12 +219,12 @@ class Recorder:
         return self.lines[-1]
 
     def account(self, name, kind, channels):
-        """The account of a subscriber that is there before anything is sent."""
+        """The `Account` of a subscriber that subscribes before anything is sent."""
         self.accounts.append(self.visitor(name, kind, channels))
         return self.accounts[-1]
 
     def visitor(self, name, kind, channels):
-        """An account of a client that comes later. It may lack publications, so nothing follows from that."""
+        """The `Account` of a client that subscribes later. It may miss publications, which isn't a failure."""
         return Account(name, kind, channels, self.lines)
 
     def count(self, state):
@@ -232,7 +236,7 @@ class Recorder:
             self._reached.set()
 
     async def reaches(self, goal, within=DEADLINE_S):
-        """Waits until so many publications are acknowledged."""
+        """Waits until `goal` publications are acknowledged."""
         self._goal = goal
         self._reached.clear()
         if self.acknowledged < goal:
@@ -240,21 +244,23 @@ class Recorder:
                 await self._reached.wait()
 
     def waits(self, since, until):
-        """How long each acknowledged publish of this time waited for its answer: seconds, item."""
+        """The latency of each acknowledged publish of this period, as (seconds, item)."""
         return [
             (line.waited[number], (line.number, number))
             for line in self.lines
-            for number in range(
-                bisect.bisect_left(line.sent_at, since), bisect.bisect_left(line.sent_at, until)
-            )
+            for number in range(bisect.bisect_left(line.sent_at, since), bisect.bisect_left(line.sent_at, until))
             if line.acknowledged(number)
         ]
 
     def taken_unanswered(self, under_way_s=UNDER_WAY_S):
-        """Publications that reached a server which gave no answer before it ended the connection, with the
-        proof. Either some client has the publication, or something that was sent later was answered. Or it
-        was sent so long before the end that it can't have crossed the server's close on its way. A client
-        can't tell more."""
+        """Publications that reached a server, which then closed the connection without responding; each with its
+        evidence.
+
+        The evidence is one of these; a client can observe no more:
+        - Some client received the publication.
+        - A later command got a response.
+        - It was sent so long before the close that it can't have crossed the server's close frame in flight.
+        """
         found = {}
         for number, item, waited, overtaken in self.cuts:
             if self._somebody_has(self.lines[number], item):
@@ -269,6 +275,6 @@ class Recorder:
         return any(account.has(line, number) for account in self.accounts)
 
     def name(self, item):
-        """A publication in words."""
+        """Describes a publication for messages."""
         line = self.lines[item[0]]
         return f"{line.channel} {line.sender} {item[1]}"

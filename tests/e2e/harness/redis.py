@@ -1,4 +1,4 @@
-"""Nodes that speak Redis, Debian's own server beside them, and a client that shows every byte."""
+"""Nodes with a Redis port, Debian's redis-server for comparison, and a client that exposes the raw bytes."""
 
 import asyncio
 import contextlib
@@ -18,14 +18,14 @@ Word = bytes | str | int | float
 
 @dataclass(frozen=True)
 class RedisError:
-    """An answer that is an error."""
+    """An error reply."""
 
     text: str
 
 
 @dataclass
 class RespFrame:
-    """An answer or a message: its bytes, and what they mean. A status is a `str`, and a map is a flat list."""
+    """A reply or a push message: its bytes and its decoded value. A status is a `str`, and a map is a flat list."""
 
     raw: bytes
     value: Any
@@ -37,7 +37,7 @@ def request(*words: Word) -> bytes:
 
 
 class RedisClient:
-    """One connection. `await client("GET", "k")` is the answer; an error is an answer, too."""
+    """One connection. `await client("GET", "k")` returns the reply, even if that is an error."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -68,7 +68,7 @@ class RedisClient:
             return [await self._frame() for _ in range(count)]
 
     async def rest(self) -> bytes:
-        """All that comes until the server closes the connection."""
+        """Everything received until the server closes the connection."""
         async with asyncio.timeout(DEADLINE_S):
             return await self.reader.read()
 
@@ -103,7 +103,7 @@ async def answers(port: int) -> None:
 
 
 def open_redis(node: Node) -> Node:
-    """Gives a node a port for Redis, from its next start on: `node.redis_port`."""
+    """Gives a node a Redis port, `node.redis_port`, effective at its next start."""
     port = vars(node)["redis_port"] = free_port()
     node.args += ["--set", f"redis.listen=127.0.0.1:{port}"]
     return node
@@ -118,7 +118,9 @@ async def start_all(nodes: Cluster) -> None:
         members = list((await nodes[0].members()).values())
         is_busy = any(it["slots_claiming"] or it["slots_under_replicated"] or it["slots_astray"] for it in members)
         all_serve = all(it["serving"] == "full" and it["slots_owned"] for it in members)
-        return len(members) == len(nodes) and len({it["view_hash"] for it in members}) == 1 and all_serve and not is_busy
+        return (
+            len(members) == len(nodes) and len({it["view_hash"] for it in members}) == 1 and all_serve and not is_busy
+        )
 
     if len(nodes) > 1:
         await eventually(is_whole)
@@ -127,7 +129,7 @@ async def start_all(nodes: Cluster) -> None:
 
 @contextlib.asynccontextmanager
 async def redis_cluster(size: int, on_disk: bool = False, **options: object) -> AsyncIterator[Cluster]:
-    """A cluster as `cluster` makes it, in which each node has a `redis_port`."""
+    """Like `cluster`, but each node has a `redis_port`."""
     async with cluster(size, start=False, **options) as nodes:
         for node in nodes:
             open_redis(node)
@@ -145,7 +147,7 @@ class RedisServer:
 
 @contextlib.asynccontextmanager
 async def redis_server(*options: Word) -> AsyncIterator[RedisServer]:
-    """Debian's server, without a disk."""
+    """Debian's redis-server, without persistence."""
     path, port = program("redis-server"), free_port()
     assert path, "there is no redis-server: run .ci/test setup"
     with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as folder:

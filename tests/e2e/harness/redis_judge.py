@@ -1,4 +1,5 @@
-"""Sends the same commands to Redis and to a node, and compares the bytes; and makes up such commands by a seed."""
+"""Differential testing: sends the same commands to Redis and to a node, and compares the replies byte by byte. Also
+generates random commands from a seed."""
 
 import random
 import time
@@ -8,10 +9,10 @@ from typing import Any, Self
 from .redis import RedisClient, RespFrame, Word
 
 Command = list[Word]
-# The two servers run a command at different moments, so these answers may differ by some seconds.
+# The two servers run a command at different times, so these replies may differ by a few seconds.
 CLOCKED = {"TTL": 1, "EXPIRETIME": 1, "PTTL": 1000, "PEXPIRETIME": 1000}
 CLOCK_S = 100
-# Keys of one slot, of others, and odd ones.
+# Keys in the same slot, keys in other slots, and edge cases.
 KEYS: list[Word] = ["{a}1", "{a}2", "{a}3", "b", "c", "d", "", b"\xff\r\n"]
 VALUES: list[Word] = ["", "x", "hello world", b"\0\xff\r\n", 0, 7, -3, "007", " 1", 2**63 - 2, -(2**63) + 1]
 NUMBERS: list[Word] = [0, 1, -1, 2, 5, -4, 40, -40, "x", "1.5", "", "+1"]
@@ -29,7 +30,7 @@ class Twins:
         return cls(await RedisClient.connect(judge, version), await RedisClient.connect(node, version))
 
     async def agree(self, commands: list[Command]) -> list[RespFrame]:
-        """Sends them as one pipeline, and returns the answers."""
+        """Sends the commands as one pipeline, and returns the replies."""
         self.judge.send(commands)
         self.node.send(commands)
         wanted, got = await self.judge.frames(len(commands)), await self.node.frames(len(commands))
@@ -38,7 +39,7 @@ class Twins:
         return got
 
     async def hear_the_same(self) -> int:
-        """Compares all that has come and wasn't read. Its order is left out: Redis has none among patterns."""
+        """Compares all unread messages. Ignores their order, because Redis defines none among patterns."""
         self.judge.send([["PING", "end"]])
         wanted = []
         while (frame := (await self.judge.frames(1))[0]).value not in (b"end", [b"pong", b"end"]):
@@ -60,11 +61,11 @@ def is_same(command: Command, want: RespFrame, have: RespFrame) -> bool:
 
 
 class ValueCommands:
-    """Commands on a few keys, with right and wrong arguments."""
+    """Generates commands on a few keys, with valid and invalid arguments."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        # Each time differs from all others by more than a test takes, so both servers see them in one order.
+        # Any two expiry times differ by more than a test's duration, so both servers order them the same way.
         self.times = iter(self.random.sample(range(1000, 100_000_000, 10 * CLOCK_S), 20_000))
         self.now = int(time.time())
 
@@ -73,7 +74,7 @@ class ValueCommands:
 
     def time(self, unit: str) -> Word:
         if self.random.random() < 0.15:
-            # The largest number is a date that Redis takes, beyond the hundred years that a node does.
+            # Redis accepts the largest number as a date, but it exceeds a node's limit of a hundred years.
             return self.random.choice(BAD_TIMES[: 3 if unit == "PXAT" else 4])
         return (next(self.times) + (self.now if "AT" in unit else 0)) * (1000 if unit[0] == "P" else 1)
 
@@ -82,7 +83,7 @@ class ValueCommands:
         return [part for word in chosen for part in ([word, self.time(word)] if word[:2] in ("EX", "PX") else [word])]
 
     def command(self) -> Command:
-        """A command that may stand in a transaction, too."""
+        """A command that is also allowed in a transaction."""
         pick: Callable[[Sequence[Any]], Any] = self.random.choice
         key = self.key
         some = range(self.random.randint(1, 4))

@@ -1,6 +1,7 @@
-"""Thousands of clients who all come to one node at the same moment, in a process of their own.
+"""A connection storm: thousands of clients, in a separate process, connect to one node at the same time.
 
-Clients that are refused or get no answer come again as SDKs do: after growing pauses, and not all at once."""
+Clients that are rejected or time out retry as SDKs do, with increasing backoff and jitter.
+"""
 
 import asyncio
 import collections
@@ -17,14 +18,14 @@ from .crowd import stand_back
 from .guests import HANDSHAKE
 from .node import Node
 
-# After which an SDK gives up a connect.
+# The SDKs' connect timeout.
 PATIENCE_S = 5.0
 READ_BYTES = 1 << 14
 REFUSED_UNTIL_S = 120.0
 
 
 class Comer:
-    """One client on its way in."""
+    """One connecting client."""
 
     def __init__(self, place: tuple[str, int], token: str) -> None:
         self.place, self.token = place, token
@@ -32,7 +33,7 @@ class Comer:
         self._read = b""
 
     def dial(self) -> None:
-        """Begins a connection; it is readable and writable when there is something to do."""
+        """Starts a non-blocking connect. The socket becomes readable or writable when it makes progress."""
         self.tries += 1
         self._read = b""
         self.socket = socket.socket()
@@ -40,12 +41,12 @@ class Comer:
         self.socket.connect_ex(self.place)
 
     def greet(self) -> None:
-        """The connection stands: asks for a WebSocket."""
+        """Sends the WebSocket upgrade request, once TCP is connected."""
         host = "{}:{}".format(*self.place)
         self.socket.send(HANDSHAKE.format(query="", host=host, headers="Connection: Upgrade\r\n").encode())
 
     def hear(self) -> str | None:
-        """Reads on. "in" once it has connected, or the status of a refusal."""
+        """Reads more bytes. Returns "in" once the client is connected, or the status of a rejection."""
         read = self.socket.recv(READ_BYTES)
         self._read += read
         if not read:
@@ -58,19 +59,19 @@ class Comer:
                 return head[9:12].decode()
             self._read = rest
             connect = json.dumps({"id": 1, "connect": {"token": self.token}}).encode()
-            # Its mask is zero, which leaves the text as it is.
+            # The mask is zero, so the payload is unchanged.
             self.socket.send(b"\x81\xfe" + len(connect).to_bytes(2, "big") + bytes(4) + connect)
             return None
         assert not self._read or b'"connect"' in self._read, self._read
         return "in" if self._read else None
 
     def pause(self) -> float:
-        """Seconds until it comes again."""
+        """The backoff in seconds before the next attempt."""
         return 0.5 + random.uniform(0, min(19.5, 0.5 * 2**self.tries))
 
 
 def rush(place: tuple[str, int], tokens: list[str]) -> dict[str, Any]:
-    """Lets all come, until each is in. When each was, and what else they were told."""
+    """Runs all clients until each is connected. Returns their connect times and the rejections."""
     began = time.monotonic()
     poll = select.epoll()
     refused: collections.Counter[str] = collections.Counter()
@@ -120,7 +121,7 @@ def rush(place: tuple[str, int], tokens: list[str]) -> dict[str, Any]:
 
 
 async def rush_to(node: Node, tokens: list[str]) -> dict[str, Any]:
-    """The result of `rush` in a process of its own."""
+    """Runs `rush` in a separate process and returns its result."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *("-m", "harness.rush", node.host, str(node.port)),

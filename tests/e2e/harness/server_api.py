@@ -9,12 +9,12 @@ from .waiting import DEADLINE_S
 
 
 def api(node, key=API_KEY):
-    """An async context: the server API of a node."""
+    """An async context manager with a client for a node's server API."""
     return cent.AsyncClient(f"{node.http}/api", key, timeout=DEADLINE_S)
 
 
 async def call(node, method, **body):
-    """Calls a method that cent doesn't know. Returns its result."""
+    """Calls a method that cent doesn't support. Returns its result."""
     headers = {"X-API-Key": API_KEY}
     async with (
         aiohttp.ClientSession(headers=headers) as session,

@@ -1,4 +1,4 @@
-"""The configuration of every node of the tests, and tokens for it."""
+"""The configuration of all test nodes, and matching tokens."""
 
 import time
 
@@ -6,7 +6,7 @@ import jwt
 
 API_KEY = "k-e2e-7f3a9c52d1"
 TOKEN_SECRET = "t-e2e-0123456789abcdef0123456789abcdef"
-# For nodes whose clients answer no pings: by default, a node closes them after 33 s.
+# For nodes whose clients don't respond to pings: by default, a node disconnects them after 33 s.
 RARE_PINGS = ("--set", "client.ping_interval=10m")
 
 CONFIG = """
@@ -65,6 +65,6 @@ def config(more=""):
 
 
 def token(user, lives=3600.0, secret=TOKEN_SECRET, **claims):
-    """A connect token of `user` for `lives` seconds."""
+    """A connection token for `user` that expires in `lives` seconds."""
     now = time.time()
     return jwt.encode({"sub": user, "exp": int(now + lives), **claims}, secret, algorithm="HS256")

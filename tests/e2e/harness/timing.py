@@ -1,4 +1,4 @@
-"""Limits on speed. They are asserted only with `ORBWEB_TIMING=1`, which needs a quiet machine."""
+"""Timing assertions. They apply only with `ORBWEB_TIMING=1`, which needs an otherwise idle machine."""
 
 import contextlib
 import os

@@ -1,5 +1,5 @@
-"""Publishers and subscribers of both SDKs and light ones, spread over nodes and channels. One recorder notes
-everything that they send and get."""
+"""SDK clients and lightweight clients that publish and subscribe, spread over nodes and channels. One recorder
+tracks everything that they send and receive."""
 
 import asyncio
 import contextlib
@@ -15,27 +15,27 @@ from .recorder import ACKNOWLEDGED, CUT, REFUSED
 from .settings import token
 from .waiting import DEADLINE_S
 
-# Light publishers send this often what is due. They leave out a line that has `LINE_PENDING_MAX` publications
-# under way.
+# The interval at which lightweight publishers send what is due. They skip a `Line` that has `LINE_PENDING_MAX`
+# publications in flight.
 TICK_S = 0.02
 LINE_PENDING_MAX = 8
-# SDK publishers wait for each answer, and then for a pause: this one, if they are told no other.
+# The default delay of SDK publishers between a response and the next publish.
 SDK_PAUSE_S = 0.05
 SDK_CHANNELS = 3
-# How long a subscriber may still get a publication after it has got a later one of the same channel.
+# How long a publication may still arrive after a later one of the same channel.
 STRAGGLERS_S = 5.0
-# The codes of the JavaScript SDK if the connection ended before the answer: transport closed, client
+# The JavaScript SDK's error codes for a connection that closed before the response: transport closed, client
 # disconnected or closed, write failed, connection closed.
 JS_CUT = {2, 3, 4, 10, 11}
 
 
 class SdkClient:
-    """One connection of an SDK behind a cable, and what it sends and gets."""
+    """One SDK connection through a `Cable`, and what it sends and receives."""
 
     def __init__(self, sdk, cable, client, account):
         self.name, self.cable, self.client, self.account = account.name, cable, client, account
         self.session = 0
-        # Publishes that failed, in words.
+        # Descriptions of the failed publishes.
         self.failures = []
         client.events.watch(self._handle)
 
@@ -44,7 +44,7 @@ class SdkClient:
         return self.cable.node
 
     async def publish(self, line):
-        """Sends one publication and notes the result."""
+        """Sends one publication and records the result."""
         number = line.send(self.session)
         try:
             await self.client.publish(line.channel, [line.number, number])
@@ -69,14 +69,14 @@ class SdkClient:
 
 
 def was_cut(error):
-    """Whether a publish ended because its connection did."""
+    """Whether a publish failed because its connection closed."""
     if isinstance(error, SdkError):
         return error.code in JS_CUT
     return isinstance(error, ClientDisconnectedError)
 
 
 class Traffic:
-    """Steady publishing and listening over the channels of a cluster."""
+    """Steady traffic from publishers to subscribers over the channels of a cluster."""
 
     def __init__(
         self,
@@ -122,11 +122,11 @@ class Traffic:
 
     @property
     def failures(self):
-        """Publishes by SDKs that failed, in words."""
+        """Descriptions of the SDK clients' failed publishes."""
         return [words for client in self.sdk_clients for words in client.failures]
 
     async def stop(self):
-        """Ends the publishing. Waits until each publication has its answer, if there is one."""
+        """Stops publishing, and waits for the pending publishes to finish."""
         self._publishing = False
         async with asyncio.timeout(DEADLINE_S):
             await asyncio.gather(*self._tasks)
@@ -134,8 +134,8 @@ class Traffic:
         await asyncio.gather(*(keeper.all_answered(DEADLINE_S) for keeper in self.keepers))
 
     async def arrived(self, within=DEADLINE_S):
-        """Waits until every subscriber has caught up: first with a last publication in each channel, then
-        with everything else that was acknowledged. Returns account → what it lacks for good."""
+        """Waits until every subscriber has caught up: first with a final publication in each channel, then with all
+        other acknowledged ones. Returns `Account` → permanently missing publications."""
         lasts = await asyncio.gather(*(self._publish_last(name) for name in self.channels))
         own = {account: self._of_own_channels(account, lasts) for account in self.recorder.accounts}
         behind = {name: lacks for name, lacks in (await self._get(own, within)).items() if lacks}
@@ -144,8 +144,8 @@ class Traffic:
         return await self._get(lacking, STRAGGLERS_S)
 
     async def _get(self, wanted, within):
-        """Waits for the publications that each account must get. Returns account → what it lacks when time is
-        up."""
+        """Waits for the publications that each `Account` must receive. Returns `Account` → those missing at the
+        timeout."""
         found = await asyncio.gather(*(x.gets(items, within) for x, items in wanted.items()))
         return dict(zip(wanted, found, strict=True))
 
@@ -159,8 +159,8 @@ class Traffic:
         return line.number, await keeper.publish_until_acknowledged(line)
 
     async def _add_keeper(self, number):
-        """Gives each node a keeper of the even channels, then one of the odd ones, and so on. With no more keepers
-        than nodes, they alternate."""
+        """Gives each node a `Keeper` for the even channels, then one for the odd channels, and so on. With no more
+        clients than nodes, even and odd alternate."""
         nodes, (keepers, _) = self._nodes_from(number), self._sizes
         turn = number // len(nodes) if keepers > len(nodes) else number
         channels = self.channels[turn % 2 :: 2]
@@ -204,7 +204,7 @@ class Traffic:
         while self._publishing:
             await asyncio.sleep(TICK_S)
             now = time.monotonic()
-            # Publications that an outage held up aren't sent later.
+            # Publications that an outage delayed are skipped, not sent later.
             due, then = min(due + (now - then) * rate, rate * TICK_S * 3 + 1), now
             batch = list(itertools.islice(turn, int(due)))
             due -= len(batch)

@@ -1,5 +1,5 @@
-"""Very many members of a presence channel that come one after the other, and count whom they hear of. They cost little:
-they parse nothing."""
+"""Many members of a presence channel that join in sequence, and count the join and leave events that they receive.
+They parse nothing, so they use little CPU."""
 
 import hashlib
 import hmac
@@ -23,7 +23,7 @@ HANDSHAKE = (
 
 
 class Visitor:
-    """One member. The kinds of clients differ in their words alone."""
+    """One member. The subclasses differ only in their protocol messages."""
 
     path = ""
     came = left = b""
@@ -43,7 +43,7 @@ class Visitor:
         raise NotImplementedError
 
     def say(self, message: object, until: bytes) -> bytes:
-        """Sends a short text frame, whose mask is zero, and returns the answer."""
+        """Sends a short text frame with a zero mask, and returns the response."""
         text = json.dumps(message).encode()
         length = bytes([0x80 | len(text)]) if len(text) < 126 else b"\xfe" + len(text).to_bytes(2, "big")
         self.socket.sendall(b"\x81" + length + bytes(4) + text)
@@ -59,12 +59,12 @@ class Visitor:
         return answer
 
     def _count(self, read: bytes) -> None:
-        """Counts what is whole. The end may be the first half of a word."""
+        """Counts the complete event markers. The buffer may end in the middle of one."""
         read = self._end + read
         for word in self.heard:
             self.heard[word] += read.count(word)
         keep = max(map(len, self.heard)) - 1
-        # A word that ends the text must not count twice.
+        # A marker at the very end of the buffer must not count twice.
         self._end = b"" if any(read.endswith(word) for word in self.heard) else read[-keep:]
 
     def read(self) -> None:
@@ -74,7 +74,7 @@ class Visitor:
 
 
 class PusherVisitor(Visitor):
-    """A page with Laravel Echo or pusher-js."""
+    """A Laravel Echo or pusher-js client."""
 
     path = f"/app/{APP['key']}?protocol=7&client=js"
     came, left = b"internal:member_added", b"internal:member_removed"
@@ -91,7 +91,7 @@ class PusherVisitor(Visitor):
 
 
 class CentrifugeVisitor(Visitor):
-    """A page with a Centrifuge SDK, which asks who is there, too."""
+    """A Centrifuge SDK client, which also requests the presence list."""
 
     path = "/connection/websocket"
     came, left = b'"join":{', b'"leave":{'
@@ -104,7 +104,7 @@ class CentrifugeVisitor(Visitor):
 
 
 class Visitors:
-    """All members, and the sockets that have something to read."""
+    """All members, and a poller for their readable sockets."""
 
     def __init__(self) -> None:
         self.all: list[Visitor] = []
@@ -121,7 +121,7 @@ class Visitors:
             self._by_socket[number].read()
 
     def part(self) -> None:
-        """All leave but the first."""
+        """Disconnects all members except the first."""
         for visitor in self.all[1:]:
             self._poll.unregister(visitor.socket)
             visitor.socket.close()

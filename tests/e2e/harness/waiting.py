@@ -1,4 +1,4 @@
-"""Waits for another process. Its state can only be asked for, so this asks often."""
+"""Waits for the state of another process by polling."""
 
 import asyncio
 import inspect
@@ -7,20 +7,20 @@ import time
 import aiohttp
 
 POLL_S = 0.05
-# The deadline of every wait for something that must happen. It only ends a test that would hang, so it is far
-# longer than a busy machine needs. Limits on speed are in `timing.py`.
+# The deadline of every wait for something that must happen. It only stops a test that would hang, so it is far longer
+# than a busy machine needs. Timing assertions are in `timing.py`.
 DEADLINE_S = 60.0
-# The timeout of an SDK for one command. The SDK may reconnect and try again within the deadline.
+# An SDK's timeout for one command. The SDK may reconnect and retry within the deadline.
 SDK_TIMEOUT_S = DEADLINE_S / 2
 
 
 class Ended(Exception):
-    """Says that a process is gone, so that it is useless to wait. Ends the waiting at once."""
+    """Raised when a process has exited. It aborts the wait immediately."""
 
 
 async def eventually(check, within=DEADLINE_S, what=None, poll=POLL_S):
-    """Calls `check` until it returns something true, and returns that. Errors of a node that isn't there yet
-    count as "not yet". If time runs out, the last one is shown."""
+    """Polls `check` until it returns a truthy value, and returns that. Errors from a node that isn't up yet are
+    retried. On a timeout, the last error is shown."""
     deadline = time.monotonic() + within
     last = None
     while True:

@@ -1,6 +1,7 @@
 """Nodes with ports for Workerman's Channel and GlobalData, and PHP processes that use them.
 
-With `WORKERMAN_ORIGINALS=FOLDER`, these are Workerman and its own clients, which Composer has installed there."""
+With `WORKERMAN_ORIGINALS=DIR`, the processes use Workerman and its own clients, installed there by Composer.
+"""
 
 import asyncio
 import contextlib
@@ -38,7 +39,7 @@ class App:
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self.process = process
         self.results: asyncio.Queue[list[Json]] = asyncio.Queue()
-        # Everything that its code has given to `tell`.
+        # Everything that its code has passed to `tell`.
         self.told: list[Json] = []
         self.reader = asyncio.create_task(self._read())
 
@@ -63,13 +64,13 @@ class App:
         return value
 
     async def run(self, code: str) -> Json:
-        """What the code returns."""
+        """Runs the code and returns its result."""
         assert self.process.stdin
         self.process.stdin.write(json.dumps(code).encode() + b"\n")
         return await self.result()
 
     def kill(self) -> None:
-        # Workerman has a second process, in the group of the first.
+        # Workerman forks a second process in the same process group.
         if self.process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.process.pid, signal.SIGKILL)
@@ -77,7 +78,7 @@ class App:
 
 @contextlib.asynccontextmanager
 async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]]:
-    """A connected process beside each of these nodes."""
+    """One connected PHP process for each of these nodes."""
     all_of_them: list[App] = []
     try:
         for node in nodes:
@@ -106,7 +107,7 @@ async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]
 
 
 def serialized(value: Json) -> bytes:
-    """Texts, whole numbers, lists and maps as PHP writes them. Bytes stay as they are."""
+    """Encodes strings, integers, lists and maps in PHP's serialization format. Bytes are passed through."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, int):
@@ -118,18 +119,18 @@ def serialized(value: Json) -> bytes:
 
 
 class Frames:
-    """A connection that sends and reads frames as they are."""
+    """A connection that sends and reads raw frames."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
     def send(self, *bodies: Json) -> None:
-        """Sends all in one piece."""
+        """Sends all frames in one write."""
         texts = map(serialized, bodies)
         self.writer.write(b"".join(struct.pack(">I", len(text) + 4) + text for text in texts))
 
     async def next(self) -> bytes | None:
-        """The next body; `None` at the end of the connection."""
+        """The next body, or `None` when the connection closes."""
         try:
             async with asyncio.timeout(DEADLINE_S):
                 (length,) = struct.unpack(">I", await self.reader.readexactly(4))

@@ -1,6 +1,6 @@
-// One connection of the JavaScript SDK, driven by JSON lines: {"id", "do", …} comes in,
-// {"id", "result"} or {"id", "error"} goes out, and what the SDK tells goes out as {"kind", …}.
-// Started by harness/js_client.py as `driver.js MODULE TRANSPORT`; ends with its input.
+// One connection of the JavaScript SDK, driven by JSON lines. It reads {"id", "do", …}, and writes {"id", "result"} or
+// {"id", "error"}. It writes the SDK's events as {"kind", …}.
+// Started by harness/js_client.py as `driver.js MODULE TRANSPORT`; exits when stdin closes.
 import readline from 'node:readline';
 import { EventSource } from 'eventsource';
 import WebSocket from 'ws';
@@ -40,7 +40,7 @@ const subscribed = (ctx, server) => ({
   server,
 });
 
-// Returns the tokens one after the other, and the last one again and again.
+// Returns the tokens in order, then repeats the last one.
 const tokensOf = (tokens, about) => async () => {
   event('token asked', about);
   if (tokens.length === 0) throw new UnauthorizedError('no token left');

@@ -1,12 +1,13 @@
-// Many connections of the JavaScript SDK in one process, with the SDK's own delays between tries.
-// Started by harness/fleet.py as `fleet.js URL CHANNEL`, with the connect tokens as one line of JSON; ends with
-// its input. Tells by JSON lines when a client's subscription is away and back, and what all of them have heard.
+// Many connections of the JavaScript SDK in one process, with the SDK's own reconnect backoff.
+// Started by harness/fleet.py as `fleet.js URL CHANNEL`, with the connection tokens as one JSON line; exits when stdin
+// closes. Reports in JSON lines when a client loses and regains its subscription, and which publications all clients
+// have received.
 import readline from 'node:readline';
 import WebSocket from 'ws';
 import { Centrifuge } from 'centrifuge';
 
-// A client is away for as many beats as this process gets to feel. On a busy machine they are slower than the
-// clock, so a client doesn't count as away because nobody let it come back.
+// Downtime is counted in timer ticks of this process. On a busy machine, ticks run slower than the clock, so time in
+// which this process wasn't scheduled doesn't count as downtime.
 const BEAT_S = 0.05;
 let beats = 0;
 setInterval(() => {
@@ -16,7 +17,7 @@ setInterval(() => {
 /** @param {Record<string, unknown>} message */
 const say = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const [url, channel] = process.argv.slice(2);
-/** Data of a publication → how many clients have heard it.
+/** Publication data → the number of clients that have received it.
  * @type {Map<unknown, number>} */
 const heard = new Map();
 

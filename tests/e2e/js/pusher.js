@@ -1,5 +1,5 @@
-// One page that speaks Pusher, driven by JSON lines as driver.js is. Started as `pusher.js LIBRARY`, which is `pusher-js` or
-// `laravel-echo`. It signs for itself, as its application's backend would.
+// One Pusher client, driven by JSON lines like driver.js. Started as `pusher.js LIBRARY`, where LIBRARY is `pusher-js`
+// or `laravel-echo`. It signs its own authorizations, as the application's backend would.
 import readline from 'node:readline';
 import Echo from 'laravel-echo';
 import PusherServer from 'pusher';
@@ -11,13 +11,13 @@ const { default: Pusher } = await import(String('pusher-js'));
 const say = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 /** @type {(kind: string, fields: object) => boolean} */
 const event = (kind, fields) => say({ kind, ...fields });
-/** Gives a callback of the libraries a type, which they leave open. @type {(callback: (...data: any[]) => void) => any} */
+/** Types a callback that the libraries leave untyped. @type {(callback: (...data: any[]) => void) => any} */
 const on = (callback) => callback;
 /** @type {any} */
 let pusher;
 /** @type {any} */
 let echo;
-/** The settings of the page's backend. @type {any} */
+/** The backend's settings. @type {any} */
 let settings;
 
 /** @typedef {Record<string, (request: any) => unknown>} Verbs */
@@ -43,7 +43,7 @@ const plain = {
   publish: ({ channel, data }) => pusher.channel(channel).trigger('client-said', data),
 };
 
-// Echo has other names for channels, events and all that happens.
+// Echo has its own names for channels, events and callbacks.
 /** @type {Verbs} */
 const withEcho = {
   subscribe({ channel }) {

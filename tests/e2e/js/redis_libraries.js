@@ -1,5 +1,6 @@
-// Libraries that use Redis between processes, unmodified. Started as `redis_libraries.js USE PORT PORT PORT`; each port
-// is that of another node. A use that goes wrong throws. Each loads only its own libraries.
+// Scenarios with unmodified libraries that use Redis between processes. Started as
+// `redis_libraries.js USE PORT PORT PORT`; each port belongs to a different node. A scenario throws if it fails, and
+// loads only its own libraries.
 import assert from 'node:assert/strict';
 import { EventEmitter, on, once } from 'node:events';
 import { createServer } from 'node:http';
@@ -26,7 +27,7 @@ async function ioRedis(options) {
   return client;
 }
 
-/** The first arguments of the next events; it listens from the call on.
+/** The first argument of each of the next events. It starts listening when called.
  * @type {(emitter: any, name: string, count: number) => Promise<any[]>} */
 async function next(emitter, name, count) {
   const seen = [];
@@ -51,7 +52,7 @@ async function socketIo(adapter) {
     const client = io(await listening(http), { transports: ['websocket'] });
     const [socket] = await once(server, 'connection');
     await socket.join('room');
-    // The adapter doesn't wait for its subscriptions. This answer comes behind theirs.
+    // The adapter doesn't wait for its subscriptions. This reply arrives after their confirmations.
     await sub.ping();
     sides.push({ server, client, socket });
   }
@@ -98,7 +99,7 @@ const uses = {
     const heard = next(events, 'message', 50);
     await Promise.all(upTo(50).map((n) => a.publish('nr', `${n}`)));
     assert.deepEqual((await heard).map(Number), upTo(50));
-    // In RESP3 a connection that has subscribed may still ask.
+    // In RESP3, a subscribed connection may still send other commands.
     assert.equal(await c.get('nr:2'), '2');
   },
 
@@ -198,7 +199,7 @@ const uses = {
     assert.equal(tries.filter(({ status }) => status === 'fulfilled').length, 40);
   },
 
-  // Says `ready`, and goes on at a line of input, when the node of the first port is dead.
+  // Prints `ready`, then waits for a line on stdin, which signals that the node of the first port is dead.
   async 'ioredis by sentinel'() {
     const options = { name: 'mymaster', sentinels: ports.map((port) => ({ host, port })) };
     const [client, listener] = [await ioRedis(options), await ioRedis(options)];
@@ -212,7 +213,7 @@ const uses = {
     assert.deepEqual((await client.mget(upTo(50).map((n) => `sentinel:${n}`))).map(Number), upTo(50));
     assert.notEqual(client.stream.remotePort, ports[0]);
     await back;
-    // It has subscribed again by itself; this answer comes behind that one.
+    // The client has resubscribed automatically; this reply arrives after the confirmation.
     await listener.ping();
     const message = once(listener, 'message');
     await client.publish('sentinel:news', 'still here');

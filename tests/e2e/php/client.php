@@ -1,6 +1,6 @@
 <?php
-// A GatewayClient: `php client.php REGISTER SECRET`. Each line of its input is a call, `["METHOD", ARGUMENT, …]`, and
-// each line of its output is the result, or `{"error": REASON}`. It asks the Register and connects anew each time.
+// A GatewayClient: `php client.php REGISTER SECRET`. Each input line is a call, `["METHOD", ARGUMENT, …]`, and each
+// output line is the result, or `{"error": REASON}`. It queries the Register and reconnects for each call.
 declare(strict_types=1);
 
 require __DIR__ . '/gateway.php';

@@ -1,11 +1,11 @@
 <?php
-// What workers and GatewayClients of GatewayWorker have in common: its frames, the ids of clients, and its methods.
+// Code shared by GatewayWorker's workers and GatewayClients: frames, client ids and methods.
 // Written from the protocol, to test that a node serves both.
 declare(strict_types=1);
 
 const DEADLINE_S = 60;
 
-/** A frame for a gateway. A body that isn't plain is serialized. */
+/** Encodes a frame for a gateway. A body that isn't sent raw is serialized. */
 function frame(int $command, int $client = 0, string $ext = '', mixed $body = '', bool $raw = false): string
 {
     $plain = is_scalar($body);
@@ -15,7 +15,7 @@ function frame(int $command, int $client = 0, string $ext = '', mixed $body = ''
     return pack('N', 4 + strlen($head . $ext . $body)) . $head . $ext . $body;
 }
 
-/** @return resource a connection, with the node beside this process if all nodes have one address */
+/** @return resource a connection; in single-address mode, to this process's local node */
 function connect(string $address)
 {
     $address = getenv('BESIDE') ?: $address;
@@ -70,7 +70,7 @@ abstract class Gateway
     /** Sends a command. */
     abstract protected function tell(string $address, string $frame): void;
 
-    /** @return resource a connection for a question */
+    /** @return resource a connection for a query */
     abstract protected function asking(string $address);
 
     protected function hello(): string
@@ -86,7 +86,7 @@ abstract class Gateway
         return unserialize(take($socket, $length));
     }
 
-    /** @return array<string, mixed> the answer of each gateway */
+    /** @return array<string, mixed> the response of each gateway */
     private function askAll(string $frame): array
     {
         $answers = [];
@@ -386,7 +386,7 @@ abstract class Gateway
         return $this->ask($address, frame(203, $client));
     }
 
-    /** Says who the worker is, for code that is called outside its callbacks. */
+    /** Identifies the worker, for code that is called outside its callbacks. */
     public function setBusinessWorker(?string $current): void
     {
         $this->current = $current;

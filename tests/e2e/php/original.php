@@ -1,7 +1,7 @@
 <?php
-// Register and Gateway processes of an installed GatewayWorker, to measure them: `php original.php start`. The variable
-// ORIGINAL has what is wanted, in JSON: the folder `installed`, which Composer has filled, the folder `files` for logs,
-// the ports `register` and `clients` (one for each gateway), `workers` (a port for each gateway), and `secret`.
+// Runs the Register and Gateway processes of an installed GatewayWorker, for benchmarks: `php original.php start`.
+// The environment variable ORIGINAL has the configuration as JSON: the Composer directory `installed`, the log
+// directory `files`, the ports `register`, `clients` and `workers` (the last two per gateway), and `secret`.
 declare(strict_types=1);
 
 use GatewayWorker\Gateway;

@@ -1,6 +1,6 @@
 <?php
-// Uses of Redis from PHP, with the extension `redis`. Started as `redis_libraries.php USE PORT PORT PORT`; each port is
-// that of another node. A use that goes wrong throws.
+// Scenarios that use Redis from PHP, with the extension `redis`. Started as `redis_libraries.php USE PORT PORT PORT`;
+// each port belongs to a different node. A scenario throws if it fails.
 
 use Illuminate\Broadcasting\Broadcasters\RedisBroadcaster;
 use Illuminate\Cache\RedisStore;

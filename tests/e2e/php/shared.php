@@ -1,9 +1,9 @@
 <?php
-// A process of an application that uses Channel and GlobalData. Each line of its input is PHP code in JSON, which it
-// runs; `$g` is its GlobalData client. It answers in lines that begin with "@": results, and what `tell` is given.
+// An application process that uses Channel and GlobalData. It runs each input line, which is PHP code encoded as JSON;
+// `$g` is its GlobalData client. Its output lines begin with "@": results, and the values passed to `tell`.
 //
-// SHARED has the addresses. With `is_script`, it runs outside Workerman, as cron or PHP-FPM do.
-// With WORKERMAN_ORIGINALS, it uses Workerman and its clients from the `vendor` of that folder.
+// SHARED has the addresses. With `is_script`, it runs outside Workerman, as under cron or PHP-FPM.
+// With WORKERMAN_ORIGINALS, it uses Workerman and its clients from that directory's `vendor`.
 
 use Channel\Client;
 

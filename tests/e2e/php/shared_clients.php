@@ -8,7 +8,7 @@ namespace Shared {
         return pack('N', strlen($text) + 4) . $text;
     }
 
-    /** The value in the next frame. Throws at the end of the connection. */
+    /** The value in the next frame. Throws if the connection is closed. */
     function next_value($socket): mixed
     {
         $head = (string) stream_get_contents($socket, 4);
@@ -75,7 +75,7 @@ namespace Channel {
             fwrite(self::$socket, \Shared\frame(['type' => 'reserve']));
         }
 
-        /** Handles one frame. As in Workerman, one without a callback ends the process. */
+        /** Handles one frame. As in Workerman, a frame without a callback terminates the process. */
         public static function receive(): void
         {
             try {

@@ -1,7 +1,8 @@
 <?php
-// A BusinessWorker: `php worker.php NAME REGISTER SECRET`. It writes each event as a line: `[NAME, CLIENT_ID, DATA,
-// SESSION]`. A message that is a list of calls, `[["METHOD", ARGUMENT, …], …]`, is carried out in the callback; $me stands
-// for the client's own id there. The client gets `{"results": […]}`. The call `id` returns the client's id, and `session`
+// A BusinessWorker: `php worker.php NAME REGISTER SECRET`.
+// It writes each event as a line: `[NAME, CLIENT_ID, DATA, SESSION]`.
+// If a message is a list of calls, `[["METHOD", ARGUMENT, …], …]`, the callback executes them; $me stands for the
+// client's own id there. The client receives `{"results": […]}`. The call `id` returns the client's id, and `session`
 // sets its `$_SESSION`.
 declare(strict_types=1);
 
@@ -13,9 +14,9 @@ class BusinessWorker extends Gateway
 
     /** @var list<string> */
     private array $known = [];
-    /** @var array<string, resource> the lasting connections */
+    /** @var array<string, resource> the persistent connections */
     private array $links = [];
-    /** @var array<string, resource> connections for questions */
+    /** @var array<string, resource> connections for queries */
     private array $asking = [];
     private array $session = [];
     /** @var array<string, string> the sessions that this worker has written, by client_id */
@@ -58,7 +59,7 @@ class BusinessWorker extends Gateway
             foreach ($ready as $socket) {
                 $socket === $register ? $this->learn($register) : $this->hear($socket);
             }
-            // `stream_select` doesn't tell of a line that PHP has read together with the last one.
+            // `stream_select` doesn't report a line that PHP has already buffered with the previous one.
             while (stream_get_meta_data($register)['unread_bytes'] > 0) {
                 $this->learn($register);
             }
@@ -76,12 +77,12 @@ class BusinessWorker extends Gateway
         $this->known = json_decode($line, true)['addresses'];
         foreach (array_diff($this->known, array_keys($this->links)) as $address) {
             $this->links[$address] = connect($address);
-            // Nothing may stay in PHP's buffer: `stream_select` wouldn't tell of it.
+            // Nothing may stay in PHP's buffer: `stream_select` wouldn't report it.
             stream_set_read_buffer($this->links[$address], 0);
             $hello = ['worker_key' => $this->name, 'secret_key' => $this->secret];
             fwrite($this->links[$address], frame(200, body: json_encode($hello)));
         }
-        // A gateway that answers has read what came before, so it knows this worker.
+        // A gateway that responds has read the earlier frames, so it knows this worker.
         $this->getAllClientIdCount();
         self::say('gateways', $this->known);
     }
@@ -108,7 +109,7 @@ class BusinessWorker extends Gateway
         $event = self::EVENTS[$head['command']];
         $before = $ext === '' ? [] : unserialize($ext);
         if ($event !== 'onClose' && ($this->written[$this->current] ?? $ext) !== $ext) {
-            // The event left before the gateway had read the session that was written last.
+            // The gateway sent the event before it had read the latest session update.
             $before = $this->getSession($this->current) ?? [];
         }
         $this->session = $before;

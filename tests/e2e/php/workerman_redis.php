@@ -1,6 +1,6 @@
 <?php
-// Workerman's own client for Redis, at three nodes. Started as `workerman_redis.php start FOLDER PORT PORT PORT`, with the
-// libraries in the `vendor` of WORKERMAN_ORIGINALS. It prints what the clients get, as JSON behind "@".
+// Workerman's own Redis client, connected to three nodes. Started as `workerman_redis.php start DIR PORT PORT PORT`,
+// with the libraries in the `vendor` of WORKERMAN_ORIGINALS. It prints what the clients receive, as JSON after "@".
 
 use Workerman\Redis\Client;
 use Workerman\Timer;
@@ -17,7 +17,7 @@ $worker->onWorkerStart = function () use ($argv) {
         echo "\n@" . json_encode([$channel, $message]) . "\n";
         posix_kill(posix_getppid(), SIGINT);
     });
-    // The client doesn't tell when it has subscribed, so the message is repeated until somebody gets it.
+    // The client doesn't report when it has subscribed, so the message is repeated until it has a receiver.
     $announce = function ($sum) use ($b, &$announce) {
         $b->publish('workerman:news', $sum, fn ($receivers) => $receivers || Timer::add(0.01, $announce, [$sum], false));
     };

@@ -1,5 +1,5 @@
-# Two servers of Action Cable, each at another node: one broadcasts what the other has subscribed to. Started as
-# `action_cable.rb PORT PORT`; prints what arrives.
+# Two Action Cable servers on different nodes: one broadcasts, and the other subscribes.
+# Started as `action_cable.rb PORT PORT`; prints what arrives.
 require "logger"
 require "timeout"
 require "active_support/all"
@@ -19,6 +19,6 @@ Timeout.timeout(60) do
   puts heard.pop
   sending.broadcast("chat_1", { text: "hi" })
   puts heard.pop
-  # It ends its subscriptions, and waits until the node has confirmed the last one.
+  # It unsubscribes, and waits until the node has confirmed the last unsubscribe.
   listening.pubsub.shutdown
 end
