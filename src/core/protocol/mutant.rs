@@ -32,24 +32,24 @@ rules! {
     /// Gateways send a claimant their interest before it serves, and compare it with the new owner immediately.
     InterestInClaims = "interest-in-claims",
     /// A leaving node stays until its data is replicated to other nodes.
-    StayUntilReplicated = "stay-until-covered",
+    StayUntilReplicated = "stay-until-replicated",
     /// Nothing is acknowledged before the required number of replicas has stored it.
-    AckAfterReplication = "all-copies",
+    AckAfterReplication = "ack-after-replication",
     /// A retried operation is acknowledged only when enough replicas have stored it.
-    DedupAfterReplication = "dedup-of-held",
+    DedupAfterReplication = "dedup-after-replication",
     /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
     /// exceptions.
-    FixedReplicationFactor = "fixed-copies",
+    FixedReplicationFactor = "fixed-replication-factor",
     /// A node claims only while it may serve.
     ClaimWhenServing = "claim-when-serving",
     /// A node claims slots of live owners only once its view is stable.
-    ClaimWhenStable = "claim-when-quiet",
+    ClaimWhenStable = "claim-when-stable",
     /// Only nodes that a former owner depends on notify it that its epoch is superseded.
-    TargetedFencing = "few-fence",
+    TargetedFencing = "targeted-fencing",
     /// The winner of a claim notifies only the nodes that the slots affect.
-    TargetedOwnerAnnouncement = "few-owned",
+    TargetedOwnerAnnouncement = "targeted-owner-announcement",
     /// A response to a claim lists the live nodes unless the claimant sees the same ones.
-    ListLiveNodes = "name-other-nodes",
+    ListLiveNodes = "list-live-nodes",
     /// A stream's epoch changes with the first publication after a change of owner.
     NewEpoch = "new-epoch",
     /// An epoch includes the incarnation that claimed it.
@@ -57,105 +57,105 @@ rules! {
     /// A recreated stream gets an epoch that no stream had before.
     IndexInEpoch = "index-in-epoch",
     /// A node doesn't drop a replica because the ring has changed.
-    KeepOrphans = "keep-strays",
+    KeepOrphans = "keep-orphans",
     /// The owner acknowledges an operation, not the gateway.
     OwnerAcknowledges = "owner-acknowledges",
     /// A claimant doesn't count a node as missing while snapshots arrive from it.
-    TransferCountsAsResponse = "transfer-is-answer",
+    TransferCountsAsResponse = "transfer-counts-as-response",
     /// An owner serves a read as current only if another node has recently confirmed its ownership.
     ReadLease = "read-lease",
     /// An owner responds to a query only after it has committed everything that a follower may have delivered already.
-    ReadAfterDelivered = "read-behind-shown",
+    ReadAfterDelivered = "read-after-delivered",
     /// While a replica may be missing, the owner doesn't declare any position unrecoverable.
-    NoGapWhileIncomplete = "no-verdict-while-incomplete",
+    NoGapWhileIncomplete = "no-gap-while-incomplete",
     /// A client doesn't resume if it has seen a publication that the owner doesn't have.
-    ReportLoss = "loss-is-told",
+    ReportLoss = "report-loss",
     /// A new owner commits the changes that it inherited with a slot before it serves reads.
-    CommitInheritedFirst = "settle-first",
+    CommitInheritedFirst = "commit-inherited-first",
     /// If a field of a user's record was changed twice, the change with the later stamp wins.
-    LaterStampWins = "later-stamp",
+    LaterStampWins = "later-stamp-wins",
     /// A user without connections is marked offline only after a grace period.
-    OfflineGracePeriod = "wait-for-return",
+    OfflineGracePeriod = "offline-grace-period",
     /// A publication that a stream has evicted because of its limits isn't appended again.
-    EvictedStaysEvicted = "outlived",
+    EvictedStaysEvicted = "evicted-stays-evicted",
     /// Publications with the same idempotency key are one message, even if several owners accepted them.
-    OneMessagePerKey = "one-message-a-key",
+    OneMessagePerKey = "one-message-per-key",
     /// An operation keeps its number when it is retried.
     RetryKeepsNumber = "retry-keeps-number",
     /// A client learns of a new epoch no later than with the first publication of that epoch.
-    ReportEpoch = "epoch-is-told",
+    ReportEpoch = "report-epoch",
     /// A gateway delivers only publications that continue the position that it has reached.
     ContinuesPosition = "continues-position",
     /// A gateway notifies the owner when a client unsubscribes.
-    ReportUnsubscribe = "end-is-told",
+    ReportUnsubscribe = "report-unsubscribe",
     /// A stream remembers which publications the positions of a diverged branch referred to.
-    RememberForks = "remember-sides",
+    RememberForks = "remember-forks",
     /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
-    ReportGap = "gap-is-told",
+    ReportGap = "report-gap",
     /// A node whose own ticks are late doesn't declare other nodes dead.
-    DetectOwnStall = "self-doubt",
+    DetectOwnStall = "detect-own-stall",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
-    MergeBothBranches = "both-lines-stay",
+    MergeBothBranches = "merge-both-branches",
     /// A position is resolved by its epoch and its offset, not by its offset alone.
     EpochInPosition = "epoch-in-position",
     /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.
-    OneNodeReportsLostClients = "one-node-mourns",
+    OneNodeReportsLostClients = "one-node-reports-lost-clients",
     /// A reliable channel delivers a message only once, however often it arrives.
-    ChannelDeliversOnce = "line-takes-once",
+    ChannelDeliversOnce = "channel-delivers-once",
     /// A reliable channel delivers a message only after all earlier ones have arrived.
-    ChannelDeliversInOrder = "line-has-no-gaps",
+    ChannelDeliversInOrder = "channel-delivers-in-order",
     /// The bus retransmits messages that another node hasn't acknowledged.
-    BusRetransmits = "bus-repeats",
+    BusRetransmits = "bus-retransmits",
     /// A subscription is acknowledged only when all live nodes know of it.
-    BusWaitsForAcks = "bus-waits-for-answers",
+    BusWaitsForAcks = "bus-waits-for-acks",
     /// A node that hasn't announced its subscriptions yet gets all messages.
-    BusSendsToUnannounced = "bus-sends-to-untold",
+    BusSendsToUnannounced = "bus-sends-to-unannounced",
     /// A node that has just started buffers its messages for nodes that it doesn't know yet.
-    BusBuffersAtStartup = "bus-keeps-early",
+    BusBuffersAtStartup = "bus-buffers-at-startup",
     /// Messages are buffered for a node that is briefly missing.
     BusWaitsForMissing = "bus-waits-for-missing",
     /// If messages for a node were dropped, its subscribers are disconnected.
-    BusReportsGaps = "bus-tells-of-gaps",
+    BusReportsGaps = "bus-reports-gaps",
     /// A node that has discarded the subscriptions of a peer requests them again.
-    BusResyncsSubscriptions = "bus-asks-again",
+    BusResyncsSubscriptions = "bus-resyncs-subscriptions",
     /// Subscribers on a missing or unresponsive node aren't counted.
-    BusCountsLiveNodes = "bus-counts-the-living",
+    BusCountsLiveNodes = "bus-counts-live-nodes",
     /// Neither publishers nor subscribers wait long for a stalled node.
-    BusSkipsStalledNodes = "bus-leaves-the-stuck",
+    BusSkipsStalledNodes = "bus-skips-stalled-nodes",
     /// A removal from a history covers everything that precedes it in the log.
     RemovalCoversLog = "removal-covers-log",
     /// A snapshot doesn't restore publications that were removed from a history.
-    RemovedStaysRemoved = "removed-stays-away",
+    RemovedStaysRemoved = "removed-stays-removed",
     /// A webhook event is retained until the backend has acknowledged it.
-    RetainEventsUntilAcked = "events-wait",
+    RetainEventsUntilAcked = "retain-events-until-acked",
     /// Every replica of a publication also stores the webhook event about it.
     FollowersKeepEvents = "followers-keep-events",
     /// A new owner checks which connections of users have closed in the meantime.
-    NewOwnerChecksConnections = "next-owner-looks",
+    NewOwnerChecksConnections = "new-owner-checks-connections",
     /// After a full cluster restart, the next epoch of a slot is higher than all earlier ones.
     EpochFloor = "epoch-floor",
     /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
     WaitForOthers = "wait-for-others",
     /// Data on a disk ages by the time for which its cluster has run without it.
-    DiskDataAges = "disk-ages",
+    DiskDataAges = "disk-data-ages",
     /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
-    PersistFirst = "stored-first",
+    PersistFirst = "persist-first",
     /// The interest that a gateway sends with its promise replaces its requests from before the claim.
     LatestInterest = "latest-interest",
     /// Bytes that are truncated from a file after a failed write don't reappear after a power loss.
-    DurableTruncation = "cuts-last",
+    DurableTruncation = "durable-truncation",
     /// If a value was changed twice, the change with the later stamp wins.
-    LaterValueWins = "later-value",
+    LaterValueWins = "later-value-wins",
     /// A retried operation on values gets its original reply, and doesn't run again.
-    RetryGetsFirstReply = "first-reply",
+    RetryGetsFirstReply = "retry-gets-first-reply",
     /// An owner returns a value only once it is committed.
-    ValuesReadCommitted = "values-shown-committed",
+    ValuesReadCommitted = "values-read-committed",
     /// An owner serves no values while all replicas of some of them may be missing.
-    NoValuesWhileIncomplete = "no-values-while-lacking",
+    NoValuesWhileIncomplete = "no-values-while-incomplete",
     /// A value table replaces an earlier one, including the uncommitted changes that only the earlier one has.
     LaterHistoryWins = "later-history-wins",
     /// A key isn't resurrected if a table doesn't have it although the table's history includes the key's change.
-    HistoryImpliesDeletions = "history-shows-deletions",
+    HistoryImpliesDeletions = "history-implies-deletions",
     /// An owner serves inherited values only once its replicas have them under its epoch.
     TakeOverFirst = "take-over-first",
     /// An owner relies on a replica set only once a majority has registered it.
@@ -169,11 +169,11 @@ rules! {
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
     /// A transaction runs only if its guards match.
-    CheckGuards = "guards-hold",
+    CheckGuards = "check-guards",
     /// A job stays in its queue until its worker acknowledges it.
-    JobsAreLeased = "jobs-are-lent",
+    JobsAreLeased = "jobs-are-leased",
     /// A joining node immediately counts among the nodes of which a degraded node must see half.
-    JoiningNodesCount = "newcomers-count",
+    JoiningNodesCount = "joining-nodes-count",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.
@@ -187,9 +187,9 @@ rules! {
     /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
     KeysAreCompared = "keys-are-compared",
     /// A field isn't resurrected if a replica doesn't have it although the replica's ranges include the field's change.
-    RangesImplyDeletions = "ranges-show-deletions",
+    RangesImplyDeletions = "ranges-imply-deletions",
     /// When two histories are merged, a conflicting transaction is rolled back as a whole.
-    AtomicRollback = "whole-transactions",
+    AtomicRollback = "atomic-rollback",
     /// A slot that has continued without its replicas retains its tombstones until they return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
