@@ -9,6 +9,7 @@ import tomllib
 from collections.abc import AsyncIterator, Callable
 
 import aiohttp
+import pusher
 import pysher
 import pytest
 import yarl
@@ -18,8 +19,6 @@ from harness.backend import Backend
 from harness.events import Events
 from harness.node import Node, orbweb
 from harness.pusher import APP, CONFIG, Page, page, signed
-
-import pusher
 
 
 def service(node: Node) -> pusher.Pusher:

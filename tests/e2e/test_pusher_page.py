@@ -6,13 +6,12 @@ import shutil
 from collections.abc import AsyncIterator
 from urllib.parse import parse_qs
 
+import pusher
 import pytest
 from harness import API_KEY, DEADLINE_S, Node, cluster
 from harness.js_client import MODULES
 from harness.pusher import APP, CONFIG
 from playwright.async_api import BrowserContext, Page, Route, async_playwright, expect
-
-import pusher
 
 pytestmark = pytest.mark.browser
 expect.set_options(timeout=DEADLINE_S * 1000)

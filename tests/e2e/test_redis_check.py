@@ -2,10 +2,9 @@
 
 import subprocess
 
+import redis
 from harness.node import free_port, orbweb
 from harness.redis import redis_server
-
-import redis
 
 
 def check(url: str) -> subprocess.CompletedProcess:

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import flask
 import flask_session
 import pytest
+import redis
 import socketio
 from aiohttp import web
 from channels_redis.pubsub import RedisPubSubChannelLayer
@@ -18,8 +19,6 @@ from harness import DEADLINE_S, Cluster, eventually
 from harness.js_client import MODULES
 from harness.node import free_port
 from harness.redis import redis_cluster
-
-import redis
 
 # One process runs them all, in this order.
 pytestmark = pytest.mark.xdist_group("redis_libraries")

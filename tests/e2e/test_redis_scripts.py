@@ -6,10 +6,9 @@ import hashlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import redis
 from harness import DEADLINE_S, settings
 from harness.redis import RedisClient, redis_cluster, redis_server
-
-import redis
 
 # The scripts run in order, each with the keys {t}a and {t}b and the arguments "10" and "x".
 SCRIPTS = r"""

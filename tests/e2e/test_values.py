@@ -2,10 +2,9 @@
 
 import asyncio
 
+import redis
 from harness import DEADLINE_S, eventually
 from harness.redis import redis_cluster
-
-import redis
 
 
 async def test_the_server_api_and_redis_clients_share_values_that_survive_a_node_failure() -> None:

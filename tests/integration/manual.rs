@@ -117,7 +117,9 @@ fn codes(enum_name: &str) -> Vec<(String, String)> {
 fn every_client_visible_code_is_documented() {
     let (sources, manual) = (sources(), page("docs/clients.md"));
     let mut seen = 0;
-    for (name, number) in ["ErrorCode", "UnsubscribeCode", "DisconnectCode"].into_iter().flat_map(codes) {
+    for (name, number) in
+        ["ErrorCode", "UnsubscribeCode", "DisconnectCode"].into_iter().flat_map(codes)
+    {
         let used = sources.iter().any(|source| source.contains(&name));
         let documented = manual.contains(&format!("\n| {number} |"));
         assert_eq!(documented, used, "docs/clients.md: {name}, {number}");

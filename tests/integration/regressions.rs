@@ -19,7 +19,9 @@ use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, NodeId, Slot};
 use orbweb_protocol::message::Message;
-use orbweb_protocol::peer::{OperationBody, PeerFrame, RangeTerm, SlotRange, SlotTops, Subscribed};
+use orbweb_protocol::peer::{
+    OperationBody, PeerFrame, RangeTerm, SlotPositions, SlotRange, Subscribed,
+};
 use orbweb_protocol::time::Millis;
 
 const SLOTS: u16 = 16;
@@ -417,7 +419,7 @@ fn node_with_large_slots() -> (Cluster, Incarnation, [Slot; 2]) {
 }
 
 fn pull(pull: u64, slot: Slot) -> Event {
-    let slots = vec![SlotTops { slot, streams: vec![] }];
+    let slots = vec![SlotPositions { slot, streams: vec![] }];
     let frame = PeerFrame::Pull { claim: 1, pull, slots };
     Event::Frames { from: Incarnation(7), frames: vec![frame] }
 }

@@ -140,7 +140,7 @@ impl Ownership {
         self.schedule_reconciles(now);
         self.send_batches(now, out);
         self.learner.check_bootstrap(&self.node, now, out);
-        self.announce_misplaced(now, out);
+        self.announce_non_preferred(now, out);
         self.report_orphans(now, out);
         let cx = &mut self.node.context(now, out);
         self.slots.expire_some(cx);

@@ -35,8 +35,8 @@ pub use operation::{Operation, OperationBody, Outcome};
 pub use query::{Attribute, Query, Response, Subscribed};
 pub use replicas::{KnownReplicaSet, Registration, ReplicaSet};
 pub use slots::{
-    AckedOrphan, FollowAck, RangeTerm, SlotComparison, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
-    SlotTops, StreamTop,
+    AckedOrphan, FollowAck, LastPosition, RangeTerm, SlotComparison, SlotDigest, SlotEpoch,
+    SlotPositions, SlotRange, SlotTerm,
 };
 pub use snapshot::{
     ChangeRange, DetachedPublication, DetachedSnapshot, EntrySnapshot, EpochStart, FieldSnapshot,
@@ -235,7 +235,7 @@ pub enum PeerFrame {
         /// The sender's number for the pull.
         pull: u64,
         /// For each slot, the streams that the sender has, and their last positions.
-        slots: Vec<SlotTops>,
+        slots: Vec<SlotPositions>,
     },
     /// One part of the response to `Pull` (bulk lane).
     Pulled {

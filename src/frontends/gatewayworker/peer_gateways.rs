@@ -38,9 +38,9 @@ const TAGS_PER_MESSAGE: usize = 16 * 1024;
 
 /// The hash of a user or group name. On a collision, a peer gets a command that it doesn't need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Tag(u64);
+pub(super) struct NameHash(u64);
 
-impl Tag {
+impl NameHash {
     fn user(name: &[u8]) -> Self {
         Self(xxh3_64_with_seed(name, 1))
     }
@@ -67,9 +67,9 @@ pub(super) struct PeerGateways {
     /// The peer that owns each block of client IDs.
     block_owners: BTreeMap<u16, Incarnation>,
     /// The peers that have clients with a user or group.
-    peers_by_tag: HashMap<Tag, NodeList>,
+    peers_by_tag: HashMap<NameHash, NodeList>,
     /// For each tag, how many users and groups of local clients have it.
-    local_tags: HashMap<Tag, u32>,
+    local_tags: HashMap<NameHash, u32>,
     /// The status of the local workers, as last advertised.
     workers: WorkerStatus,
 }
@@ -168,7 +168,7 @@ impl PeerGateways {
         let (acquired, released) = (self.ids.blocks(), Vec::new());
         peer.channel.push(PeerMessage::Blocks { acquired, released });
         peer.channel.push(PeerMessage::Workers(self.workers));
-        let tags: Vec<Tag> = self.local_tags.keys().copied().collect();
+        let tags: Vec<NameHash> = self.local_tags.keys().copied().collect();
         for chunk in tags.chunks(TAGS_PER_MESSAGE) {
             peer.channel.push(PeerMessage::Names { added: chunk.to_vec(), removed: Vec::new() });
         }
@@ -204,9 +204,10 @@ impl PeerGateways {
             return;
         }
         let [users, groups] = directory.take_name_changes();
-        let users = users.into_iter().map(|NameChange { name, added }| (Tag::user(&name), added));
+        let users =
+            users.into_iter().map(|NameChange { name, added }| (NameHash::user(&name), added));
         let groups =
-            groups.into_iter().map(|NameChange { name, added }| (Tag::group(&name), added));
+            groups.into_iter().map(|NameChange { name, added }| (NameHash::group(&name), added));
         let mut changed = BTreeSet::new();
         for (tag, added) in users.chain(groups) {
             let names = self.local_tags.entry(tag).or_default();
@@ -219,7 +220,7 @@ impl PeerGateways {
             }
             changed.insert(tag);
         }
-        let changed: Vec<Tag> = changed.into_iter().collect();
+        let changed: Vec<NameHash> = changed.into_iter().collect();
         for chunk in changed.chunks(TAGS_PER_MESSAGE) {
             let (added, removed) = chunk.iter().partition(|tag| self.local_tags.contains_key(tag));
             self.broadcast(&PeerMessage::Names { added, removed });
@@ -258,10 +259,10 @@ impl PeerGateways {
         let seq = peer.channel.push(PeerMessage::Command(frame));
         match request {
             PhpRequest::Change(_, ClientChange::BindUser(user)) => {
-                peer.pending_tags.add(seq, Tag::user(user));
+                peer.pending_tags.add(seq, NameHash::user(user));
             }
             PhpRequest::Change(_, ClientChange::Join(group)) => {
-                peer.pending_tags.add(seq, Tag::group(group));
+                peer.pending_tags.add(seq, NameHash::group(group));
             }
             _ => {}
         }
@@ -362,7 +363,7 @@ impl PeerGateways {
         lost
     }
 
-    fn apply_names(&mut self, from: Incarnation, added: &[Tag], removed: &[Tag]) {
+    fn apply_names(&mut self, from: Incarnation, added: &[NameHash], removed: &[NameHash]) {
         for tag in added {
             let nodes = self.peers_by_tag.entry(*tag).or_default();
             if !nodes.contains(&from) {

@@ -7,7 +7,7 @@
 //! 2. `embedded` finds the configuration inside a deployment file.
 //! 3. `env_vars` adds environment variables.
 //! 4. `old_config` normalizes the keys to their version 6 names (see `v5_keys`).
-//! 5. `settings`, `tokens`, `addresses`, `channel_options_table`, `hooks` and `consumers` translate each key.
+//! 5. `settings`, `tokens`, `addresses`, `channel_options`, `hooks` and `consumers` translate each key.
 //! 6. `draft` collects the result.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

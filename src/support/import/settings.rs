@@ -1,5 +1,5 @@
 //! Maps Centrifugo's settings, by their version 6 names, to their Orbweb equivalents. Channel options are in
-//! `channel_options_table`, and token settings in `tokens`.
+//! `channel_options`, and token settings in `tokens`.
 use super::draft::Draft;
 use super::old_config::OldSetting;
 use super::values::{ValueKind, is_disabled, parse_integer, parse_string};

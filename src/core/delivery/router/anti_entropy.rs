@@ -107,7 +107,7 @@ impl Subscriptions {
     pub(super) fn handle_digest_response(
         &mut self,
         from: Incarnation,
-        SlotComparison { slot, equal, tops: positions_digest }: SlotComparison,
+        SlotComparison { slot, equal, positions_digest }: SlotComparison,
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {

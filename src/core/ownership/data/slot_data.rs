@@ -35,7 +35,7 @@ pub use idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId, Publication};
-use orbweb_protocol::peer::{ChannelInterest, StreamTop};
+use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
 use ranges::ChangeRanges;
 pub use ranges::RANGES_MAX;
@@ -179,9 +179,9 @@ impl SlotData {
     }
 
     /// The last position of each stream, committed or not.
-    pub fn last_positions(&self) -> Vec<StreamTop> {
+    pub fn last_positions(&self) -> Vec<LastPosition> {
         let streams = self.streams.iter();
-        let positions = streams.map(|(channel, stream)| StreamTop {
+        let positions = streams.map(|(channel, stream)| LastPosition {
             channel: channel.clone(),
             position: stream.position(),
         });

@@ -32,7 +32,7 @@ use backoff::Backoff;
 use debounce::Debounce;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, without};
-use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotTops};
+use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};
 use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
 use prepare::PrepareRequest;
@@ -118,7 +118,7 @@ pub(crate) struct Claims {
     backoffs: BTreeMap<Slot, Backoff>,
     view_debounce: Debounce,
     pub(crate) preemptors: Preemptors,
-    /// When this node last announced its misplaced slots to their preferred owners.
+    /// When this node last announced its slots to their preferred owners.
     announced_at: Millis,
     rng: StdRng,
 }
@@ -184,7 +184,7 @@ impl Claims {
         number: u64,
         digests: &[SlotDigest],
         (slots, pulls): (&Slots, &Pulls),
-    ) -> Vec<SlotTops> {
+    ) -> Vec<SlotPositions> {
         let Some(claim) = self.open.get(&number) else { return vec![] };
         if without(Rule::PullBeforeServing) {
             return vec![];
@@ -415,8 +415,8 @@ impl Ownership {
 }
 
 /// Splits the slots to pull into chunks that fit into one `Pull` each.
-fn split_into_pulls(missing: Vec<SlotTops>) -> Vec<Vec<SlotTops>> {
-    let mut pulls: Vec<Vec<SlotTops>> = Vec::new();
+fn split_into_pulls(missing: Vec<SlotPositions>) -> Vec<Vec<SlotPositions>> {
+    let mut pulls: Vec<Vec<SlotPositions>> = Vec::new();
     let mut entries = 0;
     for mut positions in missing {
         // If a slot has more streams, the sender sends the remaining ones in full.

@@ -87,8 +87,8 @@ impl Orphans {
         }
     }
 
-    /// Adapts to a new cluster state: keeps the record of a merged orphan only if its node `is_reloadable` and the slot
-    /// `is_orbweb_config`.
+    /// Adapts to a new cluster state: keeps the record of a merged orphan only if its node `is_live` and the slot
+    /// `is_ours`.
     pub(crate) fn retain(
         &mut self,
         is_live: impl Fn(Incarnation) -> bool,

@@ -12,7 +12,7 @@ use crate::procedures::claim::NO_CLAIM;
 use crate::procedures::snapshot_transfer::PendingSnapshots;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotSnapshot, SlotTops};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 pub use sender::PARTS_IN_FLIGHT;
 pub(crate) use sender::ServedPulls;
@@ -75,9 +75,9 @@ enum PartResult {
 
 impl Pulls {
     /// The last positions of this node's streams in a slot. The sender sends what follows them.
-    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotTops {
+    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotPositions {
         let known = slots.data(slot).filter(|_| !self.needs_full_pull.contains(&slot));
-        SlotTops { slot, streams: known.map(|data| data.last_positions()).unwrap_or_default() }
+        SlotPositions { slot, streams: known.map(|data| data.last_positions()).unwrap_or_default() }
     }
 
     /// Requests the missing data of these slots from a node. Returns the pull's number.
@@ -85,7 +85,7 @@ impl Pulls {
         &mut self,
         from: Incarnation,
         claim: u64,
-        slots: Vec<SlotTops>,
+        slots: Vec<SlotPositions>,
         now: Millis,
         out: &mut Output,
     ) -> u64 {

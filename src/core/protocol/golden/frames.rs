@@ -17,7 +17,7 @@ pub(super) fn requests() -> Vec<PeerFrame> {
     };
     let publish = |key| operation(channel(), OperationBody::Publish { message: message(), key });
     let remove = operation(channel(), OperationBody::RemoveHistory);
-    let show = operation(
+    let transient = operation(
         channel(),
         OperationBody::PublishTransient { message: message(), key: "key-1".into() },
     );
@@ -67,8 +67,8 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         PeerFrame::Applied { number: 8 },
         PeerFrame::DigestResponse {
             slots: vec![
-                SlotComparison { slot, equal: true, tops: UNSOLICITED },
-                SlotComparison { slot, equal: false, tops: 9 },
+                SlotComparison { slot, equal: true, positions_digest: UNSOLICITED },
+                SlotComparison { slot, equal: false, positions_digest: 9 },
             ],
         },
     ]);
@@ -124,7 +124,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     let slot = SLOT;
     let range = RangeTerm { slots: SlotRange { first: Slot(3), last: slot }, term: 7 };
     let (term, digest) = (SlotTerm { slot, term: 7 }, SlotDigest { slot, digest: 99 });
-    let top = StreamTop { channel: channel(), position: POSITION };
+    let top = LastPosition { channel: channel(), position: POSITION };
     let tail = SlotTail {
         slot,
         term: 7,
@@ -166,7 +166,11 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             compact: None,
             replica_sets: vec![],
         }),
-        PeerFrame::Pull { claim: 4, pull: 6, slots: vec![SlotTops { slot, streams: vec![top] }] },
+        PeerFrame::Pull {
+            claim: 4,
+            pull: 6,
+            slots: vec![SlotPositions { slot, streams: vec![top] }],
+        },
         PeerFrame::Pulled {
             claim: 4,
             pull: 6,

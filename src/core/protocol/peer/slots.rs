@@ -70,7 +70,7 @@ pub struct SlotComparison {
     pub equal: bool,
     /// A fingerprint of the last positions of the slot's streams and of the state of its users, or
     /// [`UNSOLICITED`](super::UNSOLICITED).
-    pub tops: u64,
+    pub positions_digest: u64,
 }
 
 /// An owner's response to a node that reported its replica of a slot.
@@ -97,16 +97,16 @@ pub struct FollowAck {
 
 /// The last positions of the streams that a node has in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SlotTops {
+pub struct SlotPositions {
     /// The slot.
     pub slot: Slot,
     /// The slot's streams.
-    pub streams: Vec<StreamTop>,
+    pub streams: Vec<LastPosition>,
 }
 
 /// The last position that a node has of a stream.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct StreamTop {
+pub struct LastPosition {
     /// The channel.
     pub channel: Channel,
     /// The position of the last publication.

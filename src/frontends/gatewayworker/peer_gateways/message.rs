@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Tag;
+use super::NameHash;
 use crate::directory::PhpResponse;
 use orbweb_client::reliable_channel::ChannelMessage;
 
@@ -12,7 +12,7 @@ pub(crate) enum PeerMessage {
     /// The sender has acquired or released blocks of client IDs.
     Blocks { acquired: Vec<u16>, released: Vec<u16> },
     /// Users and groups that got their first client at the sender, or lost their last one.
-    Names { added: Vec<Tag>, removed: Vec<Tag> },
+    Names { added: Vec<NameHash>, removed: Vec<NameHash> },
     /// The status of the sender's workers.
     Workers(WorkerStatus),
     /// A frame from PHP: a command for the receiver's clients.

@@ -2,25 +2,25 @@
 //! then, messages that follow such a command must reach that peer, too.
 use std::collections::{HashMap, VecDeque};
 
-use super::Tag;
+use super::NameHash;
 
 /// The tags of the bind and join commands that a peer hasn't processed yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingTags {
     /// The commands with their sequence numbers, in order.
-    commands: VecDeque<(u64, Tag)>,
+    commands: VecDeque<(u64, NameHash)>,
     /// The number of such commands for each tag.
-    tags: HashMap<Tag, usize>,
+    tags: HashMap<NameHash, usize>,
 }
 
 impl PendingTags {
     /// Records a command. Its sequence number must be higher than all earlier ones.
-    pub(super) fn add(&mut self, command: u64, tag: Tag) {
+    pub(super) fn add(&mut self, command: u64, tag: NameHash) {
         self.commands.push_back((command, tag));
         *self.tags.entry(tag).or_default() += 1;
     }
 
-    pub(super) fn contains(&self, tag: &Tag) -> bool {
+    pub(super) fn contains(&self, tag: &NameHash) -> bool {
         self.tags.contains_key(tag)
     }
 
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_tag_is_pending_until_its_last_command_is_processed() {
         let (mut pending_tags, [a, b]) =
-            (PendingTags::default(), [b"a", b"b"].map(|name| Tag::group(name)));
+            (PendingTags::default(), [b"a", b"b"].map(|name| NameHash::group(name)));
         for (command, tag) in [(3, a), (5, b), (6, a)] {
             pending_tags.add(command, tag);
         }

@@ -1,7 +1,7 @@
 //! Determines which peer gateways a request must be sent to.
 use smallvec::SmallVec;
 
-use super::{NodeList, PeerGateways, Tag, block_of, deduplicated};
+use super::{NameHash, NodeList, PeerGateways, block_of, deduplicated};
 use crate::request::{PhpQuery, PhpRequest, Recipients, SelectFilter};
 
 impl PeerGateways {
@@ -17,11 +17,13 @@ impl PeerGateways {
             | PhpRequest::Change(client, _) => self.with_clients(&[*client]),
             PhpRequest::Send(Recipients::All { .. }, _) => self.all(),
             PhpRequest::Send(Recipients::Listed(clients), _) => self.with_clients(clients),
-            PhpRequest::Send(Recipients::Users(users), _) => self.with_tags(tags(users, Tag::user)),
-            PhpRequest::Send(Recipients::Groups { groups, .. }, _) => {
-                self.with_tags(tags(groups, Tag::group))
+            PhpRequest::Send(Recipients::Users(users), _) => {
+                self.with_tags(tags(users, NameHash::user))
             }
-            PhpRequest::Ungroup(group) => self.with_tags([Tag::group(group)].into_iter()),
+            PhpRequest::Send(Recipients::Groups { groups, .. }, _) => {
+                self.with_tags(tags(groups, NameHash::group))
+            }
+            PhpRequest::Ungroup(group) => self.with_tags([NameHash::group(group)].into_iter()),
         }
     }
 
@@ -31,15 +33,16 @@ impl PeerGateways {
             PhpQuery::Sessions | PhpQuery::Groups | PhpQuery::CountOfGroup(b"") => self.all(),
             PhpQuery::Session(client) | PhpQuery::IsOnline(client) => self.with_clients(&[*client]),
             PhpQuery::SessionsOfGroup(group) | PhpQuery::CountOfGroup(group) => {
-                self.with_tags([Tag::group(group)].into_iter())
+                self.with_tags([NameHash::group(group)].into_iter())
             }
-            PhpQuery::ClientsOfUser(user) => self.with_tags([Tag::user(user)].into_iter()),
-            PhpQuery::ClientsOfUsers(users) => self.with_tags(tags(users, Tag::user)),
-            PhpQuery::CountsOfGroups(groups) => self.with_tags(tags(groups, Tag::group)),
+            PhpQuery::ClientsOfUser(user) => self.with_tags([NameHash::user(user)].into_iter()),
+            PhpQuery::ClientsOfUsers(users) => self.with_tags(tags(users, NameHash::user)),
+            PhpQuery::CountsOfGroups(groups) => self.with_tags(tags(groups, NameHash::group)),
             PhpQuery::Select(select) => match &select.filter {
                 None => self.all(),
                 Some(SelectFilter { groups, uid, clients }) => {
-                    let named = tags(&groups.0, Tag::group).chain(tags(&uid.0, Tag::user));
+                    let named =
+                        tags(&groups.0, NameHash::group).chain(tags(&uid.0, NameHash::user));
                     deduplicated(
                         self.with_tags(named).into_iter().chain(self.with_clients(&clients.0)),
                     )
@@ -58,12 +61,12 @@ impl PeerGateways {
         )
     }
 
-    fn with_tags(&self, tags: impl Iterator<Item = Tag>) -> NodeList {
+    fn with_tags(&self, tags: impl Iterator<Item = NameHash>) -> NodeList {
         // Without peers, no name needs to be hashed.
         if self.peers.is_empty() {
             return NodeList::new();
         }
-        let tags: SmallVec<[Tag; 4]> = tags.collect();
+        let tags: SmallVec<[NameHash; 4]> = tags.collect();
         let advertised =
             tags.iter().filter_map(|tag| self.peers_by_tag.get(tag)).flatten().copied();
         let pending = self
@@ -74,6 +77,6 @@ impl PeerGateways {
     }
 }
 
-fn tags<N: AsRef<[u8]>>(names: &[N], tag: fn(&[u8]) -> Tag) -> impl Iterator<Item = Tag> {
+fn tags<N: AsRef<[u8]>>(names: &[N], tag: fn(&[u8]) -> NameHash) -> impl Iterator<Item = NameHash> {
     names.iter().map(move |name| tag(name.as_ref()))
 }

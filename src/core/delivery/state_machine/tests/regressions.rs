@@ -5,7 +5,7 @@ use orbweb_protocol::ids::{Epoch, StreamEpoch};
 use orbweb_protocol::message::{OperationId, Publication};
 use orbweb_protocol::peer::{
     ChannelInterest, DetachedPublication, DetachedSnapshot, EntrySnapshot, InterestSpan,
-    SlotComparison, SlotDigest, SlotInterest, StreamTop,
+    LastPosition, SlotComparison, SlotDigest, SlotInterest,
 };
 
 #[test]
@@ -74,7 +74,7 @@ fn a_slot_is_compared_until_no_stale_query_can_reach_an_owner() {
             };
             if actions.iter().any(sends_digest) {
                 compared.push(now - started_at);
-                let slots = vec![SlotComparison { slot, equal: true, tops: 1 }];
+                let slots = vec![SlotComparison { slot, equal: true, positions_digest: 1 }];
                 let frames = vec![PeerFrame::DigestResponse { slots }];
                 machine.handle(Event::Frames { from, frames }, Millis(now), &mut Vec::new());
             }
@@ -119,7 +119,7 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
             Millis(mesh.now),
         );
     }
-    let have = [StreamTop { channel: alice(), position: at(3) }];
+    let have = [LastPosition { channel: alice(), position: at(3) }];
     let mut snapshots = theirs.snapshot_parts(slot, &have, Millis(mesh.now));
     let mut names = (0..).map(|n| Channel::parse(&format!("c{n}")).expect("a valid name"));
     let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("a channel in the slot");

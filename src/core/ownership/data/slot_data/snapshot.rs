@@ -12,8 +12,8 @@ use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::mutant::{Rule, without};
 use orbweb_protocol::peer::{
     ChangeRange, DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
-    RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot, StreamTop, TablePart,
-    ValuesSnapshot,
+    LastPosition, RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot,
+    TablePart, ValuesSnapshot,
 };
 use orbweb_protocol::time::Millis;
 
@@ -30,7 +30,7 @@ impl SlotData {
     pub fn snapshot_parts(
         &self,
         slot: Slot,
-        known_positions: &[StreamTop],
+        known_positions: &[LastPosition],
         now: Millis,
     ) -> Vec<SlotSnapshot> {
         let known_positions: BTreeMap<&Channel, Position> =

@@ -65,7 +65,7 @@ impl Ownership {
 
     /// Announces to their preferred owners the slots that this node owns instead of them. Either they never learned of
     /// this node's ownership, or they also own the slots and this node never learned of that.
-    pub(crate) fn announce_misplaced(&mut self, now: Millis, out: &mut Output) {
+    pub(crate) fn announce_non_preferred(&mut self, now: Millis, out: &mut Output) {
         if now.since(self.claims.announced_at) < ANNOUNCE_MISPLACED_MS {
             return;
         }

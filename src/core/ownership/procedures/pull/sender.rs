@@ -7,7 +7,7 @@ use crate::procedures::claim::NO_CLAIM;
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotSnapshot, SlotTops};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of unacknowledged parts per node. The byte budget is this times
@@ -24,7 +24,7 @@ const PULLS_MAX: usize = 1_024;
 struct ServedPull {
     claim: u64,
     all_slots: Vec<Slot>,
-    remaining_slots: VecDeque<SlotTops>,
+    remaining_slots: VecDeque<SlotPositions>,
     parts: VecDeque<SlotSnapshot>,
     sent: u64,
     acknowledged: u64,
@@ -53,7 +53,7 @@ impl ServedPulls {
         &mut self,
         to: Incarnation,
         (claim, pull): (u64, u64),
-        slots: Vec<SlotTops>,
+        slots: Vec<SlotPositions>,
         (slot_table, now): (&Slots, Millis),
         out: &mut Output,
     ) {
@@ -140,7 +140,7 @@ impl ServedPulls {
         let limit = before + limit;
         while served.sent < limit && !served.all_sent {
             while served.parts.is_empty()
-                && let Some(SlotTops { slot, streams }) = served.remaining_slots.pop_front()
+                && let Some(SlotPositions { slot, streams }) = served.remaining_slots.pop_front()
             {
                 let snapshots =
                     slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));

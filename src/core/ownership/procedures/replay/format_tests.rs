@@ -1,7 +1,7 @@
 //! Tests of intact, truncated and corrupted segments.
 use proptest::prelude::*;
 
-use crate::replay::RecoveredState;
+use crate::procedures::replay::RecoveredState;
 use orbweb_protocol::disk::*;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;

@@ -41,7 +41,7 @@ impl OwnedSlot<'_> {
             Some((channel, user_digest(&state)))
         });
         let positions = combine_user_digests(positions_digest(positions), users);
-        SlotComparison { slot: self.id, equal: local == digest, tops: positions }
+        SlotComparison { slot: self.id, equal: local == digest, positions_digest: positions }
     }
 
     pub(super) fn replace_interest(
@@ -124,7 +124,7 @@ impl OwnedSlot<'_> {
             }
         }
         if must_query {
-            let slots = vec![SlotComparison { slot, equal: true, tops: UNSOLICITED }];
+            let slots = vec![SlotComparison { slot, equal: true, positions_digest: UNSOLICITED }];
             cx.out.send(gateway, Lane::Data, PeerFrame::DigestResponse { slots });
         }
     }
