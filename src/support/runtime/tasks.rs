@@ -4,6 +4,7 @@
 //! - A *critical* task never exits. If it does, the node can't continue: [`next_exit`] reports it, and the process exits.
 //! - A *background* task may finish on its own. If it panics, that counts as the exit of a critical task.
 //! - An *isolated* task serves a single client or call and may fail alone. Its panic is logged.
+#![cfg_attr(not(test), expect(clippy::disallowed_methods, reason = "this module wraps them"))]
 pub mod local;
 #[cfg(test)]
 mod tests;

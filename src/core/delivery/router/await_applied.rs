@@ -174,7 +174,7 @@ impl ApplyWaits {
         let shards = interests.get(slot, &inbox).map(|interest| interest.shards());
         let shards = shards.unwrap_or_default();
         waiter.step = WaitStep::Shards { pending: shards.iter().copied().collect(), subscribed };
-        let echo = |shard| Action::Echo { shard, inbox: inbox.clone(), remote_id: remote_id };
+        let echo = |shard| Action::Echo { shard, inbox: inbox.clone(), remote_id };
         context.actions.extend(shards.into_iter().map(echo));
         self.advance(interests, queries, context);
     }

@@ -217,7 +217,7 @@ impl ControlCommands {
             return self.respond_if_done(remote_id, context);
         }
         let (selection, action) = (selection.clone(), action.clone());
-        let body = DeliveryBody::Control { remote_id: remote_id, selection, action };
+        let body = DeliveryBody::Control { remote_id, selection, action };
         let delivery = Arc::new(Delivery { channel: user.clone(), body });
         context.actions.push(Action::Deliver { shards, delivery });
     }

@@ -21,7 +21,7 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         channel(),
         OperationBody::PublishTransient { message: message(), key: "key-1".into() },
     );
-    let mut frames = vec![publish(None), publish(Some("key-1".into())), remove, show];
+    let mut frames = vec![publish(None), publish(Some("key-1".into())), remove, transient];
     let user_changes = user_changes().into_iter();
     frames.extend(user_changes.map(|change| operation(inbox(), OperationBody::User(change))));
     frames.extend(values::bodies().into_iter().map(|body| operation(channel(), body)));

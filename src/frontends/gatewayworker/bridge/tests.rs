@@ -40,13 +40,7 @@ fn fixture(chat: Namespace) -> Fixture {
         Bridge::new(context, ADDRESS.parse().expect("an address"), AdmissionControl::allow_all());
     let mut directory = Directory::default();
     directory.track_members();
-    Fixture {
-        bridge,
-        directory,
-        events: events,
-        _mailbox: (sender, mailbox),
-        subscribed: BTreeMap::new(),
-    }
+    Fixture { bridge, directory, events, _mailbox: (sender, mailbox), subscribed: BTreeMap::new() }
 }
 
 impl Fixture {

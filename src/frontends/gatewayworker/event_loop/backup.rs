@@ -218,7 +218,7 @@ impl EventLoop {
                 return outage.closed_clients.get(&id).cloned();
             };
             let session = Bytes::copy_from_slice(directory.session(id));
-            Some(ClientBackup { id: id, port: settings.port, from: client.from, session })
+            Some(ClientBackup { id, port: settings.port, from: client.from, session })
         })
     }
 

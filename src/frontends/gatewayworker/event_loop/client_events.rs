@@ -276,7 +276,7 @@ impl EventLoop {
         match self.php_connections.router.route(&mut client.worker, &self.peers) {
             None if client.announced => {
                 let (port, from) = (self.settings.port, client.from);
-                let backup = ClientBackup { id: id, port, from, session: session.into() };
+                let backup = ClientBackup { id, port, from, session: session.into() };
                 if !self.outage.buffer_closed_client(backup, &mut self.writes) {
                     self.backup_reports.mark_dirty(id);
                 }
