@@ -83,7 +83,7 @@ pub struct MeshSockets {
 
 impl Environment {
     /// Binds the configured addresses. If the advertised address depends on a host name that doesn't resolve yet, waits
-    /// until it does, and serves health checks meanwhile. Must be called on the kind of Tokio runtime that [`threads`]
+    /// until it does, and serves health checks meanwhile. Must be called on the kind of Tokio runtime that `threads`
     /// requires.
     pub async fn prepare(config: &Config) -> anyhow::Result<PreparedEnvironment> {
         let sockets = NodeSockets::bind(config)?;

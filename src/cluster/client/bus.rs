@@ -76,7 +76,7 @@ impl Bus {
         Self::with_router(Router::standalone(memory.clone(), Instant::now()), memory)
     }
 
-    /// Creates the bus of a node that may have peers. The caller must drive [`Self::set_members`], [`Self::hear`] and
+    /// Creates the bus of a node that may have peers. The caller must drive [`Self::set_members`], [`Self::handle_packet`] and
     /// [`Self::send_packets`].
     pub fn clustered(memory: MemoryBudget) -> Self {
         Self::with_router(Router::new(memory.clone(), Instant::now()), memory)

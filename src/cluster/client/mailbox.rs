@@ -72,7 +72,7 @@ pub enum ShardMessage {
     },
     /// A delivery for all subscribers of its channel on the shard.
     Deliver(SharedDelivery),
-    /// A barrier. The shard must respond with [`Ask::Echo`](orbweb_delivery::event::Ask::Echo) for this channel.
+    /// A barrier. The shard must respond with [`RequestKind::Echo`](orbweb_delivery::event::RequestKind::Echo) for this channel.
     Echo {
         /// The channel.
         channel: Channel,

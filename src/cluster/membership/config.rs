@@ -46,7 +46,7 @@ pub struct MembershipConfig {
     pub gatewayworker: Option<SocketAddrV4>,
     /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
     pub redis: Option<String>,
-    /// Whether this node starts as [`facts::MemberState::Recovering`] and first looks for data newer than its own.
+    /// Whether this node starts as [`crate::MemberState::Recovering`] and first looks for data newer than its own.
     pub starts_recovering: bool,
     /// The failure detector's settings.
     pub detector: FailureDetector,

@@ -148,7 +148,7 @@ pub struct Batch {
     /// Later batches have higher numbers.
     pub number: u64,
     /// Whether something waits until this batch is synced. If so, the state machines must be notified: see
-    /// [`Event::JournalSynced`](orbweb_delivery::event::Event::JournalSynced).
+    /// `Event::JournalSynced`.
     pub has_waiters: bool,
     /// Whether more writes are already pending.
     pub has_more: bool,

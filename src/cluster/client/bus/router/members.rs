@@ -54,7 +54,7 @@ impl Router {
         self.update_synced_round();
     }
 
-    /// Whether [`Self::letters`] may have work to do, now or later.
+    /// Whether [`Self::poll_packets`] may have work to do, now or later.
     pub fn has_pending_work(&self) -> bool {
         let has_pending_work = |it: &BusPeer| {
             !it.channel.is_idle() || it.acked_round < self.round || it.missing_since.is_some()

@@ -11,7 +11,7 @@ use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of unacknowledged parts per node. The byte budget is this times
-/// [`SNAPSHOT_PART_BYTES`](crate::data::data::SNAPSHOT_PART_BYTES).
+/// [`SNAPSHOT_PART_BYTES`](crate::data::slot_data::SNAPSHOT_PART_BYTES).
 pub const PARTS_IN_FLIGHT: u64 = 16;
 /// The lower limit for background pulls, which no claim waits for. It leaves capacity for the snapshots that a claim
 /// waits for.
