@@ -41,7 +41,7 @@ impl ConfirmedDeaths {
     /// Handles a probe result. A `stalled` process confirms no death, because it may have missed the response.
     pub fn handle_probe_result(&mut self, now: Millis, stalled: bool, result: &ProbeResult) {
         let node = &result.node;
-        if result.port == PortStatus::Open(node.incarnation) {
+        if result.port == PortStatus::Opened(node.incarnation) {
             self.dead.remove(&node.incarnation);
         } else if confirms_death(result) && !stalled {
             let decision =
@@ -86,8 +86,8 @@ impl ConfirmedDeaths {
 fn confirms_death(result: &ProbeResult) -> bool {
     let gone = match result.port {
         PortStatus::Refused => true,
-        PortStatus::Open(incarnation) => incarnation != result.node.incarnation,
-        PortStatus::Unknown => false,
+        PortStatus::Opened(incarnation) => incarnation != result.node.incarnation,
+        PortStatus::Unclear => false,
     };
     gone && !result.link_responds
 }
@@ -129,14 +129,14 @@ mod tests {
         deaths.handle_probe_result(
             Millis(0),
             false,
-            &probe_of_bob(PortStatus::Open(Incarnation(8))),
+            &probe_of_bob(PortStatus::Opened(Incarnation(8))),
         );
         assert!(deaths.is_dead(Incarnation(7)) && !deaths.is_dead(Incarnation(8)));
     }
 
     #[test]
     fn a_responsive_link_overrides_a_refused_connection() {
-        for port in [PortStatus::Refused, PortStatus::Open(Incarnation(8))] {
+        for port in [PortStatus::Refused, PortStatus::Opened(Incarnation(8))] {
             let mut deaths = no_deaths();
             deaths.handle_probe_result(
                 Millis(0),
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_same_process_or_an_unknown_status_confirms_no_death() {
-        for port in [PortStatus::Open(Incarnation(7)), PortStatus::Unknown] {
+        for port in [PortStatus::Opened(Incarnation(7)), PortStatus::Unclear] {
             let mut deaths = no_deaths();
             deaths.handle_probe_result(Millis(0), false, &probe_of_bob(port));
             assert_eq!(deaths.dead(), []);
@@ -165,7 +165,7 @@ mod tests {
         deaths.handle_probe_result(
             Millis(0),
             true,
-            &probe_of_bob(PortStatus::Open(Incarnation(7))),
+            &probe_of_bob(PortStatus::Opened(Incarnation(7))),
         );
         assert_eq!(deaths.dead(), []);
     }

@@ -138,7 +138,7 @@ async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, addr
         tracing::debug!(target: LOG, %peer, %error, "lifeline.without_keepalive");
     }
     tracing::debug!(target: LOG, %peer, %address, "lifeline.up");
-    let port = PortStatus::Open(peer.incarnation);
+    let port = PortStatus::Opened(peer.incarnation);
     liveness.report(ProbeResult { node: peer.clone(), port, link_responds: true });
     let read = tokio::select! {
         () = entry.replaced.cancelled() => return,

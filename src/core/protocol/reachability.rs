@@ -23,13 +23,13 @@ pub struct ProbeResult {
     pub link_responds: bool,
 }
 
-/// The state of a peer's port, as a probe found it.
+/// The state of a peer's port, as a probe found it. The log shows the names of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortStatus {
     /// No process is listening: the kernel refuses connections.
     Refused,
     /// This incarnation is listening, and has proved its identity.
-    Open(Incarnation),
+    Opened(Incarnation),
     /// The probe got no response, or an inconclusive one.
-    Unknown,
+    Unclear,
 }

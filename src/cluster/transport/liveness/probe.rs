@@ -86,16 +86,16 @@ pub(super) async fn probe_peer(
 async fn probe_port(liveness: &Liveness, address: SocketAddr, peer: &NodeId) -> PortStatus {
     for attempt in 0..ATTEMPTS_MAX {
         match connect(liveness, address, peer, Purpose::Probe).await {
-            Ok(connection) => return PortStatus::Open(connection.node.incarnation),
+            Ok(connection) => return PortStatus::Opened(connection.node.incarnation),
             Err(ConnectError::Refused) => return PortStatus::Refused,
             Err(ConnectError::Auth(AuthError::Io(_))) => sleep(RETRY_DELAY * (1 << attempt)).await,
             Err(ConnectError::Io(error)) if error.kind() == ErrorKind::ConnectionReset => {
                 sleep(RETRY_DELAY * (1 << attempt)).await;
             }
-            Err(_) => return PortStatus::Unknown,
+            Err(_) => return PortStatus::Unclear,
         }
     }
-    PortStatus::Unknown
+    PortStatus::Unclear
 }
 
 async fn ping_link(liveness: &Liveness, peer: &NodeId) -> bool {

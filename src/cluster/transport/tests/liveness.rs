@@ -49,7 +49,7 @@ async fn link_with_liveness(one: &mut LivenessNode, other: &mut LivenessNode) {
     let (first, second) = (one.node.id.clone(), other.node.id.clone());
     for (local, remote) in [(one, second), (other, first)] {
         let result = local.next_probe_result().await;
-        let port = PortStatus::Open(remote.incarnation);
+        let port = PortStatus::Opened(remote.incarnation);
         assert_eq!(result, ProbeResult { node: remote.clone(), port, link_responds: true });
     }
 }
@@ -131,7 +131,7 @@ async fn after_a_dropped_connection_the_probe_finds_the_same_process_and_it_reco
         link_with_liveness(&mut a, &mut b).await;
         b.drop_connections();
         let result = a.next_probe_result().await;
-        let port = PortStatus::Open(b.node.id.incarnation);
+        let port = PortStatus::Opened(b.node.id.incarnation);
         assert_eq!(result, ProbeResult { node: b.node.id.clone(), port, link_responds: true });
         a.wait_for_stats(|stats| stats.liveness_closed == 1 && stats.liveness_connections == 1)
             .await;
@@ -147,7 +147,7 @@ async fn the_probe_detects_a_different_process_on_the_port() {
     let (mut b, _c) = (start_with_listener(b, listener_c), start_with_listener(c, listener_b));
     link_with_liveness(&mut a, &mut b).await;
     b.drop_connections();
-    let port = PortStatus::Open(Incarnation(3));
+    let port = PortStatus::Opened(Incarnation(3));
     assert_eq!(
         a.next_probe_result().await,
         ProbeResult { node: b.node.id.clone(), port, link_responds: true }
@@ -177,11 +177,11 @@ async fn the_probe_of_a_stopped_process_is_inconclusive() {
     let reconnected = a.next_probe_result().await;
     assert_eq!(
         reconnected.port,
-        PortStatus::Open(b.node.id.incarnation),
+        PortStatus::Opened(b.node.id.incarnation),
         "it dials a new one meanwhile"
     );
     let result = a.next_probe_result().await;
-    assert_eq!((result.port, result.link_responds), (PortStatus::Unknown, true));
+    assert_eq!((result.port, result.link_responds), (PortStatus::Unclear, true));
 }
 
 #[tokio::test(start_paused = true)]
