@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::task_set::TaskSet;
 use super::wiring::SharedHandles;
 use orbweb_api::Api;
-use orbweb_client::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
+use orbweb_client::bus::{BridgedNamespace, BridgedSpace, Bus, BusMembers, BusSpace};
 use orbweb_client::mailbox::ShardReceiver;
 use orbweb_delivery::event::ShardId;
 use orbweb_membership::{Membership, Snapshot};
@@ -16,8 +16,8 @@ use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_transport::Peers;
 
 /// The protocols whose processes share `processes.shared_namespace` with clients.
-const SHARED_SPACES: &[SharedSpace] =
-    &[SharedSpace::passthrough(BusSpace::Redis, "redis"), orbweb_workerman::SHARED_SPACE];
+const SHARED_SPACES: &[BridgedSpace] =
+    &[BridgedSpace::passthrough(BusSpace::Redis, "redis"), orbweb_workerman::SHARED_SPACE];
 
 /// Starts the bridge to `processes.shared_namespace`, if that is set. The bridge acts as the given shard.
 pub(super) fn share_namespace(
@@ -27,7 +27,7 @@ pub(super) fn share_namespace(
     tasks: &mut TaskSet,
 ) {
     let Some(name) = shared.config.ports.shared_namespace.clone() else { return };
-    let namespace = SharedNamespace {
+    let namespace = BridgedNamespace {
         name,
         spaces: SHARED_SPACES,
         channel_options: Box::new(move |channel| api.load().channel_rules(channel)),

@@ -29,7 +29,7 @@ use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks::lock;
 
 use bridge::BridgeQueue;
-pub use bridge::{ChannelOptionsLookup, SharedNamespace, SharedSpace};
+pub use bridge::{BridgedNamespace, BridgedSpace, ChannelOptionsLookup};
 pub use message::{
     BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternMatcher,
     TopicKind,

@@ -89,7 +89,7 @@ pub enum ValuePlan {
     Steps(SmallVec<[ValueStep; 1]>, ReplyKind),
     /// For logic that steps can't express: the keys are read, and the results are written unless a key has changed
     /// meanwhile.
-    Computed(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
+    ReadModifyWrite(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
 }
 
 impl ValuePlan {
@@ -101,7 +101,10 @@ impl ValuePlan {
         keys: Vec<ValueKey>,
         compute: impl Fn(&mut ValueOverlay) -> Result<Resp, Resp> + Send + Sync + 'static,
     ) -> Self {
-        Self::Computed(keys, Box::new(move |values| compute(values).unwrap_or_else(|error| error)))
+        Self::ReadModifyWrite(
+            keys,
+            Box::new(move |values| compute(values).unwrap_or_else(|error| error)),
+        )
     }
 
     /// The plan of a command with invalid arguments.
@@ -113,7 +116,7 @@ impl ValuePlan {
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let (steps, keys): (&[ValueStep], &[ValueKey]) = match self {
             Self::Steps(steps, _) => (steps, &[]),
-            Self::Computed(keys, _) => (&[], keys),
+            Self::ReadModifyWrite(keys, _) => (&[], keys),
         };
         steps.iter().map(|step| &step.key).chain(keys)
     }
@@ -127,7 +130,7 @@ impl ValuePlan {
             Self::Steps(steps, reply_kind) => {
                 reply_kind.build(steps.iter().map(|step| values.run(step)))
             }
-            Self::Computed(_, compute) => compute(values),
+            Self::ReadModifyWrite(_, compute) => compute(values),
         }
     }
 }

@@ -2,12 +2,12 @@
 use super::body::FrameBody;
 use super::frame;
 use super::value::ValueScanner;
-use orbweb_client::bus::{BusSpace, SharedSpace};
+use orbweb_client::bus::{BridgedSpace, BusSpace};
 use orbweb_php::PhpWriter;
 
 /// The conversion between Channel events and publications.
-pub const SHARED_SPACE: SharedSpace =
-    SharedSpace { space: BusSpace::Workerman, via: "workerman", extract_data, build_payload };
+pub const SHARED_SPACE: BridgedSpace =
+    BridgedSpace { space: BusSpace::Workerman, via: "workerman", extract_data, build_payload };
 
 /// The bus payload is the complete event frame, including its length prefix.
 fn extract_data(event: &[u8]) -> Option<&[u8]> {

@@ -30,7 +30,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The conversion between the messages of a topic space and publications.
 #[derive(Clone, Copy, Debug)]
-pub struct SharedSpace {
+pub struct BridgedSpace {
     /// The topic space.
     pub space: BusSpace,
     /// The value of the `via` tag on its publications.
@@ -41,7 +41,7 @@ pub struct SharedSpace {
     pub build_payload: fn(name: &[u8], data: &[u8]) -> Option<Vec<u8>>,
 }
 
-impl SharedSpace {
+impl BridgedSpace {
     /// A topic space whose payloads are the data itself.
     pub const fn passthrough(space: BusSpace, via: &'static str) -> Self {
         Self {
@@ -58,11 +58,11 @@ pub type ChannelOptionsLookup =
     Box<dyn Fn(&Channel) -> Option<(ChannelOptions, usize)> + Send + Sync>;
 
 /// The dependencies that the bus needs to share a namespace.
-pub struct SharedNamespace {
+pub struct BridgedNamespace {
     /// The name of the namespace.
     pub name: String,
     /// The topic spaces that share it.
-    pub spaces: &'static [SharedSpace],
+    pub spaces: &'static [BridgedSpace],
     /// Looks up the options of its channels.
     pub channel_options: ChannelOptionsLookup,
     /// Sends requests to the state machines.
@@ -79,7 +79,7 @@ pub struct SharedNamespace {
 pub(super) struct BridgeQueue {
     /// `NAMESPACE:`
     prefix: String,
-    spaces: &'static [SharedSpace],
+    spaces: &'static [BridgedSpace],
     outgoing: VecDeque<BusMessage>,
     bytes: usize,
     /// The names whose subscribers have changed.
@@ -144,7 +144,7 @@ impl BridgeQueue {
 
 impl Bus {
     /// Starts sharing a namespace, and returns the worker task. Call it once, before the ports open.
-    pub fn share_namespace(&self, namespace: SharedNamespace) -> impl Future<Output = ()> + use<> {
+    pub fn share_namespace(&self, namespace: BridgedNamespace) -> impl Future<Output = ()> + use<> {
         let wake = Arc::new(Notify::new());
         self.state().bridge = Some(BridgeQueue {
             prefix: format!("{}:", namespace.name),

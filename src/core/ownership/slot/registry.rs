@@ -92,12 +92,12 @@ impl ReplicaSetRegistry {
         // It may replace a set of the same batch, which no other node has seen.
         self.sets.get_mut(slot.index()).into_iter().for_each(|known| *known = None);
         self.learn(slot, &set, true);
-        self.publish(slot);
+        self.enqueue(slot);
         set
     }
 
     /// Adds the set of an owned slot to the next batch.
-    pub(crate) fn publish(&mut self, slot: Slot) {
+    pub(crate) fn enqueue(&mut self, slot: Slot) {
         self.batches.insert(slot, self.last_closed + 1);
         self.has_changes = true;
     }

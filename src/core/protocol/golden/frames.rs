@@ -203,7 +203,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             claim: 4,
             pull: 6,
             number: 0,
-            snapshots: vec![snapshot_with_details()],
+            snapshots: vec![snapshot_with_publication_events()],
             last: true,
         },
         PeerFrame::Pulled {

@@ -249,7 +249,7 @@ pub(super) fn snapshot_with_events() -> SlotSnapshot {
 }
 
 /// A slot snapshot with webhook events about a connection and a publication.
-pub(super) fn snapshot_with_details() -> SlotSnapshot {
+pub(super) fn snapshot_with_publication_events() -> SlotSnapshot {
     let event = |subject, detail| {
         let detail = Some(Box::new(detail));
         PendingEvent { stamp: STAMP, subject, is_present: true, ago_ms: 40, detail }

@@ -28,14 +28,14 @@ pub(crate) struct PlanReplies {
 #[derive(Clone, Copy)]
 enum Op<'a> {
     Step(&'a ValueStep),
-    Computed(&'a ValuePlan),
+    ReadModifyWrite(&'a ValuePlan),
 }
 
 #[derive(Clone)]
 enum OpResult {
     Step(StepOutcome),
     /// The reply, and those of the plan's keys that have been written so far.
-    Computed(Resp, Vec<ValueKey>),
+    ReadModifyWrite(Resp, Vec<ValueKey>),
     Failed(Resp),
 }
 
@@ -83,10 +83,10 @@ fn group_by_slot<'a>(
     for plan in plans {
         match plan {
             ValuePlan::Steps(steps, _) => ops.extend(steps.iter().map(Op::Step)),
-            ValuePlan::Computed(keys, _) if keys.is_empty() => {}
-            ValuePlan::Computed(keys, _) => {
+            ValuePlan::ReadModifyWrite(keys, _) if keys.is_empty() => {}
+            ValuePlan::ReadModifyWrite(keys, _) => {
                 coupled.extend(keys.iter().filter(|_| keys.len() > 1).map(|key| store.slot(key)));
-                ops.push(Op::Computed(plan));
+                ops.push(Op::ReadModifyWrite(plan));
             }
         }
     }
@@ -104,8 +104,8 @@ impl<'a> Op<'a> {
     fn keys(self) -> &'a [ValueKey] {
         match self {
             Self::Step(step) => std::slice::from_ref(&step.key),
-            Self::Computed(ValuePlan::Computed(keys, _)) => keys,
-            Self::Computed(ValuePlan::Steps(..)) => &[],
+            Self::ReadModifyWrite(ValuePlan::ReadModifyWrite(keys, _)) => keys,
+            Self::ReadModifyWrite(ValuePlan::Steps(..)) => &[],
         }
     }
 
@@ -116,10 +116,10 @@ impl<'a> Op<'a> {
     fn run_on(self, values: &mut ValueOverlay) -> OpResult {
         match self {
             Self::Step(step) => OpResult::Step(values.run(step)),
-            Self::Computed(plan) => {
+            Self::ReadModifyWrite(plan) => {
                 let reply = plan.run_on(values);
                 let written = plan.keys().filter(|key| values.has_written(key));
-                OpResult::Computed(reply, written.cloned().collect())
+                OpResult::ReadModifyWrite(reply, written.cloned().collect())
             }
         }
     }
@@ -188,7 +188,7 @@ impl OpResults {
                 (Op::Step(step), OpResult::Step(it)) if step.writes() && it.is_done() => {
                     self.written.push(step.key.clone());
                 }
-                (_, OpResult::Computed(_, written)) => self.written.append(written),
+                (_, OpResult::ReadModifyWrite(_, written)) => self.written.append(written),
                 _ => {}
             }
             if let OpResult::Step(StepOutcome { previous: Some(value), .. }) = &op_result {
@@ -222,7 +222,7 @@ fn build_reply(plan: &ValuePlan, op_results: &mut impl Iterator<Item = OpResult>
     for op_result in op_results.take(ops) {
         match op_result {
             OpResult::Step(outcome) => outcomes.push(outcome),
-            OpResult::Computed(reply, _) | OpResult::Failed(reply) => {
+            OpResult::ReadModifyWrite(reply, _) | OpResult::Failed(reply) => {
                 // Prefer other errors to `TRYAGAIN`: if one slot refused, the outcome in another may still be unknown.
                 final_reply = final_reply.filter(|first| !is_try_again(first)).or(Some(reply));
             }

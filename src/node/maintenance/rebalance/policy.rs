@@ -50,7 +50,7 @@ pub(super) enum RebalanceAction {
     Idle,
     /// Move this many clients, because this node has `surplus` more than the average.
     Move { clients: u64, surplus: i64 },
-    /// Move no clients for `pause` ticks, because most of the moved clients came back.
+    /// Move no clients for `backoff_ticks` ticks, because most of the moved clients came back.
     BackOff { moved: u64, backoff_ticks: u32 },
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{BridgeQueue, SharedNamespace};
+use super::{BridgeQueue, BridgedNamespace};
 use crate::bus::router::LocalSubscribers as _;
 use crate::bus::{Bus, BusMessage, BusTopic};
 use crate::mailbox::ShardMessage;
@@ -49,7 +49,7 @@ struct PendingSubscription {
 /// The state of the worker task.
 pub(super) struct BridgeWorker {
     bus: Bus,
-    namespace: SharedNamespace,
+    namespace: BridgedNamespace,
     client: ClientId,
     subscriptions: BTreeMap<Channel, Subscription>,
     /// Keyed by request number.
@@ -62,7 +62,7 @@ pub(super) struct BridgeWorker {
 }
 
 impl BridgeWorker {
-    pub(super) fn new(bus: Bus, namespace: SharedNamespace) -> Self {
+    pub(super) fn new(bus: Bus, namespace: BridgedNamespace) -> Self {
         let (client, subscriptions, pending) =
             (ClientId(rand::random()), BTreeMap::new(), BTreeMap::new());
         Self {

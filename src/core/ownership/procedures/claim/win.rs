@@ -62,7 +62,7 @@ impl Ownership {
         self.decide_values(number, false, now);
         if let Some(claim) = self.claims.open.get_mut(&number) {
             // Nodes that start in the meantime learn from this owner which replicas these slots wait for.
-            claim.values.undecided.iter().for_each(|slot| self.node.registry.publish(*slot));
+            claim.values.undecided.iter().for_each(|slot| self.node.registry.enqueue(*slot));
             self.node.pending.to_reconcile.extend(&claim.values.undecided);
             if complete {
                 claim.slots.clone_from(&claim.values.undecided);
