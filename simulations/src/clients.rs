@@ -146,7 +146,7 @@ impl Subscriber {
     }
 }
 
-/// What clients lose when their node dies.
+/// The data that clients lose when their node dies.
 pub(crate) struct Disconnected {
     pub(crate) subscribers: Vec<ClientId>,
     /// Publications with idempotency keys whose result is unknown.

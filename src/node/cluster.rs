@@ -39,7 +39,7 @@ const IDLE_MAX: Duration = Duration::from_secs(8);
 /// backpressure to the sending peer.
 const PEER_EVENTS_LEN: usize = 1_024;
 
-/// What a node advertises about itself in addition to its configuration.
+/// The metadata that a node advertises in addition to its configuration.
 pub(super) struct LocalMember {
     /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
     pub(super) gatewayworker: Option<SocketAddrV4>,

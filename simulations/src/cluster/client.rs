@@ -27,7 +27,7 @@ const RECONNECT_MS: (u64, u64) = (100, 1_000);
 /// The connect timeout of the SDKs.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What clients do besides receiving publications.
+/// The actions of clients besides receiving publications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Activity {
     Publish,

@@ -19,7 +19,7 @@ struct State {
     hash: Xxh3,
     datagrams: u64,
     lines: VecDeque<String>,
-    /// What is printed immediately: nothing (0), the timeline (1), or all events (2).
+    /// The verbosity: nothing (0), the timeline (1), or all events (2).
     verbosity: u8,
 }
 

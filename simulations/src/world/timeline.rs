@@ -20,7 +20,7 @@ pub(crate) struct Timeline(Rc<RefCell<Inner>>);
 struct Inner {
     hash: Xxh3,
     lines: VecDeque<String>,
-    /// What is printed immediately: nothing (0), the lines (1), or also every frame (2).
+    /// The verbosity: nothing (0), the lines (1), or also every frame (2).
     verbosity: u8,
 }
 

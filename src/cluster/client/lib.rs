@@ -1,4 +1,4 @@
-//! What a frontend may call. The [`mailbox`] carries requests to the state machines and replies back. The [`store`] has
+//! The API for frontends. The [`mailbox`] carries requests to the state machines and replies back. The [`store`] has
 //! the cluster's values and queues, and the [`bus`] carries messages between an application's processes, over a
 //! [`reliable_channel`] to each peer. [`traces`] follows sampled publications.
 #![forbid(unsafe_code)]

@@ -70,14 +70,14 @@ pub enum DialFailureCause {
     Refused(String),
     /// The peer rejects this node's certificate.
     OwnCertificate {
-        /// What is wrong with the certificate.
+        /// The problem with the certificate.
         cert_error: String,
         /// The advice for the operator.
         advice: &'static str,
     },
     /// This node rejects the peer's certificate.
     PeerCertificate {
-        /// What is wrong with the certificate.
+        /// The problem with the certificate.
         cert_error: String,
         /// The advice for the operator.
         advice: &'static str,

@@ -21,7 +21,7 @@ const SLACK_BYTES: usize = 32;
 /// Maximum number of destinations known to have a large MTU. At the limit the set is cleared; it soon refills.
 const LARGE_MTU_PATHS_MAX: usize = 4_096;
 
-/// What is known about the MTU of each path from a socket.
+/// The known MTU of each path from a socket.
 #[derive(Default, Debug)]
 pub(super) struct PathMtus {
     /// Destinations whose path is known to carry more than QUIC's minimum.

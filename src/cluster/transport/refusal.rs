@@ -35,7 +35,7 @@ pub(super) enum HandshakeError {
     BadCertificate {
         /// Whether this node is the one that rejects.
         by_us: bool,
-        /// What is wrong with the certificate.
+        /// The problem with the certificate.
         cert_error: CertError,
     },
     /// The handshake timed out.

@@ -95,7 +95,7 @@ pub struct Request {
     pub channel: Channel,
     /// The channel's options on this node.
     pub options: ChannelOptions,
-    /// What is requested.
+    /// The kind of request.
     pub kind: RequestKind,
 }
 

@@ -143,7 +143,7 @@ object! {
     detail: String = required(Text, "An example. It may quote a client.");
 }
 
-/// What one node knows about a user and a channel outside its state machines.
+/// The information that one node has about a user and a channel outside its state machines.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FindResponse {
     /// The user's latest incidents, newest first.
@@ -159,7 +159,7 @@ pub struct UserIncident {
     pub ms_ago: u64,
     /// How often it happened in a row.
     pub times: u64,
-    /// What the node did, as the rest of a sentence that starts with the node's name.
+    /// The node's action, as the rest of a sentence that starts with the node's name.
     pub text: String,
 }
 

@@ -149,7 +149,7 @@ fn error_offset(text: &str, error: &serde_json::Error) -> usize {
     (before.map(str::len).sum::<usize>() + error.column()).saturating_sub(1)
 }
 
-/// What a lenient scan can extract from a malformed command.
+/// The fields that a lenient scan can extract from a malformed command.
 #[derive(Debug, Default)]
 struct ScanResult {
     /// The command's length in bytes, if its brackets match.

@@ -149,7 +149,7 @@ pub enum ClientAction {
 pub struct GrantedChannel {
     /// The channel.
     pub channel: Channel,
-    /// What the client is granted in the channel, besides the subscription.
+    /// The client's permissions in the channel, besides the subscription.
     pub grant: Grant,
     /// Whether the client wants the last publication from before it subscribed.
     pub wants_last_publication: bool,

@@ -79,7 +79,7 @@ impl Cluster {
     }
 }
 
-/// What a backup node stores about a client.
+/// A backup node's record of a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientBackup {
     /// The client's ID.

@@ -46,7 +46,7 @@ pub struct BridgeConfig {
     pub message_bytes_max: usize,
 }
 
-/// What the bridge needs to act as a gateway shard.
+/// The handles that the bridge needs to act as a gateway shard.
 #[derive(Debug)]
 pub struct BridgeContext {
     /// The bridge's shard ID.

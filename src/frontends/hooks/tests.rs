@@ -42,7 +42,7 @@ use Reply::{Close, Hang, Respond, Slow};
 const TIMEOUT: Duration = Duration::from_millis(100);
 const ALLOW: Reply = Respond("200 OK", r#"{"result":{}}"#);
 
-/// What the mock server has received.
+/// The requests that the mock server has received.
 #[derive(Default, Debug)]
 struct Received {
     connections: usize,

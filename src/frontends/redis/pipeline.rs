@@ -21,7 +21,7 @@ const LARGE_VALUE_BYTES: usize = 64 << 10;
 pub(super) struct RedisPipeline {
     /// In request order.
     in_flight: VecDeque<InFlightCommand>,
-    /// What the in-flight commands have in common.
+    /// The property that all in-flight commands share.
     kind: BatchKind,
     len_max: usize,
     /// Whether there are subscription changes that other nodes may not know yet.

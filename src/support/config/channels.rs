@@ -39,7 +39,7 @@ pub struct Namespace {
     pub delta: bool,
     /// Further permissions, from the options with Centrifugo's names.
     pub rights: Permissions,
-    /// What happens to a slow consumer.
+    /// The policy for a slow consumer.
     pub slow_reader: SlowConsumerPolicy,
     /// Maximum commands per second for these channels, across all clients of a node; 0 (default) = no limit.
     pub commands_per_second: u32,
@@ -53,7 +53,7 @@ pub struct Namespace {
     pub publish_hook: HookName,
 }
 
-/// What happens to a client that reads publications more slowly than they arrive.
+/// The policy for a client that reads publications more slowly than they arrive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SlowConsumerPolicy {

@@ -75,7 +75,7 @@ pub enum Problem {
         key: &'static str,
         /// The path of the file.
         path: PathBuf,
-        /// What is wrong with the file, and where.
+        /// The problem with the file, and its location.
         reason: String,
     },
     /// Two settings contradict each other, or one requires another.

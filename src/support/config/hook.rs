@@ -48,7 +48,7 @@ impl SettingValue for HookName {
     }
 }
 
-/// What the node does when a call to the backend fails.
+/// The node's behavior when a call to the backend fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnFailure {
     /// The client gets an error and may retry.
@@ -67,7 +67,7 @@ pub struct Hook {
     pub url: String,
     /// Timeout of the whole request.
     pub timeout: Duration,
-    /// What to do if the call fails.
+    /// The behavior if the call fails.
     pub on_failure: OnFailure,
     /// Headers of the client's handshake to forward, in lowercase.
     pub http_headers: Vec<String>,

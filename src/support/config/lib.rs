@@ -113,7 +113,7 @@ pub struct Config {
     pub slots: u16,
     /// Replication factor: how many nodes store a publication to a channel with history before it is acknowledged.
     pub copies: u8,
-    /// What a node does when it sees fewer than `copies` nodes.
+    /// A node's behavior when it sees fewer than `copies` nodes.
     pub degraded: DegradedMode,
     /// Which sides of a network partition keep serving.
     pub partition: Partition,
@@ -195,7 +195,7 @@ pub struct ClientTls {
     pub key: Option<PathBuf>,
 }
 
-/// What a node does when it sees fewer than `copies` nodes.
+/// A node's behavior when it sees fewer than `copies` nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DegradedMode {
     /// Serve if it sees at least half of the stable membership.

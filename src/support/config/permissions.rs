@@ -162,7 +162,7 @@ impl Namespace {
     }
 }
 
-/// Who has a permission, according to the short option and the options with Centrifugo's names.
+/// The grantees of a permission, according to the short option and the options with Centrifugo's names.
 struct Grant {
     to_subscribers: bool,
     grantees: Grantees,

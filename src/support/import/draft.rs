@@ -17,7 +17,7 @@ use super::values::{
 pub struct Difference {
     /// The affected keys, as written in the old file.
     pub names: Vec<String>,
-    /// What differs, and what to do about it.
+    /// The difference, and how to fix it.
     pub reason: String,
     /// Whether clients or backends are affected unless the operator acts.
     pub breaking: bool,

@@ -66,11 +66,11 @@ const INBOX_HAS_NO_NAMESPACE: &str =
 pub struct ImportError {
     /// The path of the file.
     path: PathBuf,
-    /// What is wrong with the file, and where.
+    /// The problem with the file, and its location.
     reason: String,
 }
 
-/// What the importer needs to know about Orbweb's settings.
+/// The importer's view of Orbweb's settings.
 pub trait Schema {
     /// Whether a setting has this key or alias.
     fn has_setting(&self, name: &str) -> bool;

@@ -4,7 +4,7 @@ use super::draft::Draft;
 use super::old_config::OldSetting;
 use super::values::{ValueKind, is_disabled, parse_integer, parse_string};
 
-/// What a Centrifugo setting corresponds to in Orbweb.
+/// The Orbweb equivalent of a Centrifugo setting.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Equivalent {
     /// An Orbweb setting with the same meaning.

@@ -49,7 +49,7 @@ struct Waiter {
     started_at: Millis,
 }
 
-/// What a `Waiter` is currently waiting for.
+/// The step that a `Waiter` is waiting for.
 #[derive(Debug, PartialEq)]
 enum WaitStep {
     /// The user's record, as of after the API call.

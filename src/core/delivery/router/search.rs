@@ -18,7 +18,7 @@ const CHANNELS_PER_BATCH: usize = 64;
 /// How many searches run round-robin. The others wait until these finish.
 const CONCURRENT_SEARCHES_MAX: usize = 8;
 
-/// What a search looks for, with its result so far.
+/// The target of a search, with its result so far.
 #[derive(Debug)]
 pub(super) enum SearchTarget {
     /// The channels whose names match.

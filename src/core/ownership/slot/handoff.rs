@@ -4,7 +4,7 @@ use super::node_state::NodeState;
 use super::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
 
-/// What the owner has confirmed about this node's replica of a slot.
+/// The owner's confirmations of this node's replica of a slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HandoffState {
     /// The replica as it was when this node first reported it to the current owner. Later data came only from that

@@ -39,7 +39,7 @@ pub struct PendingEvent {
     pub is_present: bool,
     /// Milliseconds since it happened.
     pub ago_ms: u64,
-    /// What the event is about, if that isn't the user or the channel itself.
+    /// The subject of the event, if that isn't the user or the channel itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<Box<EventDetail>>,
 }

@@ -24,7 +24,7 @@ pub struct Incident {
     pub ago: Duration,
     /// How often it happened in a row.
     pub times: u64,
-    /// What the node did; completes a sentence that starts with the node's name.
+    /// The node's action; it completes a sentence that starts with the node's name.
     pub text: String,
 }
 

@@ -21,7 +21,7 @@ use crate::wire::WireFormat;
 /// Maximum length of the name or version that a client reports, in characters.
 const NAME_CHARS_MAX: usize = 32;
 
-/// What the server API knows about a connection, besides its user.
+/// The metadata of a connection for the server API, besides its user.
 #[derive(Debug)]
 pub(super) struct ConnectionMetadata {
     /// The secret session id that the client receives in the connect reply.

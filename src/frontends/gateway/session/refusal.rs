@@ -16,7 +16,7 @@ const REASON_CHARS_MAX: usize = 300;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CommandRefusal {
     pub(super) code: RefusalCode,
-    /// What is wrong and how to fix it; empty if the code is enough.
+    /// The problem and how to fix it; empty if the code is enough.
     pub(super) reason: Cow<'static, str>,
     /// The cause under which the refusal is logged and counted, if any.
     pub(super) cause: Option<Cause>,

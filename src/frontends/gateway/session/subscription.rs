@@ -26,7 +26,7 @@ pub(crate) enum SubscriptionKind {
 pub(super) struct ClientSubscription {
     pub(super) state: SubscriptionState,
     pub(super) kind: SubscriptionKind,
-    /// What a token or a backend grants in the channel; `None` = only the subscription.
+    /// The permissions that a token or a backend grants in the channel; `None` = only the subscription.
     pub(super) grant: Option<Box<Grant>>,
 }
 

@@ -82,11 +82,11 @@ pub struct SubscriptionClaims {
     pub channel: String,
     /// The only connection that the token is valid for. Legacy applications set this.
     pub client: Option<String>,
-    /// What the token grants in the channel.
+    /// The permissions that the token grants in the channel.
     pub grant: Grant,
 }
 
-/// What a token grants a client in one channel, besides the subscription.
+/// The permissions that a token grants a client in one channel, besides the subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Grant {
     /// The lifetime of the subscription.

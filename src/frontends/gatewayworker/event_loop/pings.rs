@@ -17,7 +17,7 @@ pub struct Pings {
     pub message: String,
 }
 
-/// What an idle check does with a client.
+/// The action that an idle check takes for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IdleAction {
     Wait,

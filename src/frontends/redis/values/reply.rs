@@ -5,7 +5,7 @@ use crate::errors::NOT_AN_INTEGER;
 use crate::resp::Resp;
 use orbweb_protocol::value::{StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX};
 
-/// What a command replies with.
+/// The kind of reply to a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplyKind {
     /// `OK` if all writes were applied, otherwise nil.

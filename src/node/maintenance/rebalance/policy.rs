@@ -43,7 +43,7 @@ pub(super) struct Distribution {
     moved: u64,
 }
 
-/// What to do until the next tick.
+/// The action until the next tick.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RebalanceAction {
     /// Move no clients.

@@ -34,7 +34,7 @@ pub(super) enum PeerMessage {
     Anycast { message: BusMessage, hops_left: u8 },
 }
 
-/// What the sender lost when it reset the reliable channel.
+/// The data that the sender lost when it reset the reliable channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LossReport {
     /// The sender dropped messages for the receiver.

@@ -36,7 +36,7 @@ pub struct MissingValues {
     pub nodes: Vec<String>,
 }
 
-/// What the responses to a claim reveal about the values of its slots.
+/// The evidence in the responses to a claim about the values of its slots.
 #[derive(Debug, Default)]
 pub(super) struct ValueRecovery {
     /// The slots for which it is still unknown whether the claimant has their latest values.

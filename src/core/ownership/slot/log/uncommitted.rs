@@ -24,7 +24,7 @@ pub(crate) const WAITERS_MAX: usize = 1_024;
 /// The operations that get their result when a change is committed: each is a gateway and its sequence number.
 pub(crate) type Waiters = SmallVec<[(Incarnation, u64); 1]>;
 
-/// What a change modifies, such as a position in a stream or a field of a record. It becomes visible when the change is
+/// The target of a change, such as a position in a stream or a field of a record. It becomes visible when the change is
 /// committed.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeTarget {
@@ -42,7 +42,7 @@ pub(crate) enum ChangeTarget {
 #[derive(Debug)]
 pub(crate) struct UncommittedChange {
     pub(crate) index: u64,
-    /// What becomes visible when the change is committed; `None` if nothing does.
+    /// The data that becomes visible when the change is committed; `None` if nothing does.
     pub(crate) target: Option<ChangeTarget>,
     pub(crate) waiters: Waiters,
     /// Requests that are served when it is committed.

@@ -24,7 +24,7 @@ pub(super) struct TlsSession {
     pub(super) peer_closed: bool,
 }
 
-/// What to send as soon as the connection allows it.
+/// The data to send as soon as the connection allows it.
 #[derive(Clone, Copy)]
 pub(super) enum Output<'a> {
     Nothing,
