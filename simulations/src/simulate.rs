@@ -178,10 +178,12 @@ mod tests {
         assert_ne!(first.fingerprint, other.fingerprint, "{scenario}");
     }
 
-    /// The follower merges its table with the owner's before the owner has merged that of another replica.
+    /// In both runs, a follower pulls the owner's table before the owner has merged the follower's.
     #[test]
-    fn replicas_converge_if_they_merge_tables_in_different_orders() {
-        run(Scenario::Values, 700_167, 0).expect("the replicas converge");
+    fn replicas_converge_after_both_sides_of_a_partition_served() {
+        for seed in [700_167, 2_798_939_983] {
+            run(Scenario::Values, seed, 0).expect("the replicas converge");
+        }
     }
 
     #[test]

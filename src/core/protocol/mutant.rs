@@ -190,6 +190,10 @@ rules! {
     RangesImplyDeletions = "ranges-imply-deletions",
     /// When two histories are merged, a conflicting transaction is rolled back as a whole.
     AtomicRollback = "atomic-rollback",
+    /// A follower installs its owner's value table or keeps its own, and never merges the two by key.
+    OnlyOwnersMerge = "only-owners-merge",
+    /// A merge by key gives a value table a version that only copies of the result have.
+    MergesAreVersioned = "merges-are-versioned",
     /// A slot that has continued without its replicas retains its tombstones until they return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.

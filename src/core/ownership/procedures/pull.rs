@@ -241,10 +241,16 @@ impl Ownership {
                     None => state.record_source(from, had_data, now, &mut self.node),
                 }
             }
-            if !merged.is_complete {
-                // The branch that this part continues is gone: the branch of another snapshot has replaced it in the
-                // meantime. The next pull requests everything. The data that could be applied was handled above,
-                // because it won't be new in the next pull.
+            let is_follower_pull = claim == NO_CLAIM
+                && self.pulls.open.get(&pull).is_some_and(|open| open.orphans.is_empty());
+            if merged.is_refused && is_follower_pull {
+                // The other slots of the pull needn't wait. The owner asks again after it has merged this node's table.
+                self.pulls.pending_snapshots.refuse(slot, pull);
+            }
+            if !merged.is_complete || merged.is_refused && !is_follower_pull {
+                // Another snapshot has replaced the branch that this part continues, or this node has lost the slot.
+                // The next pull requests everything. The data that could be applied was handled above, because it won't
+                // be new in the next pull.
                 self.pulls.needs_full_pull.insert(slot);
                 self.pulls.open.remove(&pull);
                 return cancel_pull(from, pull, out);

@@ -51,6 +51,13 @@ impl PendingSnapshots {
         self.0.remove(&slot);
     }
 
+    /// Drops the snapshot that a pull transfers, so that it isn't acknowledged.
+    pub(crate) fn refuse(&mut self, slot: Slot, pull: u64) {
+        if self.0.get(&slot).is_some_and(|pending| pending.pull == Some(pull)) {
+            self.cancel(slot);
+        }
+    }
+
     /// Records that a pull has returned detached publications. An owner has none, so the sender has lost the slot, or
     /// has not won it yet.
     pub(crate) fn record_detached(&mut self, slot: Slot, pull: u64) {

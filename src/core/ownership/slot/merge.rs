@@ -1,10 +1,16 @@
 //! Merges a pulled snapshot into a slot's data.
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::handoff::ReportedReplica;
 use super::node_state::NodeState;
 use super::state::SlotState;
+use crate::data::lazy_box::LazyBox;
+use crate::data::values::ValueTable;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::peer::{SlotSnapshot, TablePart};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// The result of merging a snapshot.
 pub(crate) struct MergeResult {
@@ -12,6 +18,8 @@ pub(crate) struct MergeResult {
     pub(crate) changed: bool,
     /// Whether all of the snapshot could be applied to the local data.
     pub(crate) is_complete: bool,
+    /// Whether this node, which neither owns nor claims the slot, has refused the snapshot's values.
+    pub(crate) is_refused: bool,
     /// The highest epoch in the streams and records that the snapshot contains.
     pub(crate) epoch: Option<Epoch>,
 }
@@ -41,31 +49,56 @@ impl SlotState {
             node.journal.mark_for_rewrite(self.id);
         }
         node.journal.append_snapshot(&snapshot, from_owner);
-        let owner_history = match snapshot.extras.as_ref().and_then(|it| it.table_part.as_ref()) {
-            Some(TablePart::Last(version)) if from_owner => Some(version.history.clone()),
-            _ => None,
-        };
         let data = self.data_or_insert(&mut node.slots_with_data);
-        let values_before = data.values.fingerprint();
         let (before, bytes) = (data.digest(), data.bytes());
+        let is_refused = promised.owner != node.me
+            && !install_values(&mut data.values, &mut snapshot, from_owner, now);
         let is_applied = data.merge_from(snapshot, from_owner, now);
         // The owner's changes must continue its table.
-        let has_gap = from_owner && has_table && data.values.buffered_epoch() == Some(promised);
+        let has_gap = !is_refused
+            && from_owner
+            && has_table
+            && data.values.buffered_epoch() == Some(promised);
         let is_complete = is_applied && !has_gap;
         node.memory.usage.record_resize(data, bytes);
         let result = MergeResult {
             changed: data.digest() != before,
             is_complete,
+            is_refused,
             epoch: data.max_epoch_of(&channels),
         };
-        // A merge by key keeps uncommitted changes, which the owner may have dropped from the table that this node
-        // reported before. So this node reports the merged table, too.
-        if data.values.fingerprint() != values_before
-            && owner_history.is_some_and(|history| data.values.extends(&history, promised.term))
-        {
-            self.handoff_mut().reported = None;
+        if is_refused && from_owner {
+            // The owner may have pulled an equal table from a node that didn't know which changes are committed.
+            let Stamp { epoch, index } = data.values.committed();
+            let digest = xxh3_64_with_seed(&epoch.term.to_le_bytes(), data.digest() ^ index);
+            self.handoff_mut().reported = Some(ReportedReplica { digest, owner_has_data: false });
             node.pending.orphan_report.schedule_soon(now);
         }
         result
     }
+}
+
+/// Moves the values of a snapshot into a follower's table. Returns false if they are refused: they aren't from the
+/// owner, or the owner must merge this table first.
+fn install_values(
+    table: &mut LazyBox<ValueTable>,
+    snapshot: &mut SlotSnapshot,
+    from_owner: bool,
+    now: Millis,
+) -> bool {
+    let Some(extras) = snapshot.extras.as_deref_mut() else { return true };
+    let Some(values) = extras.values.take() else { return true };
+    let is_installed = match extras.table_part.take() {
+        _ if !from_owner => false,
+        Some(TablePart::Last(version)) => table.install_table(&values, version, now),
+        _ => {
+            table.merge_part(&values, now);
+            true
+        }
+    };
+    if !is_installed {
+        // A node that knows an operation's number must have its effects.
+        snapshot.applied.clear();
+    }
+    is_installed
 }

@@ -22,7 +22,7 @@ fn table(part: TablePart, records: RecordsPart) -> PeerFrame {
 }
 
 fn tail() -> SlotTail {
-    let link = Some(ChangeLink { follows: 7, index: 10 });
+    let link = Some(ChangeLink { follows: 7, index: 10, merge_id: None });
     let changes = [
         Change::TakeOverValues { epoch: EPOCH, base: 99 },
         Change::Values { change: ValuesSnapshot::new(EPOCH).into(), lowest_pending: 1, link },
@@ -51,6 +51,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
     let history = ValueHistory {
         origins: vec![HistoryOrigin { id: 77, horizon: 2 }],
         epochs: vec![EpochChanges { term: 7, owner: 5, last: 10 }],
+        merge_id: None,
     };
     let known = KnownReplicaSet {
         set: set(),

@@ -1,5 +1,7 @@
 //! Values as replicas exchange them, in an owner's changes and in snapshots. The owner logs the result of a request,
 //! not the request, so no other node decides anything.
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
@@ -93,6 +95,10 @@ pub struct ValueHistory {
     pub origins: Vec<HistoryOrigin>,
     /// The latest epochs in which the table was changed, in order.
     pub epochs: Vec<EpochChanges>,
+    /// Identifies the last merge by key since the table was taken over. The result of merges depends on their order, so
+    /// two tables with the same changes can differ.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge_id: Option<NonZeroU64>,
 }
 
 /// The origin of a value table.
@@ -122,6 +128,9 @@ pub struct ChangeLink {
     pub follows: u64,
     /// The index of this change.
     pub index: u64,
+    /// The [`ValueHistory::merge_id`] of the table that the owner applied the change to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge_id: Option<NonZeroU64>,
 }
 
 /// The version of a value table.

@@ -1,9 +1,12 @@
 //! The history of a value table records which changes the table has applied. It is a version vector with one entry per
 //! epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones don't have to
 //! wait for absent nodes.
+use std::num::NonZeroU64;
+
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::Epoch;
+use crate::mutant::{Rule, without};
 use crate::peer::{EpochChanges, HistoryOrigin, ValueHistory};
 use crate::user::Stamp;
 
@@ -76,9 +79,12 @@ impl ValueHistory {
         })
     }
 
-    /// Whether it has the changes that another history has from before this term.
-    pub fn covers_before(&self, other: &Self, term: u64) -> bool {
-        self.covers_each(other, |changes| if changes.term < term { changes.last } else { 0 })
+    /// Whether adding another history would leave this one unchanged. Unlike [`Self::covers`], this also holds for
+    /// origins beyond [`HISTORY_ORIGINS_MAX`].
+    pub fn absorbs(&self, other: &Self) -> bool {
+        let mut union = self.clone();
+        union.add_all(other);
+        union == *self
     }
 
     fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
@@ -98,7 +104,8 @@ impl ValueHistory {
         let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
         let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
         let (term, owner) = epoch.compact();
-        origins.chain(epochs).chain([term, owner]).for_each(|it| hash.update(&it.to_le_bytes()));
+        let all = origins.chain(epochs).chain([term, owner]).chain(self.merge_id.map(u64::from));
+        all.for_each(|it| hash.update(&it.to_le_bytes()));
         hash.digest()
     }
 
@@ -141,6 +148,13 @@ impl ValueHistory {
                 self.origins.insert(index, origin);
                 self.origins.truncate(HISTORY_ORIGINS_MAX);
             }
+        }
+    }
+
+    /// Records a merge by key of two tables with these fingerprints.
+    pub fn record_merge(&mut self, one: u64, other: u64) {
+        if !without(Rule::MergesAreVersioned) {
+            self.merge_id = Some(NonZeroU64::MIN | one.wrapping_add(other));
         }
     }
 

@@ -38,21 +38,15 @@ impl BufferedChanges {
 }
 
 impl ValueTable {
-    /// Lets the owner of `epoch` take over the table, if it matches the owner's table, whose fingerprint is `base`. An
-    /// owner without a table starts a new history, which any table can continue.
+    /// Lets the owner of `epoch` take over the table, if it matches the owner's table, whose fingerprint is `base`.
     pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
         let is_taken_over = self.history.is_some() && epoch <= self.epoch;
-        if is_taken_over || base != 0 && base != self.fingerprint() {
+        if is_taken_over || base != self.fingerprint() {
             return;
         }
-        let is_new = base == 0 || self.history.is_none();
-        let has_other_keys = self.history.is_none() && base != self.keys_fingerprint;
-        let history = self.history.get_or_insert_default();
-        if has_other_keys {
-            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
-        }
-        if is_new {
-            history.add_origin(HistoryOrigin::of(epoch));
+        match &mut self.history {
+            Some(history) => history.merge_id = None,
+            None => self.history.insert(Default::default()).add_origin(HistoryOrigin::of(epoch)),
         }
         (self.epoch, self.touched_at, self.buffered) = (epoch.max(self.epoch), now, None);
     }
@@ -64,7 +58,8 @@ impl ValueTable {
 
     /// The link for the change that the owner logs at `index`, or `None` if the table has no history.
     pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
-        Some(ChangeLink { follows: self.history.as_ref()?.last(self.epoch), index })
+        let history = self.history.as_ref()?;
+        Some(ChangeLink { follows: history.last(self.epoch), index, merge_id: history.merge_id })
     }
 
     /// Applies a change. The gateways of its operations have no pending operation below `lowest_pending`. A change has no
@@ -83,7 +78,9 @@ impl ValueTable {
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
         let continues = last.is_some_and(|last| (link.follows..link.index).contains(&last));
         match &mut self.history {
-            Some(history) if change.epoch == self.epoch && continues => {
+            Some(history)
+                if (change.epoch, link.merge_id) == (self.epoch, history.merge_id) && continues =>
+            {
                 history.add(Stamp { epoch: change.epoch, index: link.index });
                 self.merge_by_stamps(change, lowest_pending, now);
             }
@@ -95,9 +92,11 @@ impl ValueTable {
         }
     }
 
-    pub(super) fn apply_buffered(&mut self, buffered: Option<Box<BufferedChanges>>, now: Millis) {
+    /// Applies the buffered changes that continue the table, after a snapshot was merged.
+    pub(super) fn apply_buffered(&mut self, now: Millis) {
+        self.touched_at = now;
         for (change, lowest_pending, link) in
-            buffered.into_iter().flat_map(|buffered| buffered.changes)
+            self.buffered.take().into_iter().flat_map(|buffered| buffered.changes)
         {
             self.apply(&change, lowest_pending, Some(link), now);
         }

@@ -2,6 +2,9 @@
 //! owner never committed. Tables are merged key by key only if each has committed changes of its own: both sides of a
 //! partition have served, or the slot started empty while its replicas were missing. If both ran transactions on a key,
 //! the transactions of one table are rolled back, so that none stays half applied.
+//!
+//! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
+//! couldn't reproduce it: it installs the owner's table instead.
 use std::collections::BTreeMap;
 
 use super::{LastChange, ValueTable};
@@ -11,37 +14,77 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
 
 impl ValueTable {
-    /// Whether this table has changes from before `term` that are missing from another history.
-    pub fn extends(&self, history: &ValueHistory, term: u64) -> bool {
-        self.history.as_ref().is_some_and(|ours| !history.covers_before(ours, term))
-    }
-
-    /// Merges the complete table of another node.
+    /// Merges the complete table of another node, as an owner or a claimant does.
     pub fn merge_table(&mut self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) {
-        let TableVersion { history, committed } = version;
-        let mut other = Self { history: Some(history), ..Self::default() };
-        other.merge_by_stamps(snapshot, 0, now);
-        (other.committed, other.keep_tombstones_until) = (committed, self.keep_tombstones_until);
-        let buffered = std::mem::take(&mut self.buffered);
+        let other = self.decode(snapshot, version, now);
         if self.supersedes(&other) {
             self.adopt_commits(&other);
         } else if other.supersedes(self) {
-            other.adopt_commits(self);
-            *self = other;
+            self.replace_with(other);
         } else {
             self.merge_by_key(other, now);
         }
-        self.touched_at = now;
-        self.apply_buffered(buffered, now);
+        self.apply_buffered(now);
+    }
+
+    /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
+    /// of its own: the owner must then merge the follower's table first.
+    pub fn install_table(
+        &mut self,
+        snapshot: &ValuesSnapshot,
+        version: TableVersion,
+        now: Millis,
+    ) -> bool {
+        let owners = self.decode(snapshot, version, now);
+        let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
+        let is_absorbed = (owners.history.as_ref().zip(self.history.as_ref()))
+            .is_some_and(|(theirs, ours)| owners.epoch >= self.epoch && theirs.absorbs(ours));
+        if (is_absorbed || owners.supersedes(self)) && self.fingerprint() != owners.fingerprint() {
+            self.replace_with(owners);
+        } else if self.supersedes(&owners) {
+            self.adopt_commits(&owners);
+        } else if self.history.is_none() && has_same_keys || without(Rule::OnlyOwnersMerge) {
+            self.merge_by_key(owners, now);
+        } else {
+            // With a history, the owner's table will show when it includes this one.
+            if self.history.is_none() {
+                self.history = Some(ValueHistory::default());
+                self.record_unversioned_keys();
+            }
+            return false;
+        }
+        self.apply_buffered(now);
+        true
     }
 
     /// Merges a part of a table without a history, from a node of protocol version 4 or from its disk.
     pub fn merge_part(&mut self, snapshot: &ValuesSnapshot, now: Millis) {
         let before = self.keys_fingerprint;
         self.merge_by_stamps(snapshot, 0, now);
-        if let Some(history) = self.history.as_mut().filter(|_| self.keys_fingerprint != before) {
-            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+        if self.keys_fingerprint != before {
+            self.record_unversioned_keys();
         }
+    }
+
+    /// Records in the history, if there is one, that the table has keys from a table without a history.
+    fn record_unversioned_keys(&mut self) {
+        let fingerprint = self.fingerprint();
+        if let Some(history) = &mut self.history {
+            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+            history.record_merge(fingerprint, self.keys_fingerprint);
+        }
+    }
+
+    fn decode(&self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
+        let TableVersion { history, committed } = version;
+        let mut table = Self { history: Some(history), ..Self::default() };
+        table.merge_by_stamps(snapshot, 0, now);
+        Self { committed, keep_tombstones_until: self.keep_tombstones_until, ..table }
+    }
+
+    fn replace_with(&mut self, mut other: Self) {
+        other.adopt_commits(self);
+        *self = Self { buffered: self.buffered.take(), ..other };
     }
 
     /// Whether this table makes all of `other` obsolete.
@@ -61,6 +104,7 @@ impl ValueTable {
 
     /// Merges key by key. The later change of each key wins.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
+        let fingerprints = (self.fingerprint(), other.fingerprint());
         if self.history.is_some() {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
             ours.iter().for_each(|key| self.remove(key));
@@ -70,10 +114,13 @@ impl ValueTable {
             theirs.iter().for_each(|key| other.remove(key));
         }
         let mut history = other.history.take().unwrap_or_default();
-        match &self.history {
-            Some(ours) => history.add_all(ours),
-            None if [0, other.keys_fingerprint].contains(&self.keys_fingerprint) => {}
-            None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
+        let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);
+        if self.history.is_some() || !has_same_keys {
+            match &self.history {
+                Some(ours) => history.add_all(ours),
+                None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
+            }
+            history.record_merge(fingerprints.0, fingerprints.1);
         }
         let (values, replies) =
             (other.snapshot_entries(now).collect(), other.replies.snapshot_entries(now).collect());
@@ -110,10 +157,11 @@ impl ValueTable {
     /// same hash tag, and `other` has the latest of them.
     fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
         let (is_known, is_known_here) = (self.is_known_to(other), other.is_known_to(self));
-        let unshared = || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
+        let concurrent =
+            || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
         // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
         let mut latest = BTreeMap::new();
-        for (key, ours) in unshared() {
+        for (key, ours) in concurrent() {
             if let Some(theirs) =
                 other.last(key).filter(|it| it.in_transaction && !is_known_here(it))
             {
@@ -126,6 +174,6 @@ impl ValueTable {
             latest.get(key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
                 && !without(Rule::AtomicRollback)
         };
-        unshared().map(|(key, _)| key).filter(has_lost).cloned().collect()
+        concurrent().map(|(key, _)| key).filter(has_lost).cloned().collect()
     }
 }

@@ -150,7 +150,7 @@ impl OwnedValues<'_, '_> {
         self.0.state.values.takeover_index =
             self.0.apply_change(Change::TakeOverValues { epoch, base }, None, cx);
         // A follower with different values can't continue them. It detects that when it is asked to pull a snapshot.
-        let log = self.0.log_mut().filter(|log| base != 0 && log.has_requested_snapshots());
+        let log = self.0.log_mut().filter(|log| log.has_requested_snapshots());
         if let Some(log) = log {
             log.renew_snapshot_ids();
             cx.node.pending.needs_snapshot.insert(self.0.id);

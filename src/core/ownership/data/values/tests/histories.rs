@@ -1,6 +1,6 @@
 //! Tests of tables with a history: which one wins, and what remains when two have diverged.
 use super::*;
-use orbweb_protocol::peer::HISTORY_EPOCHS_MAX;
+use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 
 const NOW: Millis = Millis(0);
 
@@ -31,12 +31,21 @@ fn initial_table() -> ValueTable {
     table
 }
 
+fn snapshot(table: &ValueTable) -> (ValuesSnapshot, TableVersion) {
+    let values = table.snapshot_entries(NOW).collect();
+    let version = table.version().expect("a history");
+    (ValuesSnapshot { values, ..ValuesSnapshot::new(table.epoch()) }, version)
+}
+
 fn merge(table: &mut ValueTable, other: &ValueTable) {
-    let snapshot = ValuesSnapshot {
-        values: other.snapshot_entries(NOW).collect(),
-        ..ValuesSnapshot::new(other.epoch())
-    };
-    table.merge_table(&snapshot, other.version().expect("a history"), NOW);
+    let (snapshot, version) = snapshot(other);
+    table.merge_table(&snapshot, version, NOW);
+}
+
+/// Whether the follower accepts the owner's table.
+fn install(follower: &mut ValueTable, owner: &ValueTable) -> bool {
+    let (snapshot, version) = snapshot(owner);
+    follower.install_table(&snapshot, version, NOW)
 }
 
 /// The keys that exist after two tables are merged. The result must not depend on which one pulls the other.
@@ -127,6 +136,11 @@ fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
 
 /// Commits one transaction that sets these keys, which share a hash tag, to the number of its term.
 fn transact(table: &mut ValueTable, names: &[&str]) {
+    transact_on(table, &mut [], names);
+}
+
+/// The same, and replicates the transaction to followers.
+fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names: &[&str]) {
     let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
     let stamp = Stamp { epoch, index };
     let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
@@ -139,7 +153,14 @@ fn transact(table: &mut ValueTable, names: &[&str]) {
         in_transaction: true,
     });
     let update = ValuesSnapshot { values: written.collect(), ..ValuesSnapshot::new(epoch) };
-    table.apply(&update.into(), 0, table.next_link(index), NOW);
+    let (update, link) = (update.into(), table.next_link(index));
+    table.apply(&update, 0, link, NOW);
+    followers.iter_mut().for_each(|follower| follower.apply(&update, 0, link, NOW));
+}
+
+/// The term of the transaction that has written each key last.
+fn terms<const N: usize>(table: &ValueTable, names: [&str; N]) -> [Bytes; N] {
+    names.map(|name| table.value(&named(name), NOW).0.map(|it| it.bytes).unwrap_or_default())
 }
 
 fn named(name: &str) -> ValueKey {
@@ -163,28 +184,87 @@ fn a_conflicting_transaction_is_rolled_back_atomically() {
     for [table, others @ ..] in orders {
         let mut table = table.clone();
         others.into_iter().for_each(|other| merge(&mut table, other));
-        let terms = ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]
-            .map(|name| table.value(&named(name), NOW).0.expect("a value").bytes);
+        let terms = terms(&table, ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]);
         assert_eq!(terms, ["1", "3", "3", "2", "2"]);
     }
 }
 
+const KEYS: [&str; 3] = ["{x}a", "{x}b", "{x}c"];
+
+/// The tables of two sides of a partition. The first, of term 2, has a transaction on two of [`KEYS`].
+fn both_sides_served() -> (ValueTable, ValueTable) {
+    let mut common = initial_table();
+    transact(&mut common, &KEYS);
+    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
+    transact(&mut earlier, &KEYS[..2]);
+    write(&mut later, &[(3, true)], true);
+    (earlier, later)
+}
+
 #[test]
-fn a_follower_that_kept_an_uncommitted_change_in_a_merge_extends_the_owner() {
-    let (mut follower, mut owner) =
-        (taken_over(&initial_table(), 2), taken_over(&initial_table(), 3));
-    write(&mut follower, &[(3, true)], true);
-    let other_replica = follower.clone();
-    write(&mut follower, &[(4, true)], false);
-    write(&mut owner, &[(5, true)], true);
-    let reported = follower.clone();
-    merge(&mut follower, &owner);
-    merge(&mut owner, &other_replica);
-    merge(&mut owner, &reported);
-    let history = |table: &ValueTable| table.version().expect("a history").history;
-    assert!(follower.extends(&history(&owner), 3), "only the follower has key 4");
+fn a_follower_keeps_no_part_of_a_transaction_that_conflicts_only_later() {
+    let (mut follower, mut owner) = both_sides_served();
+    assert!(!install(&mut follower, &owner));
+    transact_on(&mut owner, &mut [&mut follower], &KEYS[1..]);
     merge(&mut owner, &follower);
-    assert!(owner == follower && !follower.extends(&history(&owner), 3));
+    assert!(install(&mut follower, &owner) && follower == owner);
+    assert_eq!([&owner, &follower].map(|table| terms(table, KEYS)), [["1", "3", "3"]; 2]);
+}
+
+#[test]
+fn changes_after_a_merge_wait_for_the_merged_table() {
+    let (orphan, mut owner) = both_sides_served();
+    let mut follower = owner.clone();
+    merge(&mut owner, &orphan);
+    let merged = owner.clone();
+    transact_on(&mut owner, &mut [&mut follower], &KEYS[1..]);
+    assert_eq!(terms(&follower, KEYS), ["1"; 3]);
+    assert!(install(&mut follower, &merged) && follower == owner);
+    assert_eq!(terms(&follower, KEYS), ["2", "3", "3"]);
+}
+
+#[test]
+fn merges_in_different_orders_have_different_fingerprints() {
+    let (orphan, mut owner) = both_sides_served();
+    let mut claimant = owner.clone();
+    merge(&mut claimant, &orphan);
+    transact(&mut owner, &KEYS[1..]);
+    merge(&mut claimant, &owner);
+    merge(&mut owner, &orphan);
+    assert_ne!(claimant.fingerprint(), owner.fingerprint());
+    assert!(install(&mut claimant, &owner) && claimant == owner);
+}
+
+#[test]
+fn a_new_history_does_not_continue_an_older_table() {
+    let (mut follower, _) = both_sides_served();
+    let mut owner = taken_over(&ValueTable::default(), 5);
+    follower.take_over(epoch(5), 0, NOW);
+    transact_on(&mut owner, &mut [&mut follower], &KEYS[1..]);
+    assert_eq!(terms(&follower, KEYS), ["2", "2", "1"]);
+}
+
+#[test]
+fn a_follower_without_a_history_gets_the_merged_table() {
+    let (mut follower, mut owner) = both_sides_served();
+    follower.drop_history();
+    assert!(!install(&mut follower, &owner));
+    merge(&mut owner, &follower);
+    assert!(install(&mut follower, &owner) && follower == owner);
+    assert_eq!(terms(&follower, KEYS), ["2", "2", "1"]);
+}
+
+#[test]
+fn a_follower_accepts_a_merged_table_that_has_no_room_for_its_origin() {
+    let started_empty = |term| {
+        let mut table = taken_over(&ValueTable::default(), term);
+        write(&mut table, &[(term as usize, true)], true);
+        table
+    };
+    let followers: Vec<_> = (1..2 * HISTORY_ORIGINS_MAX as u64).map(started_empty).collect();
+    let mut owner = started_empty(99);
+    followers.iter().for_each(|follower| merge(&mut owner, follower));
+    assert!(followers.into_iter().all(|mut it| install(&mut it, &owner) && it == owner));
 }
 
 #[test]
