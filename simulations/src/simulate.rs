@@ -186,6 +186,12 @@ mod tests {
         }
     }
 
+    /// A node loses its claim while it pulls a table, and so refuses the table.
+    #[test]
+    fn refused_values_are_not_written_to_the_disk() {
+        run(Scenario::Values, 485_150_368, 0).expect("the disk matches the memory");
+    }
+
     #[test]
     fn the_same_seed_gives_the_same_trace() {
         Scenario::STATE_MACHINE

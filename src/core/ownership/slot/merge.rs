@@ -45,14 +45,19 @@ impl SlotState {
         // two tables differently.
         let has_table = snapshot.extras.as_ref().is_some_and(|extras| extras.table_part.is_some());
         let table = self.data().map(|data| &data.values).filter(|_| has_table);
-        if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes()) {
+        let is_owner = promised.owner == node.me;
+        // A replay would also merge the values that a follower refuses.
+        let has_values = snapshot.extras.as_ref().is_some_and(|extras| extras.values.is_some());
+        if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
+            || has_values && !is_owner && !from_owner
+        {
             node.journal.mark_for_rewrite(self.id);
         }
         node.journal.append_snapshot(&snapshot, from_owner);
         let data = self.data_or_insert(&mut node.slots_with_data);
         let (before, bytes) = (data.digest(), data.bytes());
-        let is_refused = promised.owner != node.me
-            && !install_values(&mut data.values, &mut snapshot, from_owner, now);
+        let is_refused =
+            !is_owner && !install_values(&mut data.values, &mut snapshot, from_owner, now);
         let is_applied = data.merge_from(snapshot, from_owner, now);
         // The owner's changes must continue its table.
         let has_gap = !is_refused
