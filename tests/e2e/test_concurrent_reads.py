@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from harness import RARE_PINGS, Raw, assert_timing, cluster, token
 from harness.crowd import crowd
+from harness.heavy_reads import CONFIG, fill, watched
 from harness.insist import insist
 from harness.latency import latency
-from measure_reads import CONFIG, fill, watched
 
 MEMBERS = 450
 PUBLICATIONS = 5_000

@@ -7,6 +7,7 @@ import asyncio
 import collections
 import heapq
 import json
+import pathlib
 import random
 import select
 import socket
@@ -127,7 +128,7 @@ async def rush_to(node: Node, tokens: list[str]) -> dict[str, Any]:
         *("-m", "harness.rush", node.host, str(node.port)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
-        cwd=sys.path[0],
+        cwd=pathlib.Path(__file__).parents[1],
     )
     out, _ = await process.communicate(json.dumps(tokens).encode())
     assert process.returncode == 0, "the clients failed"

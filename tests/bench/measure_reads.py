@@ -13,16 +13,14 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
 
 from harness import cluster
-from harness.bulk import Bulk
 from harness.cluster import Cluster
 from harness.crowd import Crowd, crowd
 from harness.figures import add_numbers, machine, millis, parser, tell
+from harness.heavy_reads import CONFIG, Found, fill, watched
 from harness.insist import insist
 from harness.latency import latency
-from harness.listeners import running
 from harness.node import Node
 from harness.raw import Raw
 from harness.settings import token
@@ -33,7 +31,6 @@ RATE = 500
 WARM_UP_S = 1.5
 # Seconds for which one client repeats its request.
 INSISTS_S = 3.0
-MEGABYTE = 1_000_000
 # The page size, and the requests per second, when a client reads a whole history.
 PAGE = 100
 PAGES_A_SECOND = 500
@@ -41,54 +38,6 @@ PAGES_A_SECOND = 500
 CHANNELS_EACH = 120
 # Matches none of the channel names, and no comparison can exit early.
 PATTERN = "*a" * 20 + "b"
-# No pings during the run: idle members read nothing.
-CONFIG = """
-client.ping_interval = "10m"
-[namespaces.crowd]
-presence = true
-allow_subscribe = true
-allow_presence = true
-[namespaces.deep]
-history_size = {publications}
-history_ttl = "1h"
-allow_subscribe = true
-allow_history = true
-"""
-
-Found = dict[str, Any]
-
-
-def views_changed(c: Cluster) -> int:
-    """How often a node entered or left any node's view since the cluster started."""
-    return sum(node.log.count("view.changed") for node in c)
-
-
-@contextlib.asynccontextmanager
-async def watched(c: Cluster, found: Found) -> AsyncIterator[None]:
-    """Records the peak memory growth of any node while the block ran, and whether views changed."""
-    before, views = [node.memory_bytes() for node in c], views_changed(c)
-    grown = 0
-
-    async def watch() -> None:
-        nonlocal grown
-        while True:
-            now = [node.memory_bytes() for node in c]
-            grown = max(grown, *(size - start for size, start in zip(now, before, strict=True)))
-            await asyncio.sleep(0.02)
-
-    async with running(watch()):
-        yield
-    found["grown_megabytes"] = round(grown / MEGABYTE, 1)
-    found["views_changed"] = views_changed(c) - views
-
-
-async def fill(c: Cluster, channel: str, publications: int) -> Found:
-    """Publishes `publications` short messages to one channel. Returns the position of the second to last."""
-    commands = [{"publish": {"channel": channel, "data": {"n": n}}} for n in range(publications)]
-    async with Bulk(c.nodes[:1]) as bulk:
-        await bulk.commands(commands)
-        top = (await bulk.call("history", channel=channel, limit=0))["result"]
-    return {"epoch": top["epoch"], "offset": top["offset"] - 1}
 
 
 @contextlib.asynccontextmanager

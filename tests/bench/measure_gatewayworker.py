@@ -35,8 +35,9 @@ from harness.gatewayworker import (
     gateways,
 )
 from harness.node import free_port
+from harness.php import PHP
 
-ORIGINAL = pathlib.Path(__file__).parent / "php" / "original.php"
+ORIGINAL = PHP / "original.php"
 GROUP = json.dumps({"group": ["room"], "exclude": None})
 REST = "a second at rest"
 ONE_ADDRESS = "one address"
