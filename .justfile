@@ -23,7 +23,7 @@ sim *options:
 bench *options:
     tests/bench/measure {{ options }}
 
-# Compare the binary of `.ci/dist` with other systems, which tests/bench/peers/setup installs
+# Compare the binary of `.ci/release/dist` with other systems, which tests/bench/peers/setup installs
 peers *options:
     cargo bench --bench peers -- {{ options }}
 
@@ -33,7 +33,7 @@ cluster nodes="3":
 
 # Build and test the image
 docker:
-    .ci/image
+    .ci/release/image
 
 # Everything that a change must pass
 ci *stages:

@@ -8,7 +8,7 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN .ci/dist
+RUN .ci/release/dist
 
 FROM debian:bookworm-slim
 COPY --from=build /src/target/dist/orbweb /usr/local/bin/orbweb

@@ -1,4 +1,5 @@
-// Lets the release binary start on glibc 2.28 (2018), although `.ci/dist` links it against the build machine's glibc.
+// Lets the release binary start on glibc 2.28 (2018), although `.ci/release/dist` links it against the build
+// machine's glibc.
 //
 // A binary needs the version of glibc in which the newest of its functions changed. The functions that Rust, Lua and
 // the allocator use have been moved or extended since 2.28, but the old versions are still there for old programs.

@@ -1,7 +1,7 @@
 //! The training workload for profile-guided optimisation (PGO) of the release binary. Users on two nodes connect and
 //! publish to each other and to rooms, with and without history. PHP workers send to browsers, and Redis clients store
-//! values. `.ci/dist` runs `exercise BINARY DIRECTORY ROUNDS` with an instrumented `BINARY`. In each round, each user
-//! publishes once to each kind of channel.
+//! values. `.ci/release/dist` runs `exercise BINARY DIRECTORY ROUNDS` with an instrumented `BINARY`. In each round,
+//! each user publishes once to each kind of channel.
 //!
 //! It needs nothing but the standard library, and waits for every delivery.
 #![expect(clippy::print_stdout, reason = "it prints a summary of its work")]

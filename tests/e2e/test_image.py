@@ -1,5 +1,5 @@
-"""The image that the Dockerfile builds, and the commands of docs/deploy/compose.yaml. `.ci/image` runs these tests in
-their own network namespace, so that port 8000 is free."""
+"""The image that the Dockerfile builds, and the commands of docs/deploy/compose.yaml. `.ci/release/image` runs
+these tests in their own network namespace, so that port 8000 is free."""
 
 import asyncio
 import contextlib

@@ -1,8 +1,8 @@
 //! Compares Orbweb's cost per delivery with that of other systems, under the same workload in the same run.
 //!
 //! ```text
-//! tests/bench/peers/setup                          installs the other systems
-//! .ci/dist                                           builds the binary to measure
+//! tests/bench/peers/setup                            installs the other systems
+//! .ci/release/dist                                   builds the binary to measure
 //! cargo bench --bench peers                          measures everything
 //! cargo bench --bench peers -- --help                lists the options
 //! cargo bench --bench peers -- chart FILE.svg FILE.json…

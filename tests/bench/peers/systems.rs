@@ -70,7 +70,7 @@ impl SystemKind {
         match self {
             Self::Floor => Ok(()),
             Self::Orbweb | Self::OrbwebOne | Self::OrbwebProtobuf | Self::OrbwebPusher => {
-                ensure_exists(&orbweb::binary(), ".ci/dist")
+                ensure_exists(&orbweb::binary(), ".ci/release/dist")
             }
             Self::OrbwebOther => {
                 let binary = orbweb::other_binary()

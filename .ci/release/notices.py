@@ -1,6 +1,6 @@
 """Prints the licences of all libraries in the binary, as they require for redistribution.
 
-Called by `.ci/deb`, after a build: cargo has the sources by then.
+Called by `.ci/release/deb`, after a build: cargo has the sources by then.
 """
 
 import json
