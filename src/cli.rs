@@ -13,7 +13,6 @@ use orbweb_runtime::nonblocking_writer::{LineWriter, NonBlockingWriter};
 use orbweb_runtime::sanitize::SanitizingWriter;
 use orbweb_storage::DataDirError;
 
-mod cluster_problems;
 mod config;
 mod data;
 mod demo;
@@ -28,6 +27,7 @@ mod redis_check;
 mod secret;
 mod serve;
 mod status;
+mod table;
 mod tail;
 mod target;
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! `orbweb doctor`: finds problems in the configuration and the cluster, and suggests a remedy for each. It contacts
 //! only one node, which relays the reports of the others.
-mod cluster;
 mod local;
 mod permissions;
 
@@ -10,9 +9,11 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
+use super::status::fetch_nodes;
 use super::target::TargetFlags;
 use crate::cli::CommandResult;
-use orbweb_api::{ClosedPorts, ClusterStatus};
+use orbweb_api::problems::{Diagnosis, diagnoses};
+use orbweb_api::{BlockedPath, ClosedPorts};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
 
@@ -22,18 +23,25 @@ pub(super) struct DoctorFlags {
     target: TargetFlags,
 }
 
-/// A problem and its remedy.
-#[derive(Debug, PartialEq, Eq)]
-struct Diagnosis {
-    description: String,
-    remedy: String,
-}
-
-impl Diagnosis {
-    fn new(description: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { description: description.into(), remedy: remedy.into() }
-    }
-}
+/// The checks of the cluster, the most severe first: the topic, the message if it has no problem, and its health rules.
+const TOPICS: &[(&str, &str, &[&str])] = &[
+    ("nodes", "all respond and are serving", &["unresponsive", "not_serving"]),
+    ("values", "no slot is missing its replicas", &["missing_values"]),
+    ("links", "every node reaches every other", &["missing_links", "dial_failures"]),
+    ("liveness connections", "TCP also works between all nodes", &["liveness_connections"]),
+    ("path MTU", "the network carries packets of the usual size", &["path_mtu"]),
+    ("clocks", "they are in sync", &["clock_skew"]),
+    ("certificates", "none expires soon", &["certificates"]),
+    ("open files", "there are enough for all clients", &["open_files"]),
+    ("settings", "cluster-wide settings are equal on all nodes", &["settings_mismatch"]),
+    (
+        "replication",
+        "all data is on enough nodes",
+        &["under_replicated", "orphaned_replicas", "copies_mismatch"],
+    ),
+    ("disks", "all configured data directories are being written", &["disk_lag"]),
+    ("versions", "all nodes run the same version", &["version_mismatch"]),
+];
 
 /// Prints the result of each check, and counts the problems.
 struct Reporter<'a> {
@@ -126,8 +134,8 @@ fn check_cluster(
         return Ok(reporter
             .skip("cluster", "because the API needs a key: --api-key KEY, or `api.keys`")?);
     }
-    let nodes = match client.call::<ClusterStatus>("status", &json!({})) {
-        Ok(status) => status.nodes,
+    let nodes = match fetch_nodes(&client) {
+        Ok(nodes) => nodes,
         Err(error) => {
             let remedy = "use a key from `api.keys` that has the `read` permission";
             return Ok(reporter.report(
@@ -137,8 +145,9 @@ fn check_cluster(
             )?);
         }
     };
-    for check in cluster::CHECKS {
-        reporter.report(check.topic, check.ok_message, &(check.run)(&nodes))?;
+    for (topic, ok_message, rules) in TOPICS {
+        let problems: Vec<_> = rules.iter().flat_map(|rule| diagnoses(&nodes, rule)).collect();
+        reporter.report(topic, ok_message, &problems)?;
     }
     match client.call::<ClosedPorts>("closed_ports", &json!({})) {
         Ok(ports) => {
@@ -146,10 +155,18 @@ fn check_cluster(
                 let topic = format!("ports from {}", ports.missing.join(", "));
                 reporter.skip(&topic, "because there was no response")?;
             }
-            let problems = cluster::check_ports(&ports);
+            let problems: Vec<_> = ports.closed.iter().map(blocked_path).collect();
             reporter.report("ports", "new UDP connections work in both directions", &problems)?
         }
         Err(error) => reporter.skip("ports", &format!("because {error:#}"))?,
     }
     Ok(())
+}
+
+/// Describes a one-way firewall rule. An established link may hide that only one side can dial.
+fn blocked_path(BlockedPath { from, to, address }: &BlockedPath) -> Diagnosis {
+    Diagnosis::new(
+        format!("{from} can't open a UDP connection to {to} at {address}"),
+        format!("let the firewall of {to} accept new UDP packets from {from}, not only replies"),
+    )
 }

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::cluster_problems::format_slots;
 use super::target::TargetFlags;
 use crate::cli::CommandResult;
 use orbweb_api::GiveUpValuesResult;
+use orbweb_api::problems::format_slots;
 use orbweb_config::ProcessEnv;
 
 #[derive(Args, Debug)]

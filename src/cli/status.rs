@@ -9,9 +9,10 @@ use clap::{Args, ValueEnum};
 use humantime_serde::re::humantime;
 use serde_json::json;
 
-use super::cluster_problems;
+use super::table::align_columns;
 use super::target::{ApiClient, TargetFlags, parse_wait_duration};
 use crate::cli::CommandResult;
+use orbweb_api::problems::{Severity, warnings};
 use orbweb_api::{ClusterStatus, NodeReport, Readiness};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
@@ -65,11 +66,7 @@ pub(super) fn status(flags: &StatusFlags, env: &ProcessEnv, out: &mut dyn Write)
         Some(AwaitedState::Ready) => wait_until_ready(&client, flags.timeout)?,
         None => client.readiness()?,
     };
-    let nodes = if flags.ready || !client.has_key() {
-        None
-    } else {
-        Some(client.call::<ClusterStatus>("status", &json!({}))?.nodes)
-    };
+    let nodes = if flags.ready || !client.has_key() { None } else { Some(fetch_nodes(&client)?) };
     if flags.json {
         write_json(&readiness, nodes.as_deref(), out)?;
     } else {
@@ -81,6 +78,11 @@ pub(super) fn status(flags: &StatusFlags, env: &ProcessEnv, out: &mut dyn Write)
         }
     }
     Ok(if readiness.ready { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns the reports of all nodes, starting with the queried one.
+pub(super) fn fetch_nodes(client: &ApiClient) -> anyhow::Result<Vec<NodeReport>> {
+    Ok(client.call::<ClusterStatus>("status", &json!({}))?.nodes)
 }
 
 /// Polls until the node is ready or the time limit is reached, and returns the last response.
@@ -104,7 +106,8 @@ fn write_json(
 ) -> anyhow::Result<()> {
     let mut document = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
     if let Some(nodes) = nodes {
-        document["views_agree"] = (cluster_problems::nodes_by_view(nodes).len() < 2).into();
+        let warnings = warnings(nodes, Severity::Warning);
+        document["views_agree"] = warnings.iter().all(|it| it.rule != "view_mismatch").into();
         document["nodes"] = serde_json::to_value(nodes)?;
     }
     writeln!(out, "{}", serde_json::to_string_pretty(&document)?)?;
@@ -122,21 +125,16 @@ fn write_readiness(url: &str, readiness: &Readiness, out: &mut dyn Write) -> any
 
 /// Prints the node table, and a warning for each problem.
 fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> {
-    let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(nodes.iter().map(row));
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: Vec<usize> = (0..HEADER.len()).filter_map(width).collect();
-    for row in &rows {
-        let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
-        writeln!(out, "{}", single_line(cells.collect::<Vec<_>>().join("  ").trim_end()))?;
+    for line in align_columns(HEADER, nodes.iter().map(row), HEADER.len()) {
+        writeln!(out, "{}", single_line(&line))?;
     }
     for node in nodes.iter().filter(|node| !node.ports.is_empty()) {
         let counts = node.ports.iter().map(|(protocol, count)| format!("{count} {protocol}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
         writeln!(out, "processes at {}: {}", node.name, single_line(&counts))?;
     }
-    for problem in cluster_problems::find_problems(nodes) {
-        writeln!(out, "warning: {}", single_line(&problem))?;
+    for warning in warnings(nodes, Severity::Warning) {
+        writeln!(out, "warning: {}", single_line(&warning.text))?;
     }
     Ok(())
 }

@@ -14,10 +14,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::demo::keys::KeyPresses;
+use super::status::fetch_nodes;
 use super::target::{ApiClient, TargetFlags, parse_wait_duration};
 use crate::cli::CommandResult;
 use orbweb_api::cluster_query::ClusterEvent;
-use orbweb_api::{ClusterEvents, ClusterStatus, NodeReport, Top};
+use orbweb_api::{ClusterEvents, NodeReport, Top};
 use orbweb_config::ProcessEnv;
 
 mod screen;
@@ -106,7 +107,7 @@ impl Overview {
     fn fetch(client: &ApiClient) -> anyhow::Result<Self> {
         let no_params = json!({});
         Ok(Self {
-            nodes: client.call::<ClusterStatus>("status", &no_params)?.nodes,
+            nodes: fetch_nodes(client)?,
             top: client.call("top", &no_params)?,
             events: client.call::<ClusterEvents>("cluster_events", &no_params)?.events,
         })

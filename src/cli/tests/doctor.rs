@@ -41,7 +41,9 @@ fn a_healthy_cluster_has_no_problems() {
 
 #[test]
 fn each_problem_is_reported_with_the_affected_node() {
-    let cases: [(&str, Value, &str); 10] = [
+    let cases: [(&str, Value, &str); 12] = [
+        ("/serving", "no".into(), "nodes: n2 sees too few nodes and acknowledges nothing"),
+        ("/slots_under_replicated", 3.into(), "replication: 3 slots of n2 have too few replicas"),
         ("/state", "silent".into(), "nodes: n2 doesn't respond to n1"),
         (
             "/checkup/clock_ms",
@@ -86,6 +88,14 @@ fn each_problem_is_reported_with_the_affected_node() {
         *nodes[1].pointer_mut(field).expect(field) = value;
         assert_eq!(doctor_problems(&nodes), [problem], "{field}");
     }
+}
+
+#[test]
+fn different_replication_factors_are_reported() {
+    let mut nodes = healthy_cluster();
+    (nodes[0]["copies_set"], nodes[1]["copies_set"]) = (3.into(), 2.into());
+    let problem = "replication: nodes have different values of `copies`: 2, 3";
+    assert_eq!(doctor_problems(&nodes), [problem]);
 }
 
 #[test]

@@ -3,8 +3,9 @@ use std::io::{self, Write};
 use std::time::SystemTime;
 
 use super::Overview;
-use crate::cli::cluster_problems;
-use orbweb_api::{NodeReport, Top};
+use crate::cli::table::align_columns;
+use orbweb_api::problems::{Severity, warnings};
+use orbweb_api::{NodeReport, ServingState, Top};
 use orbweb_runtime::sanitize::single_line;
 
 /// The minimum number of rows per list.
@@ -54,7 +55,7 @@ impl Drop for Screen<'_> {
 /// Renders the lines for a terminal of this size: the summary, the nodes, the latest events, and the lists that fit.
 pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Vec<String> {
     let top = &overview.top;
-    let mut lines = wrapped(&cluster_problems::summary(&overview.nodes), columns);
+    let mut lines = wrapped(&summary(&overview.nodes), columns);
     lines.push(String::new());
     lines.extend(node_table(&overview.nodes, rows.saturating_sub(RESERVED_LINES).max(ROWS_MIN)));
     if !top.missing.is_empty() {
@@ -81,6 +82,19 @@ pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Ve
         }
     }
     lines.iter().take(rows).map(|line| line.trim_end().to_owned()).collect()
+}
+
+/// Returns one sentence: the most severe problem and the number of others, or that there is none.
+fn summary(nodes: &[NodeReport]) -> String {
+    let is_standalone = matches!(nodes, [one] if one.serving == ServingState::Standalone);
+    match warnings(nodes, Severity::Info).as_slice() {
+        [] => "healthy: all nodes are serving, and all data is fully replicated".to_owned(),
+        [_] if is_standalone => {
+            "healthy: one standalone node, so data is not replicated".to_owned()
+        }
+        [one] => one.text.clone(),
+        [first, more @ ..] => format!("{} (and {} more: `orbweb status`)", first.text, more.len()),
+    }
 }
 
 /// Returns the lists in pairs, the most useful first.
@@ -153,22 +167,10 @@ fn node_table(nodes: &[NodeReport], rows_max: usize) -> Vec<String> {
             max_rtt_us.map_or("-".to_owned(), |us| format!("{}.{} ms", us / 1000, us % 1000 / 100)),
         ]
     };
-    let rows: Vec<[String; 9]> = std::iter::once(header.map(str::to_owned))
-        .chain(nodes.iter().take(rows_max).map(row))
-        .collect();
-    let widths: [usize; 9] =
-        std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let line = |row: &[String; 9]| {
-        let cells = row.iter().zip(widths).enumerate();
-        let cells = cells.map(|(column, (cell, width))| match column {
-            0..3 => format!("{cell:<width$}"),
-            _ => format!("{cell:>width$}"),
-        });
-        cells.collect::<Vec<_>>().join("  ")
-    };
+    let mut lines = align_columns(header, nodes.iter().take(rows_max).map(row), 3);
     let more = nodes.len().saturating_sub(rows_max);
-    let more = (more > 0).then(|| format!("and {more} more"));
-    rows.iter().map(line).chain(more).collect()
+    lines.extend((more > 0).then(|| format!("and {more} more")));
+    lines
 }
 
 /// Renders a two-column list with a title. The second column is right-aligned.

@@ -1,6 +1,6 @@
-//! The `overview` method: nodes and events in one call, for long polling. While nothing happens, the response is
-//! delayed briefly and omits the events that the caller already has. Polling is therefore cheap, and new events still
-//! arrive immediately.
+//! The `overview` method: nodes, warnings and events in one call, for long polling. While nothing happens, the
+//! response is delayed briefly and omits the events that the caller already has. Polling is therefore cheap, and new
+//! events still arrive immediately.
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use super::cluster_query::{ClusterEvent, EVENT};
 use super::error::ApiError;
 use super::methods::*;
 use super::params::Params;
+use super::problems::{self, HEALTH_WARNING, HealthWarning, Severity};
 use super::report::{NodeReport, REPORT};
 
 /// How long a call waits for new events.
@@ -34,6 +35,8 @@ object! {
     /// Result of `overview`.
     pub(super) OverviewResult, OVERVIEW:
     nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "The nodes, as returned by `status`.");
+    warnings: Vec<HealthWarning> =
+        required(List(&Object(HEALTH_WARNING), UNBOUNDED), "The problems of the cluster, the most severe first.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     events: Option<Vec<ClusterEvent>> =
         optional(List(&Object(EVENT), UNBOUNDED), "Omitted if the events haven't changed.");
@@ -99,7 +102,8 @@ impl Api {
             }
             events = Some(result.events);
         }
-        Ok(OverviewResult { nodes, events, mark: cursor.encode() })
+        let warnings = problems::warnings(&nodes, Severity::Info);
+        Ok(OverviewResult { nodes, warnings, events, mark: cursor.encode() })
     }
 }
 

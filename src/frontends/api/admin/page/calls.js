@@ -11,15 +11,11 @@
  * @property {number} slots_claiming
  * @property {number} slots_under_replicated
  * @property {number} slots_unrepaired
- * @property {number} slots_astray
  * @property {number} connections
  * @property {Record<string, number>} [ports]
  * @property {number} uptime_s
  * @property {string} version
- * @property {string} view_hash
- * @property {number} [copies_set]
  * @property {number} [data_behind_s]
- * @property {{ unreached?: string[] }} [checkup]
  * @property {number} [memory_bytes]
  * @property {number} [memory_max_bytes]
  * @property {number} [commands_per_s]
@@ -52,7 +48,8 @@
  * @property {{ channels: Record<string, object> }} state
  */
 
-/** @typedef {{ nodes: NodeReport[], events?: ClusterEvent[], mark: string }} Overview */
+/** @typedef {{ rule: string, severity: "info" | "warning" | "critical", node?: string, text: string }} HealthWarning */
+/** @typedef {{ nodes: NodeReport[], warnings?: HealthWarning[], events?: ClusterEvent[], mark: string }} Overview */
 /** @typedef {{ offset: number, data: unknown, info?: { user: string } }} Publication */
 /** @typedef {{ offset: number, publications: Publication[] }} ChannelHistory */
 /** @typedef {{ user: string, client: string, node: string }} Subscriber */

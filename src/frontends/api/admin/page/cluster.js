@@ -2,12 +2,11 @@
 import { rights } from "./calls.js";
 import { byId, formatBytes, formatCount, formatDuration, formatRtt, html, patchChildren, patchKeyedList, pluralize } from "./dom.js";
 import { drawRing, severityOf } from "./ring.js";
-/** @import { ClusterEvent, NodeReport } from "./calls.js" */
+/** @import { ClusterEvent, HealthWarning, NodeReport } from "./calls.js" */
 /** @import { Severity } from "./dom.js" */
 /** @import { Member } from "./ring.js" */
 
 const DOWN_NODE_RETENTION_MS = 60_000; // How long a node that has disappeared is still shown.
-const DISK_LAG_MAX_S = 10; // A disk that lags by this many seconds isn't keeping up.
 
 /** Recently seen nodes by incarnation, with the time when each was last seen. @type {Map<string, { node: NodeReport, lastSeenMs: number }>} */
 export const knownNodes = new Map();
@@ -33,52 +32,54 @@ function withDownNodes(nodes, events) {
 }
 
 /**
- * Returns the problems of the cluster, the most severe first.
- * @param {Member[]} nodes
- * @returns {{ severity: Severity, text: string }[]}
+ * The health rules that the page shows. Each formats its affected nodes, or the texts of its warnings.
+ * @type {Record<string, (nodes: Member[], texts: string[]) => string[]>}
  */
-function findProblems(nodes) {
-  const responsive = nodes.filter((node) => !node.down && node.state !== "silent");
+const RULE_FORMATS = {
+  unresponsive: (_, texts) => texts,
+  not_serving: (_, texts) => texts,
+  joining_or_leaving: (_, texts) => texts,
+  orphaned_replicas: (nodes) => nodes.map((node) => `${node.name} may have the only replica of some data: don't stop it yet`),
+  low_memory: (nodes) => nodes.map((node) => `${node.name} is almost out of memory`),
+  disk_lag: (nodes) => nodes.map((node) => `${node.name} has written nothing to its disk for ${formatDuration(node.data_behind_s ?? 0)}: see its log`),
+  dial_failures: (_, texts) => texts.map((text) => text[0].toUpperCase() + text.slice(1)),
+  degraded: (nodes) => [`Too few nodes are up, so new data has fewer replicas than configured: ${nodes.map((node) => node.name).join(", ")}`],
+  copies_mismatch: () => ["Nodes have different values of `copies`, and the smallest applies"],
+  under_replicated: (nodes) => {
+    const slots = pluralize(nodes.reduce((sum, node) => sum + node.slots_under_replicated, 0), "slot");
+    return [`There are too few replicas of ${slots}: ${nodes.some((node) => node.slots_unrepaired) ? "repair is in progress" : "add nodes"}`];
+  },
+  view_mismatch: () => ["The nodes disagree on the cluster membership. If this persists, check the network between them"],
+};
+
+/**
+ * Returns the problems of the cluster, the most severe first. Only the page reports down nodes and takeovers.
+ * @param {Member[]} nodes
+ * @param {HealthWarning[]} warnings
+ */
+function findProblems(nodes, warnings) {
   /** @type {{ severity: Severity, text: string }[]} */
-  const problems = [];
-  for (const node of nodes) {
-    if (node.down) problems.push({ severity: "bad", text: `${node.name} is down. Its clients and channels fail over to other nodes.` });
-    else if (node.state === "silent") problems.push({ severity: "bad", text: `${node.name} doesn't respond.` });
-    else if (node.serving === "no" && node.state === "up") problems.push({ severity: "bad", text: `${node.name} refuses clients, because it sees too few nodes.` });
-    else if (node.state === "joining") problems.push({ severity: "warn", text: `${node.name} is joining and pulling the data of its slots.` });
-    else if (node.state === "leaving") problems.push({ severity: "warn", text: `${node.name} is leaving and handing over its slots.` });
-    if (node.slots_astray) problems.push({ severity: "bad", text: `${node.name} may have the only replica of some data: don't stop it yet.` });
-    if (node.memory_max_bytes && (node.memory_bytes ?? 0) > 0.9 * node.memory_max_bytes) problems.push({ severity: "warn", text: `${node.name} is almost out of memory.` });
+  const problems = nodes.filter((node) => node.down).map((node) => ({ severity: "bad", text: `${node.name} is down. Its clients and channels fail over to other nodes.` }));
+  for (const [rule, format] of Object.entries(RULE_FORMATS)) {
+    const found = warnings.filter((warning) => warning.rule === rule);
+    if (!found.length) continue;
+    const affected = nodes.filter((node) => found.some((warning) => warning.node === node.name));
+    const severity = found[0].severity === "critical" ? "bad" : "warn";
+    for (const text of format(affected, found.map((warning) => warning.text))) problems.push({ severity, text: `${text}.` });
   }
-  for (const node of responsive) {
-    const lagS = node.data_behind_s ?? 0;
-    if (lagS >= DISK_LAG_MAX_S) problems.push({ severity: "bad", text: `${node.name} has written nothing to its disk for ${formatDuration(lagS)}: see its log.` });
-    for (const unreachable of node.checkup?.unreached ?? []) problems.push({ severity: "warn", text: `Seen from ${node.name}: ${unreachable}.` });
-  }
-  const degraded = responsive.filter((node) => node.serving === "degraded").map((node) => node.name);
-  if (degraded.length) problems.push({ severity: "warn", text: `Too few nodes are up, so new data has fewer replicas than configured: ${degraded.join(", ")}.` });
-  if (new Set(responsive.flatMap((node) => node.copies_set ?? [])).size > 1) {
-    problems.push({ severity: "warn", text: "Nodes have different values of `copies`, and the smallest applies." });
-  }
-  const claiming = responsive.reduce((sum, node) => sum + node.slots_claiming, 0);
+  const claiming = nodes.reduce((sum, node) => sum + (node.down ? 0 : node.slots_claiming), 0);
   if (claiming) problems.push({ severity: "warn", text: `New owners are taking over ${pluralize(claiming, "slot")}.` });
-  const underReplicated = responsive.reduce((sum, node) => sum + node.slots_under_replicated, 0);
-  const repairable = responsive.reduce((sum, node) => sum + node.slots_unrepaired, 0);
-  if (underReplicated) {
-    const remedy = repairable ? "repair is in progress" : "add nodes";
-    problems.push({ severity: "warn", text: `There are too few replicas of ${pluralize(underReplicated, "slot")}: ${remedy}.` });
-  }
-  if (new Set(responsive.filter((node) => node.state === "up").map((node) => node.view_hash)).size > 1) {
-    problems.push({ severity: "warn", text: "The nodes disagree on the cluster membership. If this persists, check the network between them." });
-  }
   return problems.sort((a, b) => Number(b.severity === "bad") - Number(a.severity === "bad"));
 }
 
-/** @param {Member[]} nodes */
-function showSummary(nodes) {
+/**
+ * @param {Member[]} nodes
+ * @param {HealthWarning[] | undefined} warnings An older node behind the same load balancer sends none.
+ */
+function showSummary(nodes, warnings) {
   const standalone = nodes.length === 1 && nodes[0].serving === "standalone";
   const healthy = standalone ? "Healthy: one standalone node, so data is not replicated." : "Healthy: all nodes are serving, and all data is fully replicated.";
-  const [worst, ...others] = findProblems(nodes);
+  const [worst, ...others] = warnings ? findProblems(nodes, warnings) : [{ severity: "", text: "The state of the cluster is unknown." }];
   const summary = byId("verdict");
   summary.dataset.severity = worst?.severity ?? "good";
   patchChildren(summary, html("h1", {}, worst?.text ?? healthy), html("ul", {}, ...others.map(({ text }) => html("li", {}, text))));
@@ -138,11 +139,12 @@ function renderNode(node, existing) {
 
 /**
  * @param {NodeReport[]} reports
+ * @param {HealthWarning[] | undefined} warnings
  * @param {ClusterEvent[]} events
  */
-export function showCluster(reports, events) {
+export function showCluster(reports, warnings, events) {
   const nodes = withDownNodes(reports, events);
-  showSummary(nodes);
+  showSummary(nodes, warnings);
   showTotals(nodes);
   patchChildren(byId("ring"), drawRing(nodes));
   patchKeyedList(byId("nodes"), nodes, (node) => node.incarnation, renderNode);

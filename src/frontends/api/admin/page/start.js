@@ -47,7 +47,7 @@ async function pollCluster(signal) {
   const overview = await call("overview", { mark: cursor }, signal);
   cursor = overview.mark;
   events = overview.events ?? events;
-  showCluster(overview.nodes, events);
+  showCluster(overview.nodes, overview.warnings, events);
   showEvents(events);
 }
 

@@ -1,0 +1,320 @@
+//! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use humantime::format_duration;
+
+use super::diagnostics::Diagnostics;
+use super::missing_values::MissingSlots;
+use super::problems::Condition::{Cluster, EachNode};
+use super::problems::Severity::{Advice, Critical, Info, Warning};
+use super::problems::{Problem, Rule, format_slots};
+use super::report::{NodeReport, NodeState, ServingState};
+
+/// A disk that lags by this many seconds isn't keeping up.
+const DISK_LAG_MAX_S: u64 = 10;
+/// A larger clock skew makes tokens expire early or late.
+const CLOCK_SKEW_MAX_MS: u64 = 2_000;
+/// A certificate that expires sooner is a problem: the operator should have renewed it by then.
+const CERTIFICATE_VALIDITY_MIN_S: i64 = 7 * 86_400;
+/// The UDP packet size that every common path supports. A link discovers this within its first second.
+const PACKET_BYTES_MIN: u16 = 1_252;
+
+/// All rules, the most severe first.
+pub(super) const RULES: &[Rule] = &[
+    ("unresponsive", Critical, Cluster(unresponsive)),
+    ("missing_nodes", Critical, Cluster(missing_nodes)),
+    ("missing_values", Critical, Cluster(missing_values)),
+    ("not_serving", Critical, EachNode(not_serving)),
+    ("orphaned_replicas", Critical, EachNode(orphaned_replicas)),
+    ("disk_lag", Critical, EachNode(disk_lag)),
+    ("low_memory", Warning, EachNode(low_memory)),
+    ("degraded", Warning, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
+    ("standalone", Warning, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
+    ("under_replicated", Warning, EachNode(under_replicated)),
+    ("dial_failures", Warning, Cluster(dial_failures)),
+    ("certificates", Warning, Cluster(certificates)),
+    ("copies_mismatch", Warning, Cluster(copies_mismatch)),
+    ("view_mismatch", Warning, Cluster(view_mismatch)),
+    ("joining_or_leaving", Info, EachNode(joining_or_leaving)),
+    ("missing_links", Advice, Cluster(missing_links)),
+    ("liveness_connections", Advice, EachNode(liveness_connections)),
+    ("path_mtu", Advice, Cluster(path_mtu)),
+    ("clock_skew", Advice, Cluster(clock_skew)),
+    ("open_files", Advice, EachNode(open_files)),
+    ("settings_mismatch", Advice, Cluster(settings_mismatch)),
+    ("version_mismatch", Advice, Cluster(version_mismatch)),
+];
+
+fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
+    let problem = |node: &NodeReport| {
+        let warning = format!("{} doesn't respond", node.name);
+        let remedy = "check that its process is running and gets CPU time; see its log";
+        Problem::diagnosis(format!("{warning} to {}", nodes[0].name), remedy).with_warning(warning)
+    };
+    nodes.iter().filter(|node| node.state == NodeState::Silent).map(problem).collect()
+}
+
+/// Reports the nodes that others consider missing. Skips a node that is restarting, which is already listed.
+fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
+    let mut missing: BTreeSet<_> = nodes.iter().flat_map(|node| &node.missing).collect();
+    missing.retain(|name| nodes.iter().all(|node| node.name != **name));
+    let warning = |name| format!("{name} disappeared without leaving the cluster: restart it");
+    missing.into_iter().map(warning).map(Problem::warning).collect()
+}
+
+/// Reports the slots, summed over all nodes, whose latest values are on missing nodes.
+fn missing_values(nodes: &[NodeReport]) -> Vec<Problem> {
+    let sum = MissingSlots::sum(nodes.iter().filter_map(|node| node.missing_values.as_ref()));
+    let names = sum.node_names();
+    let problem = |description: String, action: &str| {
+        let remedy = format!("bring the nodes back, or {action} with `orbweb give-up-values`");
+        Problem::diagnosis(&description, &remedy).with_warning(format!("{description}: {remedy}"))
+    };
+    let waiting = format_slots(sum.waiting)
+        .map(|slots| format!("the values of {slots} are unavailable and waiting for {names}"))
+        .map(|description| problem(description, "accept the loss"));
+    let abandoned = format_slots(sum.abandoned)
+        .map(|slots| format!("{slots} resumed without the latest values, which are on {names}"))
+        .map(|description| problem(description, "clear this warning"));
+    waiting.into_iter().chain(abandoned).collect()
+}
+
+/// A node that is joining or leaving gets no warning, because it isn't expected to accept clients.
+fn not_serving(NodeReport { name, state, serving, .. }: &NodeReport) -> Option<Problem> {
+    (*serving == ServingState::No && *state != NodeState::Silent).then(|| {
+        let description = format!("{name} sees too few nodes and acknowledges nothing");
+        let remedy = "start the missing nodes, or repair the network between them";
+        let warning = format!("{name} refuses clients, because it sees too few nodes");
+        let is_up = *state == NodeState::Up;
+        Problem::diagnosis(description, remedy).with_warning(is_up.then_some(warning))
+    })
+}
+
+fn orphaned_replicas(node: &NodeReport) -> Option<Problem> {
+    let (count, slots) = (node.slots_astray, format_slots(node.slots_astray)?);
+    let subject = format!("{} may have the only replica of data", node.name);
+    let remedy = "don't stop this node until that data is replicated";
+    let warning = format!("{subject} in {slots}: don't stop it yet");
+    Some(Problem::diagnosis(format!("{subject} in {count} slots"), remedy).with_warning(warning))
+}
+
+fn disk_lag(node: &NodeReport) -> Option<Problem> {
+    let seconds = node.data_behind_s.filter(|seconds| *seconds >= DISK_LAG_MAX_S)?;
+    let description = format!("{} has written nothing to `data_dir` for {seconds} s", node.name);
+    let remedy = "free up space or replace the disk: the log event `data.failed` names the cause";
+    let warning = format!("{description}: see its log");
+    Some(Problem::diagnosis(description, remedy).with_warning(warning))
+}
+
+fn low_memory(node: &NodeReport) -> Option<Problem> {
+    (node.memory_bytes? > node.memory_max_bytes? / 10 * 9).then(|| {
+        Problem::warning(format!("{} is almost out of memory: add memory or nodes", node.name))
+    })
+}
+
+fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
+    (node.serving == serving).then(|| {
+        Problem::warning(format!("{} is {serving}: it acknowledges with fewer replicas", node.name))
+    })
+}
+
+fn under_replicated(node: &NodeReport) -> Option<Problem> {
+    let (name, count) = (&node.name, node.slots_under_replicated);
+    let slots = format_slots(count)?;
+    let (next, remedy) = match format_slots(node.slots_unrepaired) {
+        None => {
+            ("add nodes".to_owned(), "start more nodes: there are fewer than `copies` requires")
+        }
+        Some(repairing) => (
+            format!("repairing {repairing}"),
+            "wait: they are being repaired. If it takes minutes, check the load of the nodes",
+        ),
+    };
+    let description = format!("{count} slots of {name} have too few replicas");
+    let warning = format!("{name} has too few replicas of {slots}: {next}");
+    Some(Problem::diagnosis(description, remedy).with_warning(warning))
+}
+
+fn dial_failures(nodes: &[NodeReport]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (NodeReport { name, .. }, diagnostics) in with_diagnostics(nodes) {
+        for failure in &diagnostics.unreached {
+            let (cause, remedy) = failure.split_once("; ").unwrap_or((failure, "read its log"));
+            let problem = Problem::diagnosis(format!("seen from {name}: {cause}"), remedy);
+            problems.push(problem.with_warning(format!("seen from {name}: {failure}")));
+        }
+    }
+    problems
+}
+
+/// A certificate that expires soon gets a diagnosis, and an expired one also a warning.
+fn certificates(nodes: &[NodeReport]) -> Vec<Problem> {
+    let remedy = "replace its file with a renewed one; the node reloads it without a restart";
+    let mut problems = Vec::new();
+    for (node, diagnostics) in with_diagnostics(nodes) {
+        let all = diagnostics.certificates.iter();
+        for (certificate, &left_s) in all.filter(|(_, it)| **it < CERTIFICATE_VALIDITY_MIN_S) {
+            let subject = format!("the certificate {certificate} of {}", node.name);
+            let expired = format!("{subject} has expired");
+            let description = match u64::try_from(left_s) {
+                Ok(left_s) => format!("{subject} expires in {}", format_seconds(left_s / 60 * 60)),
+                Err(_) => expired.clone(),
+            };
+            let warning = (left_s <= 0).then_some(expired);
+            problems.push(Problem::diagnosis(description, remedy).with_warning(warning));
+        }
+    }
+    problems
+}
+
+fn copies_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
+    let Some(groups) = disagreement(nodes, |node| node.copies_set) else { return Vec::new() };
+    let subject = "nodes have different values of `copies`";
+    let values = join(groups.keys().map(u32::to_string), ", ");
+    let groups = join(groups.iter().map(|(copies, names)| format!("{copies} on {names}")), "; ");
+    let remedy = "set the same value on all nodes, one at a time; until then the smallest applies";
+    let warning = format!("{subject}, and the smallest applies: {groups}");
+    vec![Problem::diagnosis(format!("{subject}: {values}"), remedy).with_warning(warning)]
+}
+
+fn view_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
+    let views = disagreement(nodes, |it| (it.state == NodeState::Up).then_some(&it.view_hash));
+    let Some(views) = views else { return Vec::new() };
+    let views = join(views.into_values(), " / ");
+    let warning = format!("nodes disagree on the view, so some have lost contact: {views}");
+    vec![Problem::warning(warning)]
+}
+
+fn joining_or_leaving(node: &NodeReport) -> Option<Problem> {
+    let activity = match node.state {
+        NodeState::Joining => "joining and pulling the data of its slots",
+        NodeState::Leaving => "leaving and handing over its slots",
+        NodeState::Up | NodeState::Silent => return None,
+    };
+    Some(Problem::warning(format!("{} is {activity}", node.name)))
+}
+
+/// Two nodes need one link, regardless of which of them dialed.
+fn missing_links(nodes: &[NodeReport]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (index, (one, diagnostics)) in with_diagnostics(nodes).enumerate() {
+        for (other, _) in with_diagnostics(nodes).skip(index + 1) {
+            if diagnostics.links.iter().all(|link| link.to != other.name) {
+                let [from, to] = [one, other].map(|it| it.link_address.as_deref().unwrap_or(""));
+                let description = format!("{} and {} can't reach each other", one.name, other.name);
+                let remedy = format!("open UDP between {from} and {to}, in both directions");
+                problems.push(Problem::diagnosis(description, &remedy));
+            }
+        }
+    }
+    problems
+}
+
+fn liveness_connections(node: &NodeReport) -> Option<Problem> {
+    let (name, links, connections) = (&node.name, node.links, node.checkup.as_ref()?.lifelines);
+    let description = format!(
+        "{name} has links to {links} nodes and TCP connections to {connections}: it detects some node failures late"
+    );
+    let remedy = "also open the port of `mesh_listen` for TCP, in both directions";
+    (connections < u64::from(links)).then(|| Problem::diagnosis(description, remedy))
+}
+
+fn path_mtu(nodes: &[NodeReport]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (node, diagnostics) in with_diagnostics(nodes) {
+        for link in diagnostics.links.iter().filter(|link| link.packet_bytes < PACKET_BYTES_MIN) {
+            let (from, to, bytes) = (&node.name, &link.to, link.packet_bytes);
+            problems.push(Problem::diagnosis(
+                format!("from {from} to {to} only packets of {bytes} bytes get through"),
+                "give the tunnel or VPN between them an MTU of at least 1280; until then, links use more CPU",
+            ));
+        }
+    }
+    problems
+}
+
+/// Compares each clock with that of the queried node.
+fn clock_skew(nodes: &[NodeReport]) -> Vec<Problem> {
+    let problem = |(node, diagnostics): (&NodeReport, &Diagnostics)| {
+        let (theirs, ours) = (diagnostics.clock_ms, diagnostics.heard_ms?);
+        let skew_ms = Some(theirs.abs_diff(ours)).filter(|it| *it > CLOCK_SKEW_MAX_MS)?;
+        let direction = if theirs > ours { "ahead of" } else { "behind" };
+        let (name, skew, queried) = (&node.name, format_seconds(skew_ms / 1_000), &nodes[0].name);
+        Some(Problem::diagnosis(
+            format!("the clock of {name} is {skew} {direction} that of {queried}"),
+            "synchronize both with NTP, for example with `timedatectl set-ntp true`: tokens and certificates depend on the time",
+        ))
+    };
+    with_diagnostics(nodes).filter_map(problem).collect()
+}
+
+fn open_files(node: &NodeReport) -> Option<Problem> {
+    let Diagnostics { clients_max, clients_reachable, .. } = node.checkup.as_deref()?;
+    let description = format!(
+        "{} has file descriptors for {clients_reachable} clients, and `client.connections_max` is {clients_max}",
+        node.name
+    );
+    let remedy = "raise the hard limit of open files (LimitNOFILE, --ulimit nofile, ulimit -Hn), or lower the setting";
+    (clients_reachable < clients_max).then(|| Problem::diagnosis(description, remedy))
+}
+
+/// Compares the fingerprints of the settings. They are keyed with the cluster secret, so other differences are
+/// meaningless during a secret rotation.
+fn settings_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
+    let differing = |table: &str| {
+        let groups = disagreement(nodes, |node| Some(node.checkup.as_ref()?.settings.get(table)))?;
+        Some(join(groups.into_values(), " / "))
+    };
+    if let Some(groups) = differing("secret") {
+        let remedy = "finish the secret rotation, then run this again";
+        return vec![Problem::diagnosis(format!("nodes have different secrets: {groups}"), remedy)];
+    }
+    let tables: BTreeSet<_> =
+        with_diagnostics(nodes).flat_map(|(_, it)| it.settings.keys()).collect();
+    let remedy =
+        "compare `orbweb config show` on both, make the settings equal, and reload (SIGHUP)";
+    let problem = |table: &String| {
+        let description = format!("`{table}` differs between nodes: {}", differing(table)?);
+        Some(Problem::diagnosis(description, remedy))
+    };
+    tables.into_iter().filter_map(problem).collect()
+}
+
+fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
+    let version = |node: &NodeReport| {
+        let suffix = if node.checkup.is_some() { "" } else { " (older)" };
+        (node.state != NodeState::Silent).then(|| format!("{}{suffix}", node.version))
+    };
+    let Some(groups) = disagreement(nodes, version) else { return Vec::new() };
+    let groups = join(groups.iter().map(|(version, names)| format!("{version}: {names}")), " / ");
+    let remedy = "finish the upgrade: new features require all nodes to be upgraded";
+    vec![Problem::diagnosis(format!("nodes run different versions: {groups}"), remedy)]
+}
+
+/// Returns the nodes whose reports include diagnostics. Older versions send none.
+fn with_diagnostics(nodes: &[NodeReport]) -> impl Iterator<Item = (&NodeReport, &Diagnostics)> {
+    nodes.iter().filter_map(|node| Some((node, node.checkup.as_deref()?)))
+}
+
+/// Lists the node names for each value, or returns `None` if the nodes agree. Skips nodes without a value.
+fn disagreement<'a, T: Ord>(
+    nodes: &'a [NodeReport],
+    value_of: impl Fn(&'a NodeReport) -> Option<T>,
+) -> Option<BTreeMap<T, String>> {
+    let mut groups: BTreeMap<T, Vec<&str>> = BTreeMap::new();
+    for node in nodes {
+        let Some(value) = value_of(node) else { continue };
+        groups.entry(value).or_default().push(node.name.as_str());
+    }
+    (groups.len() > 1)
+        .then(|| groups.into_iter().map(|(it, names)| (it, names.join(", "))).collect())
+}
+
+fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
+    parts.collect::<Vec<_>>().join(separator)
+}
+
+fn format_seconds(seconds: u64) -> String {
+    format_duration(Duration::from_secs(seconds)).to_string()
+}
