@@ -38,8 +38,8 @@ def linked(graph: dict, root: str) -> set[str]:
 
 def notices(package: dict) -> list[str]:
     """The licence texts of a package. If it offers a choice that includes the MIT licence, only that one."""
-    folder = Path(package["manifest_path"]).parent
-    files = sorted(file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(KINDS))
+    directory = Path(package["manifest_path"]).parent
+    files = sorted(file for file in directory.iterdir() if file.is_file() and file.name.lower().startswith(KINDS))
     mit = [file for file in files if "mit" in file.name.lower()]
     chosen = mit if mit and " OR " in package["license"].replace("/", " OR ") else files
     texts = [file.read_text(errors="replace").strip() for file in chosen]
@@ -47,7 +47,7 @@ def notices(package: dict) -> list[str]:
         texts = [f"{package['license']}, by {', '.join(package['authors'])}"]
         texts += [APACHE] if package["license"] == "Apache-2.0" else []
     if nested := NESTED.get(package["name"]):
-        texts.append((folder / nested).read_text().strip())
+        texts.append((directory / nested).read_text().strip())
     return texts
 
 

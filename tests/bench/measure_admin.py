@@ -15,14 +15,14 @@ from typing import Any
 import aiohttp
 from harness import API_KEY, Raw, cluster, token
 from harness.cluster import Cluster
-from harness.figures import add_numbers, machine, parser, tell
+from harness.figures import add_int_options, machine, parser, print_results
 
 # Channels per client, in addition to its inbox, and per broadcast.
 EACH = 999
 # No pings during the run: the clients read nothing.
 OPTIONS = ["--set", "client.ping_interval=10m", "--set", "client.channels_max=1000"]
 # A viewer: it polls over one connection.
-Look = Callable[[aiohttp.ClientSession], Coroutine[Any, Any, None]]
+Viewer = Callable[[aiohttp.ClientSession], Coroutine[Any, Any, None]]
 
 
 async def fill(c: Cluster, channels: int, stack: contextlib.AsyncExitStack) -> None:
@@ -43,52 +43,52 @@ async def cpu(c: Cluster, seconds: float) -> float:
 
 
 async def took_ms(call: Callable[[], Awaitable[Any]]) -> float:
-    began = time.monotonic()
+    started = time.monotonic()
     await call()
-    return round((time.monotonic() - began) * 1000, 1)
+    return round((time.monotonic() - started) * 1000, 1)
 
 
-async def ask(session: aiohttp.ClientSession, method: str, **body: object) -> dict[str, Any]:
-    async with session.post(f"/api/{method}", json=body) as answer:
-        return (await answer.json())["result"]
+async def call(session: aiohttp.ClientSession, method: str, **body: object) -> dict[str, Any]:
+    async with session.post(f"/api/{method}", json=body) as response:
+        return (await response.json())["result"]
 
 
-async def lists(session: aiohttp.ClientSession) -> None:
+async def top_view(session: aiohttp.ClientSession) -> None:
     """The admin page's Top view."""
     while True:
-        await ask(session, "top")
+        await call(session, "top")
         await asyncio.sleep(2.5)
 
 
-async def nodes(session: aiohttp.ClientSession) -> None:
+async def cluster_view(session: aiohttp.ClientSession) -> None:
     """The admin page's Cluster view."""
     seen: dict[str, object] = {}
     while True:
-        seen = {"mark": (await ask(session, "overview", **seen))["mark"]}
+        seen = {"mark": (await call(session, "overview", **seen))["mark"]}
         await asyncio.sleep(1)
 
 
 async def script(session: aiohttp.ClientSession) -> None:
     """A script that repeats a request every second, without long polling."""
     while True:
-        await ask(session, "status")
-        await ask(session, "cluster_events")
+        await call(session, "status")
+        await call(session, "cluster_events")
         await asyncio.sleep(1)
 
 
-LOOKS: dict[str, Look] = {
-    "the page shows Top": lists,
-    "the page shows Cluster": nodes,
+VIEWERS: dict[str, Viewer] = {
+    "the page shows Top": top_view,
+    "the page shows Cluster": cluster_view,
     "a script calls `status` and `cluster_events` each second": script,
 }
 # Concurrent viewers. The cost of a single one is below the noise of the nodes' background work.
-PEOPLE = 10
+VIEWER_COUNT = 10
 
 
-async def later(seconds: float, look: Coroutine[Any, Any, None]) -> None:
+async def later(seconds: float, viewer: Coroutine[Any, Any, None]) -> None:
     """Staggers the viewers. For simultaneous requests, nodes would do much of the work only once."""
     await asyncio.sleep(seconds)
-    await look
+    await viewer
 
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
@@ -100,16 +100,16 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
         found["find_ms"] = await took_ms(lambda: c[0].call("find", name="short:room-77"))
         found["search_ms"] = await took_ms(lambda: c[0].call("find", name="oom-7777"))
         alone: list[float] = []
-        more: dict[str, list[float]] = {name: [] for name in LOOKS}
+        more: dict[str, list[float]] = {name: [] for name in VIEWERS}
         session = aiohttp.ClientSession(c[0].http, headers={"X-API-Key": API_KEY})
         await stack.enter_async_context(session)
         # The runs are interleaved, because the nodes' background work varies.
         for _ in range(options.rounds):
-            for name, look in LOOKS.items():
+            for name, viewer in VIEWERS.items():
                 before = await cpu(c, options.seconds)
-                looking = [asyncio.create_task(later(n / PEOPLE, look(session))) for n in range(PEOPLE)]
-                more[name].append((await cpu(c, options.seconds) - before) / PEOPLE)
-                for each in looking:
+                tasks = [asyncio.create_task(later(n / VIEWER_COUNT, viewer(session))) for n in range(VIEWER_COUNT)]
+                more[name].append((await cpu(c, options.seconds) - before) / VIEWER_COUNT)
+                for each in tasks:
                     each.cancel()
                 alone.append(before)
         found["cpu_alone"] = round(statistics.median(alone), 1)
@@ -124,7 +124,7 @@ def main() -> None:
         "seconds": (10, "seconds for each figure of CPU"),
         "rounds": (5, "how often each page is opened"),
     }
-    options = add_numbers(parser(__doc__, "admin"), numbers).parse_args()
+    options = add_int_options(parser(__doc__, "admin"), numbers).parse_args()
     found = asyncio.run(measure(options))
     rows = [
         ("first list of the greatest", f"{found['top_first_ms']} ms"),
@@ -132,9 +132,12 @@ def main() -> None:
         ("find a channel", f"{found['find_ms']} ms"),
         ("search for a part of a name", f"{found['search_ms']} ms"),
         ("CPU of all nodes while nobody looks", f"{found['cpu_alone']} % of a core"),
-        *((f"more for each of {PEOPLE} people while {name}", f"{more} %") for name, more in found["cpu_more"].items()),
+        *(
+            (f"more for each of {VIEWER_COUNT} people while {name}", f"{more} %")
+            for name, more in found["cpu_more"].items()
+        ),
     ]
-    tell(found, rows, options.json)
+    print_results(found, rows, options.json)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ import subprocess
 
 from harness import cluster
 from harness.bulk import Bulk
-from harness.figures import add_numbers, machine, parser, stolen, tell
+from harness.figures import add_int_options, machine, parser, print_results, steal_seconds
 from harness.latency import latency
 from harness.listeners import read_all, running, subscribers
 from harness.raw import Raw
@@ -43,10 +43,10 @@ LINK_KBYTES = 1000
 READS_RATE = 10
 FIGURES = ("p50", "p99", "p999")
 # The maximum share of CPU steal time during a run.
-STOLEN_MAX = 0.005
+STEAL_MAX = 0.005
 # A real-time process preempts a normal one immediately. Otherwise it may wait until the end of a scheduler tick, even
 # if only a low-priority thread runs on that core.
-FIRST = ("chrt", "--rr", "1")
+REALTIME_PRIORITY = ("chrt", "--rr", "1")
 
 
 @contextlib.asynccontextmanager
@@ -54,17 +54,17 @@ async def paced(rate, act, found, name, each=1):
     """Calls `act` up to `rate` times per second while the block runs. Records the achieved rate, multiplied by
     `each`."""
     loop = asyncio.get_running_loop()
-    began, done = loop.time(), 0
+    started, done = loop.time(), 0
 
     async def act_on():
         nonlocal done
         for done in itertools.count(1):
             await act()
-            await asyncio.sleep(max(0, began + done / rate - loop.time()))
+            await asyncio.sleep(max(0, started + done / rate - loop.time()))
 
     async with running(act_on()):
         yield
-        found[name] = round(done * each / (loop.time() - began))
+        found[name] = round(done * each / (loop.time() - started))
 
 
 async def read_slowly(clients):
@@ -116,9 +116,9 @@ async def large_room(c):
     """All subscribers are on the same node as the quiet channel's subscriber. Their data fits into their socket
     buffers, so they spend no CPU on reading it."""
     room, found = await c.key(c[0], "room-"), {"subscribers": ROOM}
-    async with Bulk(c.nodes[:1]) as bulk, subscribers(c[1], room, ROOM, "guest") as guests:
-        for guest in guests:
-            guest.socket.transport.pause_reading()
+    async with Bulk(c.nodes[:1]) as bulk, subscribers(c[1], room, ROOM, "guest") as clients:
+        for client in clients:
+            client.socket.transport.pause_reading()
         data = "x" * ROOM_BYTES
         publish = functools.partial(bulk.call, "publish", channel=room, data=data)
         async with paced(ROOM_RATE, publish, found, "publications_a_second"):
@@ -128,7 +128,7 @@ async def large_room(c):
 
 
 @contextlib.asynccontextmanager
-async def bad_readers(c):
+async def slow_consumers(c):
     found = {"stuck": CLIENTS, "slow": CLIENTS}
     before, channel = await closed(c), await c.key(c[0], "busy-")
     async with (
@@ -155,10 +155,10 @@ async def slow_link(c):
             nft("delete table inet slow")
 
 
-TROUBLES = {
+LOADS = {
     "a hot channel": hot_channel,
     "a large room": large_room,
-    "clients that read slowly or not": bad_readers,
+    "clients that read slowly or not": slow_consumers,
     "a node with a slow link": slow_link,
 }
 
@@ -167,9 +167,9 @@ def kinds(c, other, names):
     """The measurements by name: each load on the control cluster and on the measured cluster."""
     found = {"alone": lambda: alone(c)}
     for name in names:
-        trouble = TROUBLES[name]
+        load = LOADS[name]
         for where, nodes in ((" in another cluster", other), ("", c)):
-            found[f"beside {name}{where}"] = functools.partial(trouble, nodes)
+            found[f"beside {name}{where}"] = functools.partial(load, nodes)
     return found
 
 
@@ -187,9 +187,9 @@ def dropped():
     return sum(map(int, re.findall(r"counter packets (\d+)", nft("list table inet slow"))))
 
 
-def nft(words):
-    done = subprocess.run(["nft", words], capture_output=True, text=True)
-    assert done.returncode == 0, f"nft {words}: {done.stderr}"
+def nft(args):
+    done = subprocess.run(["nft", args], capture_output=True, text=True)
+    assert done.returncode == 0, f"nft {args}: {done.stderr}"
     return done.stdout
 
 
@@ -202,7 +202,7 @@ async def undisturbed(once, tries):
     runs = []
     for _ in range(tries):
         runs.append(await once())
-        if runs[-1]["stolen_share"] <= STOLEN_MAX:
+        if runs[-1]["stolen_share"] <= STEAL_MAX:
             break
     return min(runs, key=lambda run: run["stolen_share"])
 
@@ -227,18 +227,18 @@ async def measure(options):
         channel = await quiet_channel(c)
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
-        async def once(trouble):
-            async with trouble() as what:
-                before = stolen()
-                run = await latency(c[0], c[1], channel, QUIET_RATE, options.seconds, by=FIRST)
-                share = (stolen() - before) / (os.cpu_count() * options.seconds)
-            await c.whole()
-            await other.whole()
-            return {**run, "stolen_share": round(share, 4), "trouble": what}
+        async def once(load):
+            async with load() as what:
+                before = steal_seconds()
+                run = await latency(c[0], c[1], channel, QUIET_RATE, options.seconds, by=REALTIME_PRIORITY)
+                share = (steal_seconds() - before) / (os.cpu_count() * options.seconds)
+            await c.wait_healthy()
+            await other.wait_healthy()
+            return {**run, "stolen_share": round(share, 4), "load": what}
 
         for _ in range(options.rounds):
-            for name, trouble in kinds(c, other, options.trouble or TROUBLES).items():
-                run = await undisturbed(functools.partial(once, trouble), options.tries)
+            for name, load in kinds(c, other, options.load or LOADS).items():
+                run = await undisturbed(functools.partial(once, load), options.tries)
                 runs.setdefault(name, []).append(run)
     return {**found, "runs": runs}
 
@@ -246,20 +246,20 @@ async def measure(options):
 def rows_of(found):
     rows = []
     for name, runs in found["runs"].items():
-        for figure, words in (("acknowledge_us", "acknowledge"), ("deliver_us", "deliver")):
+        for figure, label in (("acknowledge_us", "acknowledge"), ("deliver_us", "deliver")):
             middle = {f: statistics.median(run[figure][f] for run in runs) / 1000 for f in FIGURES}
             value = "p50 {p50:.2f} ms, p99 {p99:.2f} ms, p99.9 {p999:.2f} ms".format(**middle)
-            rows.append((f"publish → {words}, {name}", value))
-        told = [f"{key} {value}" for key, value in runs[-1]["trouble"].items()]
-        if told:
-            rows.append((f"  of these: {name}", ", ".join(told)))
-    most = max(run["stolen_share"] for runs in found["runs"].values() for run in runs)
-    rows.append(("taken by other machines", f"{100 * most:.1f} % of the cores in a run at most"))
+            rows.append((f"publish → {label}, {name}", value))
+        reported = [f"{key} {value}" for key, value in runs[-1]["load"].items()]
+        if reported:
+            rows.append((f"  of these: {name}", ", ".join(reported)))
+    peak = max(run["stolen_share"] for runs in found["runs"].values() for run in runs)
+    rows.append(("taken by other machines", f"{100 * peak:.1f} % of the cores in a run at most"))
     return rows
 
 
 def main():
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "beside"),
         {
             "seconds": (10, "how long each run lasts"),
@@ -267,10 +267,10 @@ def main():
             "tries": (4, "how often a run is made, at most, that other machines held up"),
         },
     )
-    words.add_argument("--trouble", action="append", choices=list(TROUBLES), help="only this one; may be given again")
-    options = words.parse_args()
+    arguments.add_argument("--load", action="append", choices=list(LOADS), help="only this one; may be given again")
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ import sys
 from harness import connect
 from harness.blackout import rounds
 from harness.cluster import Cluster
-from harness.figures import add_numbers, parser
+from harness.figures import add_int_options, parser
 
 NUMBERS = {
     "rounds": (50, "how often"),
@@ -29,7 +29,7 @@ async def client(c: Cluster, of: str) -> object:
 
 
 def main() -> None:
-    options = add_numbers(parser(__doc__, "blackout"), NUMBERS).parse_args()
+    options = add_int_options(parser(__doc__, "blackout"), NUMBERS).parse_args()
     loses = bool(options.lose_disk)
     results = asyncio.run(
         rounds(
@@ -39,7 +39,7 @@ def main() -> None:
             f"{options.sync_ms}ms" if options.sync_ms else "0s",
             loses,
             None if loses else client,
-            say=lambda text: print(text, file=sys.stderr, flush=True),
+            log=lambda text: print(text, file=sys.stderr, flush=True),
         )
     )
     lost = sum(result.lost for result in results)
@@ -48,8 +48,8 @@ def main() -> None:
         "acknowledged": max(result.acknowledged for result in results),
         "lost": lost,
         "lost after the last write": sum(result.lost_late for result in results),
-        "longest time since the last write in seconds": round(max(result.behind_s for result in results), 3),
-        "longest start in seconds": round(max(result.back_s for result in results), 1),
+        "longest time since the last write in seconds": round(max(result.write_lag_s for result in results), 3),
+        "longest start in seconds": round(max(result.restart_s for result in results), 1),
     }
     text = json.dumps({**figures, "each": [dataclasses.asdict(it) for it in results]}, indent=2)
     if options.json:

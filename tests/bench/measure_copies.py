@@ -9,23 +9,23 @@ import asyncio
 import statistics
 
 from harness import cluster
-from harness.figures import add_numbers, machine, millis, parser, tell
-from harness.latency import latency, used
+from harness.figures import add_int_options, format_latencies, machine, parser, print_results
+from harness.latency import latency, measure_cpu
 
 NODES = 4
 COPIES = (1, 2, 3)
 
 
-async def publish(copies, rate, seconds, rest):
+async def publish(copies, rate, seconds, idle_s):
     """One run on a new cluster. The clusters differ only in names and ports."""
     async with cluster(NODES, more=f"copies = {copies}\n") as c:
         publisher, owner, subscriber, _ = c
         channel = await c.key(owner, "long:")
-        _, idle = await used(c, asyncio.sleep(rest))
-        found, cpu = await used(c, latency(publisher, subscriber, channel, rate, seconds))
-    found["idle_percent"] = round(sum(idle) * 100 / rest, 2)
-    at_rest = sum(idle) / rest * found["sent"] / rate
-    found["cpu_us"] = round((sum(cpu) - at_rest) * 1e6 / found["sent"], 1)
+        _, idle = await measure_cpu(c, asyncio.sleep(idle_s))
+        found, cpu = await measure_cpu(c, latency(publisher, subscriber, channel, rate, seconds))
+    found["idle_percent"] = round(sum(idle) * 100 / idle_s, 2)
+    idle_usage = sum(idle) / idle_s * found["sent"] / rate
+    found["cpu_us"] = round((sum(cpu) - idle_usage) * 1e6 / found["sent"], 1)
     found["cpu_us_with_idle"] = round(sum(cpu) * 1e6 / found["sent"], 1)
     return found
 
@@ -54,13 +54,13 @@ def rows_of(found):
     for copies, part in found["copies"].items():
         cpu = f"{part['cpu_us']} µs ({part['cpu_us_with_idle']} µs with what idles)"
         rows.append((f"copies = {copies}, CPU of all nodes a publication", cpu))
-        rows.append((f"copies = {copies}, publish → acknowledge", millis(part["acknowledge_us"])))
-        rows.append((f"copies = {copies}, publish → deliver", millis(part["deliver_us"])))
+        rows.append((f"copies = {copies}, publish → acknowledge", format_latencies(part["acknowledge_us"])))
+        rows.append((f"copies = {copies}, publish → deliver", format_latencies(part["deliver_us"])))
     return rows
 
 
 def main():
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "copies"),
         {
             "rate": (1000, "publications a second, 1000 at most: a connection may send no more"),
@@ -69,9 +69,9 @@ def main():
             "idle": (3, "seconds in which nothing happens, before each run"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

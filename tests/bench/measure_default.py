@@ -9,15 +9,15 @@ import statistics
 import time
 
 from harness import Raw, cluster, eventually, token
-from harness.figures import add_numbers, machine, millis, parser, tell
-from harness.latency import latency, used
+from harness.figures import add_int_options, format_latencies, machine, parser, print_results
+from harness.latency import latency, measure_cpu
 
 
 async def deliver(c, prefix, rate, seconds):
     """Publish → deliver, in microseconds."""
     publisher, owner, subscriber = c
     channel = await c.key(owner, prefix)
-    found, cpu = await used(c, latency(publisher, subscriber, channel, rate, seconds))
+    found, cpu = await measure_cpu(c, latency(publisher, subscriber, channel, rate, seconds))
     names = ("publisher", "owner", "subscriber")
     found["cpu_us_a_message"] = {
         name: round(each * 1e6 / found["sent"], 1) for name, each in zip(names, cpu, strict=True)
@@ -28,7 +28,7 @@ async def deliver(c, prefix, rate, seconds):
 async def first_message():
     """Seconds from starting three processes to the first message from one node to another."""
     async with cluster(3, start=False) as c:
-        began = time.monotonic()
+        started = time.monotonic()
         for node in c:
             node.launch()
 
@@ -45,30 +45,30 @@ async def first_message():
             await publisher.send({"id": 90, "publish": {"channel": "room", "data": 1}})
             while "pub" not in (await subscriber.receive(10)).get("push", {}):
                 pass
-            taken = time.monotonic() - began
+            taken = time.monotonic() - started
         await c.settled()
         return taken
 
 
 async def subscribed(raw):
-    answer = await raw.call(subscribe={"channel": "room"})
-    return "error" not in answer or answer["error"]["code"] == 105
+    response = await raw.call(subscribe={"channel": "room"})
+    return "error" not in response or response["error"]["code"] == 105
 
 
 async def death():
     """Seconds from SIGKILL until no view contains the node."""
     async with cluster(3) as c:
-        await c.lined()
+        await c.wait_for_liveness_connections()
         key = await c.key(c[2])
-        began = time.monotonic()
+        started = time.monotonic()
         c[2].kill()
         await c.gone(c[2], key, within=10, poll=0.005)
-        return time.monotonic() - began
+        return time.monotonic() - started
 
 
 async def idle(c, seconds):
     """Each idle node's CPU usage in percent of a core, and its resident memory in megabytes."""
-    _, cpu = await used(c, asyncio.sleep(seconds))
+    _, cpu = await measure_cpu(c, asyncio.sleep(seconds))
     return {
         "cpu_percent": [round(each * 100 / seconds, 2) for each in cpu],
         "memory_mb": [round(node.memory_bytes() / 1e6, 1) for node in c],
@@ -101,7 +101,7 @@ def rows_of(found):
         rows.append(
             (
                 f"publish → deliver, {name}, {part['rate']}/s",
-                f"{millis(part['deliver_us'])} ({part['messages']} messages)",
+                f"{format_latencies(part['deliver_us'])} ({part['messages']} messages)",
             )
         )
         cpu = part["cpu_us_a_message"]
@@ -111,14 +111,14 @@ def rows_of(found):
                 ", ".join(f"{role} {micros} µs" for role, micros in cpu.items()),
             )
         )
-    for name, words in (
+    for name, label in (
         ("first_message", "start → first message across nodes"),
         ("killed_node_gone", "kill -9 → gone from every view"),
     ):
         part = found[name]
         rows.append(
             (
-                words,
+                label,
                 f"median {part['median_s']} s, worst {part['worst_s']} s of {part['rounds']}",
             )
         )
@@ -128,7 +128,7 @@ def rows_of(found):
 
 
 def main():
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__),
         {
             "rate": (1000, "messages a second"),
@@ -137,9 +137,9 @@ def main():
             "idle": (10, "seconds in which nothing happens"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

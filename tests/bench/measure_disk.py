@@ -27,15 +27,15 @@ from typing import Any
 
 import aiohttp
 from harness import API_KEY, Cluster, cluster, token
-from harness.figures import add_numbers, machine, millis, parser, percentiles, tell
+from harness.figures import add_int_options, format_latencies, machine, parser, percentiles, print_results
 from harness.guests import HANDSHAKE
-from harness.jetstream import Line, jetstream
+from harness.jetstream import NatsConnection, jetstream
 
 NODES = 3
 # The payload of each publication: a JSON string.
 DATA = json.dumps("x" * 126)
 # Orbweb's settings, and JetStream's storage type and sync interval.
-WAYS = {
+MODES = {
     "in memory": ([], ("memory", "100ms")),
     "synced every 100 ms": (["data_sync=100ms"], ("file", "100ms")),
     "acknowledged when synced": (["data_sync=0s"], ("file", "always")),
@@ -45,12 +45,12 @@ SETTINGS = ("client.ping_interval=10m", "namespaces.long.allow_publish_for_clien
 # The number of channels for the startup measurement, and of concurrent calls that fill them.
 CHANNELS = 50
 AT_ONCE = 4
-PATIENCE_S = 60
+TIMEOUT_S = 60
 READY_S = 300
 
 
 @dataclasses.dataclass
-class Work:
+class System:
     """A running system under test, and its two clients."""
 
     pids: list[int]
@@ -89,16 +89,16 @@ async def nodes(copies: int, settings: list[str]) -> AsyncIterator[Cluster]:
     """A cluster of Orbweb, with a disk for each node if there are settings for it."""
     async with cluster(NODES, start=False, peers=True, more=f"copies = {copies}\n") as c:
         for node in c:
-            where = [f"data_dir={c.folder}/{node.name}"] if settings else []
+            where = [f"data_dir={c.directory}/{node.name}"] if settings else []
             for setting in [*SETTINGS, *where, *settings]:
                 node.args += ["--set", setting]
             node.launch()
-        await c.whole()
+        await c.wait_healthy()
         yield c
 
 
 @contextlib.asynccontextmanager
-async def orbweb(copies: int, settings: list[str]) -> AsyncIterator[Work]:
+async def orbweb(copies: int, settings: list[str]) -> AsyncIterator[System]:
     async with nodes(copies, settings) as c:
         channel = await c.key(c[1], "long:")
         reader, writer = await dial(c, 0, "")
@@ -107,30 +107,32 @@ async def orbweb(copies: int, settings: list[str]) -> AsyncIterator[Work]:
         def publication(number: int) -> bytes:
             return masked(f'{{"id":{number + 10},"publish":{{"channel":"{channel}","data":{DATA}}}}}')
 
-        answer = re.compile(rb'"id":\d+,"publish":')
-        yield Work([node.pid for node in c], writer, reader, publication, answer, receiver)
+        response = re.compile(rb'"id":\d+,"publish":')
+        yield System([node.pid for node in c], writer, reader, publication, response, receiver)
         writer.close()
         other.close()
 
 
 @contextlib.asynccontextmanager
-async def nats(program: pathlib.Path, copies: int, storage: str, sync: str) -> AsyncIterator[Work]:
+async def nats(program: pathlib.Path, copies: int, storage: str, sync: str) -> AsyncIterator[System]:
     async with jetstream(program, NODES, copies, storage, sync) as (ports, pids):
-        publisher, receiver = await Line.dial(ports[0]), await Line.dial(ports[2])
+        publisher, receiver = await NatsConnection.dial(ports[0]), await NatsConnection.dial(ports[2])
         await publisher.subscribe("done.*")
         await receiver.subscribe("room.*")
 
         def publication(number: int) -> bytes:
             return f"PUB room.1 done.{number} {len(DATA)}\r\n{DATA}\r\n".encode()
 
-        answer = re.compile(rb'"seq":\s*\d+')
-        yield Work(pids, publisher.writer, publisher.reader, publication, answer, receiver.reader)
+        response = re.compile(rb'"seq":\s*\d+')
+        yield System(pids, publisher.writer, publisher.reader, publication, response, receiver.reader)
         publisher.writer.close()
         receiver.writer.close()
 
 
-async def count(reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, tell: Callable[[], Any]) -> None:
-    """Calls `tell` for each match, until there have been `wanted` matches."""
+async def count(
+    reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, on_match: Callable[[], Any]
+) -> None:
+    """Calls `on_match` for each match, until there have been `wanted` matches."""
     rest = b""
     while wanted:
         part = await reader.read(65536)
@@ -140,7 +142,7 @@ async def count(reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: i
         for match in what.finditer(rest):
             end = match.end()
             wanted -= 1
-            tell()
+            on_match()
         # The buffer may end with the beginning of another match.
         rest = rest[max(end, len(rest) - 64) :]
 
@@ -159,38 +161,38 @@ def written_bytes(pids: list[int]) -> int:
     return sum(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
 
 
-async def publish(work: Work, rate: int, seconds: int, rest: int) -> dict[str, Any]:
+async def publish(system: System, rate: int, seconds: int, idle_s: int) -> dict[str, Any]:
     """Publishes at a constant rate, and waits for all acknowledgements and deliveries."""
-    before = cpu_seconds(work.pids)
-    await asyncio.sleep(rest)
-    idle = (cpu_seconds(work.pids) - before) / rest
+    before = cpu_seconds(system.pids)
+    await asyncio.sleep(idle_s)
+    idle = (cpu_seconds(system.pids) - before) / idle_s
     sent: list[float] = []
     taken: list[float] = []
 
     async def send() -> None:
-        began = time.monotonic()
+        started = time.monotonic()
         for number in range(rate * seconds):
-            if (early := began + number / rate - time.monotonic()) > 0:
+            if (early := started + number / rate - time.monotonic()) > 0:
                 await asyncio.sleep(early)
             sent.append(time.monotonic())
-            work.writer.write(work.publication(number))
+            system.writer.write(system.publication(number))
 
     def answered() -> None:
         taken.append((time.monotonic() - sent[len(taken)]) * 1e6)
 
-    before, written, began = cpu_seconds(work.pids), written_bytes(work.pids), time.monotonic()
-    all_of_them = rate * seconds
-    async with asyncio.timeout(seconds + PATIENCE_S):
+    before, written, started = cpu_seconds(system.pids), written_bytes(system.pids), time.monotonic()
+    total = rate * seconds
+    async with asyncio.timeout(seconds + TIMEOUT_S):
         await asyncio.gather(
             send(),
-            count(work.reader, work.acknowledged, all_of_them, answered),
-            count(work.receiver, re.compile(re.escape(DATA).encode()), all_of_them, lambda: None),
+            count(system.reader, system.acknowledged, total, answered),
+            count(system.receiver, re.compile(re.escape(DATA).encode()), total, lambda: None),
         )
-    used = cpu_seconds(work.pids) - before - idle * (time.monotonic() - began)
+    used = cpu_seconds(system.pids) - before - idle * (time.monotonic() - started)
     return {
         "acknowledge_us": percentiles(taken, 1, p50=0.5, p99=0.99, max=1.0),
-        "cpu_us": round(used * 1e6 / all_of_them, 1),
-        "written": round((written_bytes(work.pids) - written) / all_of_them / len(DATA), 1),
+        "cpu_us": round(used * 1e6 / total, 1),
+        "written": round((written_bytes(system.pids) - written) / total / len(DATA), 1),
     }
 
 
@@ -216,8 +218,8 @@ async def fill(c: Cluster, publications: int) -> int:
             size = min(20, left)
             left -= size
             body = {"commands": [command] * size}
-            async with session.post(f"{c[0].http}/api/batch", json=body) as answer:
-                text = await answer.text()
+            async with session.post(f"{c[0].http}/api/batch", json=body) as response:
+                text = await response.text()
             assert text.count('"offset"') == size * CHANNELS, text[:1000]
 
     async with aiohttp.ClientSession(headers={"X-API-Key": API_KEY}) as session:
@@ -225,12 +227,12 @@ async def fill(c: Cluster, publications: int) -> int:
     return rounds * CHANNELS
 
 
-async def held(c: Cluster) -> int:
+async def stored(c: Cluster) -> int:
     """How many publications the channels have, by their last positions."""
     total = 0
     for number in range(CHANNELS):
-        answer = await c[0].call("history", channel=f"long:{number}", limit=0)
-        total += answer["offset"]
+        response = await c[0].call("history", channel=f"long:{number}", limit=0)
+        total += response["offset"]
     return total
 
 
@@ -240,22 +242,22 @@ async def start(copies: int, publications: int) -> dict[str, Any]:
     async with nodes(copies, ["data_sync=100ms"]) as c:
         count = await fill(c, publications)
         found: dict[str, Any] = {"publications": count}
-        for way, how in (("stopped", signal.SIGTERM), ("killed", signal.SIGKILL)):
+        for mode, how in (("stopped", signal.SIGTERM), ("killed", signal.SIGKILL)):
             # Nodes sync the last publications within this time.
             await asyncio.sleep(1)
             ending = [node.process for node in c]
             for process in ending:
                 process.send_signal(how)
             await asyncio.gather(*(asyncio.to_thread(process.wait) for process in ending))
-            files = (path.stat().st_size for node in c for path in (c.folder / node.name).rglob("*"))
+            files = (path.stat().st_size for node in c for path in (c.directory / node.name).rglob("*"))
             megabytes = round(sum(files) / 1e6)
-            began = time.monotonic()
+            started = time.monotonic()
             for node in c:
                 node.launch()
             await asyncio.gather(*(node.ready(READY_S) for node in c))
-            found[way] = {"ready_s": round(time.monotonic() - began, 2), "megabytes": megabytes}
-            there = await held(c)
-            assert there == count, f"{there} of {count} publications after nodes were {way}"
+            found[mode] = {"ready_s": round(time.monotonic() - started, 2), "megabytes": megabytes}
+            there = await stored(c)
+            assert there == count, f"{there} of {count} publications after nodes were {mode}"
         return found
 
 
@@ -263,15 +265,15 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {"machine": machine(), "rate": options.rate, "copies": options.copies}
     runs: dict[str, dict[str, list]] = {}
     for _ in range(options.rounds):
-        for way, (settings, stored) in WAYS.items():
+        for mode, (settings, stored) in MODES.items():
             systems = {"Orbweb": orbweb(options.copies, settings)}
             if options.nats:
                 systems["JetStream"] = nats(options.nats, options.copies, *stored)
             for name, system in systems.items():
-                async with system as work:
-                    run = await publish(work, options.rate, options.seconds, options.idle)
-                runs.setdefault(name, {}).setdefault(way, []).append(run)
-    found["systems"] = {name: {way: median(each) for way, each in ways.items()} for name, ways in runs.items()}
+                async with system as running:
+                    run = await publish(running, options.rate, options.seconds, options.idle)
+                runs.setdefault(name, {}).setdefault(mode, []).append(run)
+    found["systems"] = {name: {mode: median(each) for mode, each in modes.items()} for name, modes in runs.items()}
     if options.publications:
         found["start"] = await start(options.copies, options.publications)
     return found
@@ -279,21 +281,21 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
     rows = []
-    for way in WAYS:
-        for name, ways in found["systems"].items():
-            part = ways[way]
-            rows.append((f"{name}, {way}: publish → acknowledge", millis(part["acknowledge_us"])))
-            rows.append((f"{name}, {way}: CPU of all nodes", f"{part['cpu_us']} µs"))
-            rows.append((f"{name}, {way}: bytes written for each published", f"{part['written']}"))
+    for mode in MODES:
+        for name, modes in found["systems"].items():
+            part = modes[mode]
+            rows.append((f"{name}, {mode}: publish → acknowledge", format_latencies(part["acknowledge_us"])))
+            rows.append((f"{name}, {mode}: CPU of all nodes", f"{part['cpu_us']} µs"))
+            rows.append((f"{name}, {mode}: bytes written for each published", f"{part['written']}"))
     if start := found.get("start"):
-        for way in ("stopped", "killed"):
-            text = f"{start[way]['ready_s']} s, from {start[way]['megabytes']} MB on all disks"
-            rows.append((f"start with {start['publications']} publications after nodes were {way}", text))
+        for mode in ("stopped", "killed"):
+            text = f"{start[mode]['ready_s']} s, from {start[mode]['megabytes']} MB on all disks"
+            rows.append((f"start with {start['publications']} publications after nodes were {mode}", text))
     return rows
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "disk"),
         {
             "rate": (1000, "publications a second, 1000 at most: a connection may send no more"),
@@ -307,10 +309,10 @@ def main() -> None:
             ),
         },
     )
-    words.add_argument("--nats", type=pathlib.Path, help="also measure JetStream, of this nats-server")
-    options = words.parse_args()
+    arguments.add_argument("--nats", type=pathlib.Path, help="also measure JetStream, of this nats-server")
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

@@ -16,15 +16,15 @@ from typing import Self
 
 import aiohttp
 from harness import Cluster, Node, cluster, eventually, token
-from harness.figures import add_numbers, machine, parser, percentiles, tell
-from harness.guests import Answer, Guests
-from harness.rush import rush_to
+from harness.figures import add_int_options, machine, parser, percentiles, print_results
+from harness.guests import LightClients, Response
+from harness.rush import run_storm
 
 SOFT_LIMIT = 1024
 # Most load balancers treat a slower health check as failed.
 HEALTH_S = 2.0
 # No pings during the run.
-QUIET = 'client.ping_interval = "10m"\nclient.pong_timeout = "5m"\n'
+NO_PINGS = 'client.ping_interval = "10m"\nclient.pong_timeout = "5m"\n'
 
 
 class Health:
@@ -36,7 +36,7 @@ class Health:
         self.failed = 0
 
     async def __aenter__(self) -> Self:
-        self._task = asyncio.create_task(self._ask())
+        self._task = asyncio.create_task(self._request())
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -44,13 +44,13 @@ class Health:
         with contextlib.suppress(asyncio.CancelledError):
             await self._task
 
-    async def _ask(self) -> None:
+    async def _request(self) -> None:
         while True:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 async with asyncio.timeout(HEALTH_S):
                     assert await self._node.get_status_code("/healthz") == 200
-                self.taken.append(time.monotonic() - began)
+                self.taken.append(time.monotonic() - started)
             except (OSError, TimeoutError, AssertionError, aiohttp.ClientError):
                 self.failed += 1
             await asyncio.sleep(0.05)
@@ -61,37 +61,37 @@ class Health:
         return {"answered": len(self.taken), "failed": self.failed, "ms": found}
 
 
-def statuses(answers: list[Answer | None]) -> dict[str, int]:
+def statuses(responses: list[Response | None]) -> dict[str, int]:
     """Counts the responses by status; "none" counts the timeouts."""
-    found = collections.Counter(str(answer.status) if answer else "none" for answer in answers)
+    found = collections.Counter(str(response.status) if response else "none" for response in responses)
     return dict(sorted(found.items()))
 
 
 async def full(c: Cluster, tokens: list[str], seconds: int) -> dict:
     """Connects more clients than the node has file descriptors, while further clients keep trying for a while."""
     node = c[0]
-    async with Guests() as guests, Health(node) as health:
-        answers = await guests.flock(node, tokens, within=3.0)
-        reached = len(guests.present)
-        lines, began = node.log.count("\n"), time.monotonic()
-        while time.monotonic() - began < seconds:
-            answers += await guests.flock(node, tokens[:50], within=3.0)
-        passed = time.monotonic() - began
+    async with LightClients() as clients, Health(node) as health:
+        responses = await clients.connect_many(node, tokens, within=3.0)
+        reached = len(clients.connected)
+        lines, started = node.log.count("\n"), time.monotonic()
+        while time.monotonic() - started < seconds:
+            responses += await clients.connect_many(node, tokens[:50], within=3.0)
+        passed = time.monotonic() - started
         return {
             "reached": reached,
-            "answers": statuses(answers),
-            "retry_after": sum("retry-after" in answer.headers for answer in answers if answer),
+            "answers": statuses(responses),
+            "retry_after": sum("retry-after" in response.headers for response in responses if response),
             "log_lines_a_second": round((node.log.count("\n") - lines) / passed, 2),
             "health": health.figures(),
         }
 
 
-async def rush(tokens: list[str], files: int) -> dict:
+async def storm(tokens: list[str], files: int) -> dict:
     """All clients connect at once to a node that has just started. Rejected clients retry."""
-    async with cluster(1, more=QUIET, prefix=["prlimit", f"--nofile={files}"]) as c:
+    async with cluster(1, more=NO_PINGS, prefix=["prlimit", f"--nofile={files}"]) as c:
         cpu = c[0].cpu_seconds()
         async with Health(c[0]) as health:
-            found = await rush_to(c[0], tokens)
+            found = await run_storm(c[0], tokens)
         taken = found["taken"]
         return {
             "clients": len(taken),
@@ -109,10 +109,10 @@ async def measure(options: argparse.Namespace) -> dict:
     found = {"machine": machine()}
     for name, limit in (("raised", hard), ("held", SOFT_LIMIT)):
         prefix = ["prlimit", f"--nofile={SOFT_LIMIT}:{limit}"]
-        async with cluster(1, more=QUIET, prefix=prefix) as c:
+        async with cluster(1, more=NO_PINGS, prefix=prefix) as c:
             await eventually(lambda c=c: c[0].get_status_code("/healthz"))
             found[name] = await full(c, tokens, options.seconds)
-    found["rush"] = await rush([token(f"u{number}") for number in range(options.rush)], hard)
+    found["storm"] = await storm([token(f"u{number}") for number in range(options.storm)], hard)
     return found
 
 
@@ -127,15 +127,15 @@ def health_of(part: dict) -> str:
 
 def rows_of(found: dict) -> list[tuple[str, str]]:
     rows = []
-    for name, words in (("raised", "hard limit high"), ("held", f"hard limit {SOFT_LIMIT}")):
+    for name, label in (("raised", "hard limit high"), ("held", f"hard limit {SOFT_LIMIT}")):
         part = found[name]
         rows += [
-            (f"{words}: clients reached", str(part["reached"])),
-            (f"{words}: answers", f"{part['answers']}, {part['retry_after']} with Retry-After"),
-            (f"{words}: /healthz", health_of(part)),
-            (f"{words}: log lines a second", str(part["log_lines_a_second"])),
+            (f"{label}: clients reached", str(part["reached"])),
+            (f"{label}: answers", f"{part['answers']}, {part['retry_after']} with Retry-After"),
+            (f"{label}: /healthz", health_of(part)),
+            (f"{label}: log lines a second", str(part["log_lines_a_second"])),
         ]
-    part = found["rush"]
+    part = found["storm"]
     taken = part["in_s"]
     rows += [
         (
@@ -149,17 +149,17 @@ def rows_of(found: dict) -> list[tuple[str, str]]:
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "door"),
         {
             "clients": (2000, "clients that come to a full node"),
-            "rush": (10_000, "clients that come to a node that has just started"),
+            "storm": (10_000, "clients that come to a node that has just started"),
             "seconds": (5, "how long more clients try at a full node"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

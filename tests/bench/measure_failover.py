@@ -10,7 +10,7 @@ import json
 import sys
 
 from harness.failover import Plan, failover
-from harness.figures import add_numbers, parser
+from harness.figures import add_int_options, parser
 
 HELPS = {
     "kills": "kill -9 of the owner, follower and gateway in turn",
@@ -21,17 +21,17 @@ HELPS = {
     "seed": "draws the schedule",
     "copies": "nodes that hold each publication",
     "nodes": "size of the cluster",
-    "rest": "seconds before each fault; a cluster of two needs 11 to go on with one",
+    "idle": "seconds before each fault; a cluster of two needs 11 to go on with one",
 }
 
 
 def arguments():
     plan = Plan.from_environment(kills=150, pauses=0, publications=500_000, rate=2000)
     numbers = {name: (getattr(plan, name), text) for name, text in HELPS.items()}
-    words = add_numbers(parser(__doc__, "failover"), numbers)
+    cli = add_int_options(parser(__doc__, "failover"), numbers)
     text = "no TCP between nodes: deaths are noticed by gossip alone"
-    words.add_argument("--gossip-only", action="store_true", help=text)
-    return words.parse_args(), plan
+    cli.add_argument("--gossip-only", action="store_true", help=text)
+    return cli.parse_args(), plan
 
 
 def main():
@@ -39,7 +39,7 @@ def main():
     given = vars(options)
     out = given.pop("json")
     plan = dataclasses.replace(plan, **given)
-    report = asyncio.run(failover(plan, say=lambda text: print(text, file=sys.stderr, flush=True)))
+    report = asyncio.run(failover(plan, log=lambda text: print(text, file=sys.stderr, flush=True)))
     text = json.dumps({**report.figures(), "problems": report.problems()}, indent=2)
     if out:
         out.write_text(text + "\n")

@@ -3,7 +3,7 @@
 In one workload, a client fills new channels of a three-node cluster with publications of nearly 64 KiB. In the
 other, connections request history from a single node and never read the responses.
 
-Memory is each process's resident memory. A run stops when the nodes together use `--most` megabytes, so that it
+Memory is each process's resident memory. A run stops when the nodes together use `--megabytes-max`, so that it
 can't take the machine down.
 """
 
@@ -16,51 +16,51 @@ from collections.abc import Coroutine, Iterable
 
 from harness import Node, Raw, cluster, token
 from harness.bulk import Bulk
-from harness.figures import add_numbers, machine, parser, tell
+from harness.figures import add_int_options, machine, parser, print_results
 from harness.full import Filler
 from harness.node import orbweb
 
 # The number of publications, each nearly 64 KiB, in the requested channel.
-LONG_ANSWER = 10
+RESPONSE_PUBLICATIONS = 10
 # Requests per connection; the responses total 29 MB. Binaries without a node-wide limit close a connection whose
 # backlog reaches 32 MiB.
-ASKS = 60
+REQUESTS = 60
 
 
 def limit(mebibytes: int) -> str:
     """The setting as a configuration line; empty for a binary that doesn't support it."""
     line = f'memory_max = "{mebibytes}MiB"\n'
-    with tempfile.TemporaryDirectory() as folder:
-        path = pathlib.Path(folder, "orbweb.toml")
+    with tempfile.TemporaryDirectory() as directory:
+        path = pathlib.Path(directory, "orbweb.toml")
         path.write_text(line)
         known = orbweb("config", "check", str(path), check=False).returncode == 0
     return line if known else ""
 
 
-class Course:
+class MemoryTimeline:
     """The nodes' memory over time, in megabytes, until their total exceeds the limit."""
 
-    def __init__(self, nodes: Iterable[Node], most: int) -> None:
-        self.nodes, self.most = list(nodes), most
-        self.began = time.monotonic()
+    def __init__(self, nodes: Iterable[Node], megabytes_max: int) -> None:
+        self.nodes, self.megabytes_max = list(nodes), megabytes_max
+        self.started = time.monotonic()
         self.points: list[list[float]] = []
 
-    def look(self) -> bool:
+    def sample(self) -> bool:
         """Records each node's memory, or 0 if it has exited. Returns whether the total is low enough to continue."""
         each = [round(n.memory_bytes() / 1e6) if n.running else 0 for n in self.nodes]
-        self.points.append([round(time.monotonic() - self.began, 1), *each])
-        return sum(each) < self.most and all(each)
+        self.points.append([round(time.monotonic() - self.started, 1), *each])
+        return sum(each) < self.megabytes_max and all(each)
 
     async def follow(self, seconds: float, work: Coroutine) -> dict:
         """Samples memory while `work` runs, for at most `seconds`."""
         task = asyncio.create_task(work)
-        while self.look() and time.monotonic() - self.began < seconds and not task.done():
+        while self.sample() and time.monotonic() - self.started < seconds and not task.done():
             await asyncio.sleep(0.25)
         task.cancel()
         ended = await asyncio.gather(task, return_exceptions=True)
         return {
             "megabytes_over_time": self.points,
-            "most": [max(column) for column in list(zip(*self.points, strict=True))[1:]],
+            "peak": [max(column) for column in list(zip(*self.points, strict=True))[1:]],
             "nodes_left": sum(node.running for node in self.nodes),
             "ended": repr(ended[0]),
         }
@@ -69,21 +69,21 @@ class Course:
 async def fill(options: argparse.Namespace) -> dict:
     """One client publishes to a new channel each time, for as long as the node accepts that."""
     async with cluster(3, more=limit(options.memory_max)) as c, Filler(c[0]) as filler:
-        course = Course(c, options.most)
-        found = await course.follow(options.seconds, filler.fill(until_refused=False))
+        timeline = MemoryTimeline(c, options.megabytes_max)
+        found = await timeline.follow(options.seconds, filler.fill(until_refused=False))
         return {**found, "taken": len(filler.taken), "refusals": sorted(filler.refusals)}
 
 
 async def unread(options: argparse.Namespace) -> dict:
     """Connections request large responses and read none."""
     async with cluster(1, more=limit(options.memory_max)) as c, Bulk(c) as bulk:
-        for _ in range(LONG_ANSWER):
+        for _ in range(RESPONSE_PUBLICATIONS):
             await bulk.call("publish", channel="chat:long", data="x" * 60_000)
         sockets = []
-        history = {"channel": "chat:long", "limit": LONG_ANSWER}
-        asks = [{"id": request, "history": history} for request in range(10, 10 + ASKS)]
+        history = {"channel": "chat:long", "limit": RESPONSE_PUBLICATIONS}
+        requests = [{"id": request, "history": history} for request in range(10, 10 + REQUESTS)]
 
-        async def ask() -> None:
+        async def send_requests() -> None:
             for number in range(options.connections):
                 raw = await Raw.dial(c[0].ws, max_queue=1)
                 sockets.append(raw)
@@ -91,10 +91,10 @@ async def unread(options: argparse.Namespace) -> dict:
                 joined = await raw.call(subscribe={"channel": "chat:long"})
                 assert "error" not in joined, joined
                 raw.socket.transport.pause_reading()
-            await asyncio.gather(*(raw.send(*asks) for raw in sockets))
+            await asyncio.gather(*(raw.send(*requests) for raw in sockets))
             await asyncio.sleep(options.seconds)
 
-        found = await Course(c, options.most).follow(options.seconds, ask())
+        found = await MemoryTimeline(c, options.megabytes_max).follow(options.seconds, send_requests())
         for raw in sockets:
             raw.socket.transport.abort()
         return {**found, "connections": len(sockets)}
@@ -106,20 +106,20 @@ async def measure(options: argparse.Namespace) -> dict:
 
 
 def rows_of(found: dict) -> list[tuple[str, str]]:
-    def words(part: dict) -> str:
-        return f"{' + '.join(map(str, part['most']))} MB at most, {part['nodes_left']} left"
+    def describe(part: dict) -> str:
+        return f"{' + '.join(map(str, part['peak']))} MB at most, {part['nodes_left']} left"
 
     filled, unread_ = found["fill"], found["unread"]
     refused = f"refused with {filled['refusals']}" if filled["refusals"] else "none refused"
     return [
-        ("a client fills channels, three nodes", words(filled)),
+        ("a client fills channels, three nodes", describe(filled)),
         ("publications of nearly 64 KiB taken", f"{filled['taken']}, {refused}"),
-        (f"{unread_['connections']} connections read no answers, one node", words(unread_)),
+        (f"{unread_['connections']} connections read no answers, one node", describe(unread_)),
     ]
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "full"),
         {
             "memory_max": (
@@ -128,12 +128,12 @@ def main() -> None:
             ),
             "seconds": (20, "how long each part lasts at most"),
             "connections": (33, "connections that read nothing"),
-            "most": (2000, "megabytes of all nodes together at which a part ends"),
+            "megabytes_max": (2000, "megabytes of all nodes together at which a part ends"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

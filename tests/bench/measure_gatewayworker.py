@@ -22,8 +22,8 @@ import time
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-from harness import Ended, eventually
-from harness.figures import add_numbers, machine, parser, tell
+from harness import ProcessExited, eventually
+from harness.figures import add_int_options, machine, parser, print_results
 from harness.gatewayworker import (
     BIND_UID,
     JOIN_GROUP,
@@ -39,19 +39,21 @@ from harness.php import PHP
 
 ORIGINAL = PHP / "original.php"
 GROUP = json.dumps({"group": ["room"], "exclude": None})
-REST = "a second at rest"
+IDLE = "a second at rest"
 ONE_ADDRESS = "one address"
 AT_ONCE = 50
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 class Servers:
     """The processes that act as Register and Gateways."""
 
-    def __init__(self, register: int, clients: list[int], pids: list[int], beside: list[int] | None = None) -> None:
+    def __init__(
+        self, register: int, clients: list[int], pids: list[int], local_ports: list[int] | None = None
+    ) -> None:
         self.register, self.clients, self.pids = register, clients, pids
         # In single-address mode: the ports at which workers reach their local nodes.
-        self.beside = beside
+        self.local_ports = local_ports
 
     def cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self.pids))
@@ -71,9 +73,9 @@ async def orbweb(size: int, one_address: bool = False, linger: str = "0s") -> As
     async with gateways(size, one_address, linger) as c:
         if size > 1:
             # Until then, nodes are still transferring snapshots.
-            await c.whole()
-        beside = [node.php_workers for node in c] if one_address else None
-        yield Servers(c[0].php_workers, [node.php_clients for node in c], [node.pid for node in c], beside)
+            await c.wait_healthy()
+        local_ports = [node.php_workers for node in c] if one_address else None
+        yield Servers(c[0].php_workers, [node.php_clients for node in c], [node.pid for node in c], local_ports)
 
 
 def launch(wanted: dict[str, Any], output: pathlib.Path) -> subprocess.Popen:
@@ -106,13 +108,13 @@ async def original(installed: pathlib.Path, size: int) -> AsyncIterator[Servers]
 
         def children() -> list[int]:
             if process.poll() is not None:
-                raise Ended(output.read_text(errors="replace"))
+                raise ProcessExited(output.read_text(errors="replace"))
             of = pathlib.Path(f"/proc/{process.pid}/task/{process.pid}/children")
             found = [int(pid) for pid in of.read_text().split()]
             return found if len(found) == size + 1 else []
 
         try:
-            pids = await eventually(children, PATIENCE_S, "the processes of GatewayWorker")
+            pids = await eventually(children, TIMEOUT_S, "the processes of GatewayWorker")
             yield Servers(register, clients, [process.pid, *pids])
         finally:
             with contextlib.suppress(ProcessLookupError):
@@ -120,7 +122,7 @@ async def original(installed: pathlib.Path, size: int) -> AsyncIterator[Servers]
             process.wait()
 
 
-class Crowd:
+class Receivers:
     """Clients that count the messages that they receive."""
 
     def __init__(self, browsers: list[Browser]) -> None:
@@ -141,11 +143,11 @@ class Crowd:
         self.got, self.wanted = 0, messages * each
         self.done.clear()
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started = loop.time()
         for number in range(messages):
-            await asyncio.sleep(max(0, began + number / rate - loop.time()))
+            await asyncio.sleep(max(0, started + number / rate - loop.time()))
             send(number)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await self.done.wait()
 
 
@@ -166,7 +168,7 @@ async def connected(servers: Servers, number: int) -> AsyncIterator[list[Browser
         yield browsers
     finally:
         for browser in browsers:
-            browser.leave()
+            browser.close()
 
 
 async def cpu_of(servers: Servers, worker: Worker, options: argparse.Namespace) -> dict[str, float]:
@@ -175,11 +177,11 @@ async def cpu_of(servers: Servers, worker: Worker, options: argparse.Namespace) 
     async with connected(servers, members) as browsers, asyncio.TaskGroup() as readers:
         for member in range(members):
             gateway, client = await worker.clients.get()
-            worker.tell(gateway, BIND_UID, client, f"u{member}")
-            worker.tell(gateway, JOIN_GROUP, client, "room")
-        await worker.knows("room", members)
-        crowd = Crowd(browsers)
-        reading = [readers.create_task(crowd.read(browser)) for browser in browsers]
+            worker.send_command(gateway, BIND_UID, client, f"u{member}")
+            worker.send_command(gateway, JOIN_GROUP, client, "room")
+        await worker.wait_for_group_size("room", members)
+        receivers = Receivers(browsers)
+        reading = [readers.create_task(receivers.read(browser)) for browser in browsers]
 
         def to_uid(number: int) -> None:
             worker.send(SEND_TO_UID, json.dumps([f"u{number % members}"]), "a message")
@@ -187,24 +189,24 @@ async def cpu_of(servers: Servers, worker: Worker, options: argparse.Namespace) 
         def to_group(_: int) -> None:
             worker.send(SEND_TO_GROUP, GROUP, "a message")
 
-        def ask(number: int) -> None:
+        def echo(number: int) -> None:
             browsers[number % members].send("a message")
 
         before = servers.cpu_seconds()
         await asyncio.sleep(options.idle)
-        rest = (servers.cpu_seconds() - before) / options.idle
-        found = {REST: rest * 1e6}
+        idle = (servers.cpu_seconds() - before) / options.idle
+        found = {IDLE: idle * 1e6}
         kinds = {
             "sendToUid": (to_uid, 1),
             f"sendToGroup, {members} members": (to_group, members),
-            "onMessage and its answer": (ask, 1),
+            "onMessage and its answer": (echo, 1),
         }
         for name, (send, each) in kinds.items():
-            await crowd.get(options.rate // 10 + 1, options.rate, send, each)
+            await receivers.get(options.rate // 10 + 1, options.rate, send, each)
             before, messages = servers.cpu_seconds(), options.rate * options.seconds
-            began = time.monotonic()
-            await crowd.get(messages, options.rate, send, each)
-            used = servers.cpu_seconds() - before - rest * (time.monotonic() - began)
+            started = time.monotonic()
+            await receivers.get(messages, options.rate, send, each)
+            used = servers.cpu_seconds() - before - idle * (time.monotonic() - started)
             found[name] = used * 1e6 / messages
         for task in reading:
             task.cancel()
@@ -239,7 +241,7 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
             for name, start in systems.items():
                 async with (
                     start(size) as servers,
-                    Worker.meet(servers.register, size, servers.beside) as worker,
+                    Worker.connect(servers.register, size, servers.local_ports) as worker,
                 ):
                     for kind, micros in (await cpu_of(servers, worker, options)).items():
                         cpu.setdefault(f"{kind}, {size} nodes", {}).setdefault(name, []).append(micros)
@@ -250,12 +252,12 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
-    def beside(runs: dict[str, list[float]], unit: str, digits: int) -> str:
+    def compare(runs: dict[str, list[float]], unit: str, digits: int) -> str:
         middle = {name: statistics.median(each) for name, each in runs.items()}
         return ", ".join(f"{name} {value:.{digits}f} {unit}" for name, value in middle.items())
 
-    rows = [(f"CPU, {kind}", beside(runs, "µs", 1)) for kind, runs in found["cpu_us"].items()]
-    return [*rows, ("an idle connection", beside(found["connection_bytes"], "bytes", 0))]
+    rows = [(f"CPU, {kind}", compare(runs, "µs", 1)) for kind, runs in found["cpu_us"].items()]
+    return [*rows, ("an idle connection", compare(found["connection_bytes"], "bytes", 0))]
 
 
 def sizes(text: str) -> list[int]:
@@ -271,15 +273,15 @@ def main() -> None:
         "rounds": (3, "runs of each system, in turns"),
         "connections": (4000, "idle connections, and a quarter more before"),
     }
-    words = add_numbers(parser(__doc__, "gatewayworker"), numbers)
-    words.add_argument("--sizes", type=sizes, default=[2, 4], help="numbers of nodes [2,4]")
-    words.add_argument("--linger", help="also measure one address with this setting, such as 5ms")
-    words.add_argument("--original", type=pathlib.Path, help="also measure the GatewayWorker of this folder")
-    options = words.parse_args()
+    arguments = add_int_options(parser(__doc__, "gatewayworker"), numbers)
+    arguments.add_argument("--sizes", type=sizes, default=[2, 4], help="numbers of nodes [2,4]")
+    arguments.add_argument("--linger", help="also measure one address with this setting, such as 5ms")
+    arguments.add_argument("--original", type=pathlib.Path, help="also measure the GatewayWorker of this folder")
+    options = arguments.parse_args()
     if options.original and not (options.original / "vendor" / "autoload.php").exists():
-        words.error(f"{options.original} has no vendor/autoload.php: install GatewayWorker there with Composer")
+        arguments.error(f"{options.original} has no vendor/autoload.php: install GatewayWorker there with Composer")
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

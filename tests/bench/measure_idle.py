@@ -11,15 +11,15 @@ import json
 from typing import Any
 
 from harness import Node, cluster, token
-from harness.figures import add_numbers, machine, parser, tell
-from harness.guests import Guests
+from harness.figures import add_int_options, machine, parser, print_results
+from harness.guests import LightClients
 
 # The baseline for the other transports.
 WEBSOCKET = "websocket"
 FEEDS = ("http_stream", "sse", "uni_sse")
 AT_ONCE = 50
 # No pings during the run.
-QUIET = ["--set", "client.ping_interval=10m"]
+NO_PINGS = ["--set", "client.ping_interval=10m"]
 
 
 async def open_feed(node: Node, kind: str, user: str) -> asyncio.StreamWriter:
@@ -29,14 +29,14 @@ async def open_feed(node: Node, kind: str, user: str) -> asyncio.StreamWriter:
     reader, writer = await asyncio.open_connection(node.host, node.port)
     head = f"POST /connection/{kind} HTTP/1.1\r\nHost: {node.host}\r\nContent-Length: {len(request)}\r\n\r\n"
     writer.write((head + request).encode())
-    answer = await reader.readuntil(b"\r\n\r\n")
-    assert answer.startswith(b"HTTP/1.1 200 "), answer
+    response = await reader.readuntil(b"\r\n\r\n")
+    assert response.startswith(b"HTTP/1.1 200 "), response
     reply = await reader.readuntil(b"\n")
     assert b'"connect"' in reply, reply
     return writer
 
 
-def leave(writer: asyncio.StreamWriter) -> None:
+def close(writer: asyncio.StreamWriter) -> None:
     """Closes a connection. The caller must keep the writer until then, or its socket closes early."""
     writer.transport.abort()
 
@@ -46,7 +46,7 @@ async def feeds(node: Node, kind: str, users: list[str], stack: contextlib.Async
 
     async def work() -> None:
         for user in turns:
-            stack.callback(leave, await open_feed(node, kind, user))
+            stack.callback(close, await open_feed(node, kind, user))
 
     async with asyncio.TaskGroup() as group:
         for _ in range(AT_ONCE):
@@ -55,15 +55,15 @@ async def feeds(node: Node, kind: str, users: list[str], stack: contextlib.Async
 
 async def measure(kind: str, number: int) -> dict[str, Any]:
     """Measures the memory of `number` connections of one transport."""
-    async with cluster(1, args=QUIET) as c, contextlib.AsyncExitStack() as stack:
-        guests = await stack.enter_async_context(Guests())
+    async with cluster(1, args=NO_PINGS) as c, contextlib.AsyncExitStack() as stack:
+        clients = await stack.enter_async_context(LightClients())
         found = [c[0].memory_bytes()]
         # Warm-up: the first connections allocate memory that the others share.
         for part, users in (("first", number // 4), ("others", number)):
             names = [f"{part}-{n}" for n in range(users)]
             if kind == WEBSOCKET:
-                answers = await guests.flock(c[0], [token(name) for name in names], AT_ONCE)
-                assert all(it and it.status == 101 for it in answers), answers
+                responses = await clients.connect_many(c[0], [token(name) for name in names], AT_ONCE)
+                assert all(it and it.status == 101 for it in responses), responses
             else:
                 await feeds(c[0], kind, names, stack)
             found.append(c[0].memory_bytes())
@@ -79,7 +79,7 @@ async def measure_all(options: argparse.Namespace) -> dict[str, Any]:
 
 def main() -> None:
     numbers = {"connections": (10_000, "connections of each kind, and a quarter more before")}
-    options = add_numbers(parser(__doc__, "idle"), numbers).parse_args()
+    options = add_int_options(parser(__doc__, "idle"), numbers).parse_args()
     found = asyncio.run(measure_all(options))
     # A few connections may need no new memory.
     least = found["kinds"][WEBSOCKET]["bytes_each"] or 1
@@ -87,7 +87,7 @@ def main() -> None:
     for kind, part in found["kinds"].items():
         each = part["bytes_each"]
         rows.append((f"an idle connection, {kind}", f"{each} bytes, {each / least:.2f} of a WebSocket one"))
-    tell(found, rows, options.json)
+    print_results(found, rows, options.json)
 
 
 if __name__ == "__main__":

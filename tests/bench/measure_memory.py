@@ -11,7 +11,7 @@ import time
 
 from harness import cluster, eventually
 from harness.bulk import Bulk
-from harness.figures import add_numbers, machine, millis, parser, tell
+from harness.figures import add_int_options, format_latencies, machine, parser, print_results
 from harness.latency import latency
 
 NODES, COPIES = 3, 2
@@ -43,19 +43,19 @@ def grown(before, after, number):
     }
 
 
-async def held(c, number):
+async def wait_for_streams(c, number):
     """Waits until the nodes report `number` streams; inboxes may add a few."""
 
-    async def all_held():
+    async def all_stored():
         return sum([await node.counter("orbweb_stream_held") for node in c]) >= number
 
-    await eventually(all_held, 10, f"{number} streams are held")
+    await eventually(all_stored, 10, f"{number} streams are held")
 
 
 async def users(number):
     """Every user has a subscription made by the server API, and an attribute."""
     async with cluster(NODES, more=f"copies = {COPIES}\n") as c, Bulk(c) as bulk:
-        before, began = memory(c), time.monotonic()
+        before, started = memory(c), time.monotonic()
         names = [f"user-{n}" for n in range(number)]
         await bulk.commands(
             command
@@ -65,8 +65,8 @@ async def users(number):
                 {"session_set": {"user": name, "key": "theme", "value": "dark"}},
             )
         )
-        seconds = time.monotonic() - began
-        await c.whole()
+        seconds = time.monotonic() - started
+        await c.wait_healthy()
         found = grown(before, memory(c), number)
         for name in names[:: max(1, number // SAMPLES)]:
             kept = await bulk.call("session_get", user=name)
@@ -77,13 +77,13 @@ async def users(number):
 async def streams(number, publications, latency_s):
     """Every stream has `publications` publications."""
     async with cluster(NODES, more=f"copies = {COPIES}\n", args=LONG) as c, Bulk(c) as bulk:
-        before, began = memory(c), time.monotonic()
+        before, started = memory(c), time.monotonic()
         channels = [f"long:{n}" for n in range(number)]
         for n in range(publications):
             await bulk.broadcast(channels, data={"n": n, "t": TEXT})
-        seconds = time.monotonic() - began
-        await c.whole()
-        await held(c, COPIES * number)
+        seconds = time.monotonic() - started
+        await c.wait_healthy()
+        await wait_for_streams(c, COPIES * number)
         found = grown(before, memory(c), number)
         channel = await c.key(c[1], "long:")
         found["then"] = await latency(c[0], c[2], channel, RATE, latency_s)
@@ -97,7 +97,7 @@ async def alone(number, latency_s):
         empty = await latency(node, node, "long:0", RATE, latency_s)
         before = memory(c)
         await bulk.broadcast([f"long:{n}" for n in range(number)], data={"n": 0, "t": TEXT})
-        await held(c, number)
+        await wait_for_streams(c, number)
         full = await latency(node, node, "long:1", RATE, latency_s)
         return {"number": number, "before": before, "after": memory(c), "empty": empty, "full": full}
 
@@ -119,18 +119,18 @@ def rows_of(found):
             each = part["bytes_each"][kind]
             all_ = " + ".join(map(str, part["after"][f"{kind}_mb"]))
             was = " + ".join(map(str, part["before"][f"{kind}_mb"]))
-            words = f"{all_} MB (empty {was}), {each} bytes each with {part['copies']} copies"
-            rows.append((f"{part['number']} {name}, {kind.upper()}", words))
-    words = f"publish → deliver, {NODES} nodes with {found['streams']['number']} streams"
-    rows.append((words, millis(found["streams"]["then"]["deliver_us"])))
+            text = f"{all_} MB (empty {was}), {each} bytes each with {part['copies']} copies"
+            rows.append((f"{part['number']} {name}, {kind.upper()}", text))
+    text = f"publish → deliver, {NODES} nodes with {found['streams']['number']} streams"
+    rows.append((text, format_latencies(found["streams"]["then"]["deliver_us"])))
     part = found["alone"]
-    for name, words in (("empty", "no"), ("full", part["number"])):
-        rows.append((f"publish → deliver, a node with {words} channels", millis(part[name]["deliver_us"])))
+    for name, text in (("empty", "no"), ("full", part["number"])):
+        rows.append((f"publish → deliver, a node with {text} channels", format_latencies(part[name]["deliver_us"])))
     return rows
 
 
 def main():
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "memory"),
         {
             "users": (100_000, "users with kept state"),
@@ -139,9 +139,9 @@ def main():
             "seconds": (10, "how long each latency run lasts"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

@@ -16,16 +16,16 @@ import time
 
 from harness import cluster
 from harness.bulk import Bulk
-from harness.figures import add_numbers, machine, parser, percentiles, tell
+from harness.figures import add_int_options, machine, parser, percentiles, print_results
 from harness.recorder import REFUSED, UNANSWERED, Recorder
 from harness.traffic import Traffic
 
 NODES, COPIES = 3, 2
-KEEPERS = 6
+RECOVERING_CLIENTS = 6
 # Below the size limit of a publication, with space for the envelope.
 PAYLOAD_BYTES = 64_000
 PUBLICATIONS_EACH = 4
-# Two `Keeper`s per node share them, and a connection may have 128.
+# Two `RecoveringClient`s per node share them, and a connection may have 128.
 CHANNELS = [f"long:live-{number}" for number in range(200)]
 ARGS = ["--set", "namespaces.long.history_ttl=1h", "--set", "drain_timeout=10m"]
 MOVED_S = 300.0
@@ -41,7 +41,7 @@ class Phase:
     """A phase of the run, and the maximum lag of the client's event loop during it."""
 
     name: str
-    began: float
+    started: float
     ended: float = 0.0
     lag_s: float = 0.0
 
@@ -96,17 +96,17 @@ async def measure(options):
         async with Phases() as phases:
             with phases.phase("fill"):
                 found["payload_bytes"] = await fill(c, options.megabytes)
-                await c.whole()
+                await c.wait_healthy()
             found["resident_mb"] = [round(node.memory_bytes() / 1e6) for node in c]
-            traffic = Traffic(c, recorder, CHANNELS, options.rate, KEEPERS, sdks=("js", "python"))
+            traffic = Traffic(c, recorder, CHANNELS, options.rate, RECOVERING_CLIENTS, sdks=("js", "python"))
             async with traffic:
                 steady = options.rate * options.seconds
                 with phases.phase("before"):
                     await recorder.reaches(recorder.acknowledged + steady, MOVED_S)
                 with phases.phase("join"):
                     joined = await c.node("n4").start(MOVED_S)
-                    found["up_after_s"] = round(time.monotonic() - phases.all[-1].began, 2)
-                    await c.whole(MOVED_S)
+                    found["up_after_s"] = round(time.monotonic() - phases.all[-1].started, 2)
+                    await c.wait_healthy(MOVED_S)
                 found["moved_slots"] = {"join": (await c.slots())[joined.name]}
                 with phases.phase("between"):
                     await recorder.reaches(recorder.acknowledged + steady, MOVED_S)
@@ -116,27 +116,27 @@ async def measure(options):
                     drained.terminate()
                     assert await drained.exit_code(MOVED_S) == 0
                     c.nodes.remove(drained)
-                    await c.whole(MOVED_S)
+                    await c.wait_healthy(MOVED_S)
                 assert "drain.timed_out" not in drained.log, drained.log
                 with phases.phase("after"):
                     await recorder.reaches(recorder.acknowledged + steady, MOVED_S)
                 await traffic.stop()
-                lacking = await traffic.arrived(CAUGHT_UP_S)
+                missing = await traffic.arrived(CAUGHT_UP_S)
     found["phases"] = {phase.name: waits(recorder, phase) for phase in phases.all[1:]}
-    found["filled_in_s"] = round(phases.all[0].ended - phases.all[0].began, 1)
-    return {**found, **outcome(recorder, lacking), "failures": traffic.failures[:5]}
+    found["filled_in_s"] = round(phases.all[0].ended - phases.all[0].started, 1)
+    return {**found, **outcome(recorder, missing), "failures": traffic.failures[:5]}
 
 
-def words_of(figures):
+def format_pairs(figures):
     return ", ".join(f"{name} {value}" for name, value in figures.items())
 
 
 def waits(recorder, phase):
     """The publish latencies of a phase, in milliseconds."""
-    found = recorder.waits(phase.began, phase.ended)
+    found = recorder.latencies(phase.started, phase.ended)
     _, slowest = max(found)
     return {
-        "seconds": round(phase.ended - phase.began, 2),
+        "seconds": round(phase.ended - phase.started, 2),
         "acknowledged": len(found),
         "waited_ms": percentiles((wait * 1000 for wait, _ in found), digits=1, **SHARES),
         "slowest": recorder.name(slowest),
@@ -154,16 +154,16 @@ def parked(found, most_ms):
     return {f"{name} parked ms": wait for name, wait in waited.items() if wait > most_ms}
 
 
-def outcome(recorder, lacking):
+def outcome(recorder, missing):
     return {
         "acknowledged": recorder.acknowledged,
         "failed": recorder.count(REFUSED) + recorder.count(UNANSWERED),
         "cut": len(recorder.cuts),
-        "untold": len(recorder.taken_unanswered()),
-        "lost": len(set().union(*lacking.values())),
-        "duplicates": sum(len(account.again) for account in recorder.accounts),
-        "out_of_order": sum(len(account.out_of_order()) for account in recorder.accounts),
-        "positions_lost": sum(len(account.gaps) for account in recorder.accounts),
+        "untold": len(recorder.accepted_without_response()),
+        "lost": len(set().union(*missing.values())),
+        "duplicates": sum(len(subscriber_log.duplicates) for subscriber_log in recorder.subscriber_logs),
+        "out_of_order": sum(len(subscriber_log.out_of_order()) for subscriber_log in recorder.subscriber_logs),
+        "positions_lost": sum(len(subscriber_log.gaps) for subscriber_log in recorder.subscriber_logs),
     }
 
 
@@ -172,18 +172,18 @@ def rows_of(found):
         ("payload, each copy", f"{found['payload_bytes'] / 1e6:.0f} MB in {found['filled_in_s']} s"),
         ("resident before", " + ".join(map(str, found["resident_mb"])) + " MB"),
         ("joined: up after", f"{found['up_after_s']} s"),
-        ("slots that moved", words_of(found["moved_slots"])),
+        ("slots that moved", format_pairs(found["moved_slots"])),
     ]
     for name, part in found["phases"].items():
         late = f"client late by {part['client_late_ms']} ms at most"
-        words = f"{words_of(part['waited_ms'])} ms of {part['acknowledged']} in {part['seconds']} s ({late})"
-        rows.append((f"publish → acknowledge, {name}", words))
+        text = f"{format_pairs(part['waited_ms'])} ms of {part['acknowledged']} in {part['seconds']} s ({late})"
+        rows.append((f"publish → acknowledge, {name}", text))
     names = ("acknowledged", "failed", "cut", "untold", "lost", "duplicates", "out_of_order")
     return [*rows, *((name.replace("_", " "), found[name]) for name in names)]
 
 
 def main():
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "move"),
         {
             "megabytes": (1074, "payload to be moved, of each copy"),
@@ -192,9 +192,9 @@ def main():
             "parked_max": (100, "milliseconds for which a slot may be parked"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
     names = ("failed", "untold", "lost", "duplicates", "out_of_order", "positions_lost")
     wrong = {name: found[name] for name in names if found[name]}
     if wrong := wrong | parked(found, options.parked_max):

@@ -13,7 +13,7 @@ from typing import Any
 
 from harness import Cluster, Node, Raw, cluster, eventually, token
 from harness.backend import Backend
-from harness.figures import add_numbers, machine, parser, percentiles, tell
+from harness.figures import add_int_options, machine, parser, percentiles, print_results
 
 AWAY_S = 2
 HOOK = """
@@ -38,12 +38,12 @@ class Users:
         self.names = [f"u{number}" for number in range(count)]
         self.at: dict[str, tuple[Node, Raw]] = {}
         self.away: dict[str, float] = {}
-        self.waits: list[float] = []
+        self.latencies: list[float] = []
         self.problems: list[str] = []
         self.events: dict[str, dict[str, Any]] = {}
-        backend.answers["news"] = self.hear
+        backend.responses["news"] = self.on_events
 
-    async def come(self, name: str, node: Node) -> None:
+    async def connect(self, name: str, node: Node) -> None:
         async def dial() -> Raw:
             client = await Raw.dial(node.ws)
             await client.connect(token=token(name))
@@ -51,14 +51,14 @@ class Users:
 
         self.at[name] = (node, await eventually(dial, 15, f"{name} connects to {node.name}"))
 
-    def hear(self, body: dict[str, Any]) -> dict[str, Any]:
+    def on_events(self, body: dict[str, Any]) -> dict[str, Any]:
         """Records the events that the backend receives. Offline users reconnect only after their event has arrived."""
         for event in body["events"]:
             # In some node versions, event ids are unique only per user.
             key = f"{event['id']} {event.get('user')}"
             if self.events.setdefault(key, event) is event and event["type"] == "offline":
                 if event["user"] in self.away:
-                    self.waits.append(time.monotonic() - self.away.pop(event["user"]))
+                    self.latencies.append(time.monotonic() - self.away.pop(event["user"]))
                 else:
                     self.problems.append(f"{event} was told, and the user is there")
         return {}
@@ -68,25 +68,25 @@ class Users:
         events = [event for event in self.events.values() if event.get("user") == name]
         return max(events, key=lambda event: event["id"])["type"] if events else None
 
-    async def lose(self, node: Node, others: list[Node]) -> None:
+    async def on_node_killed(self, node: Node, others: list[Node]) -> None:
         """Handles the users of a node that was killed."""
         lost = [name for name, (at, _) in self.at.items() if at is node]
         for name in lost[::2]:
             del self.at[name]
             self.away[name] = time.monotonic()
-        await asyncio.gather(*(self.come(name, others[n % len(others)]) for n, name in enumerate(lost[1::2])))
+        await asyncio.gather(*(self.connect(name, others[n % len(others)]) for n, name in enumerate(lost[1::2])))
 
 
 async def kill_one(c: Cluster, node: Node, users: Users) -> None:
     others = [other for other in c if other is not node]
     node.kill()
-    await users.lose(node, others)
+    await users.on_node_killed(node, others)
     gone = list(users.away)
     await eventually(lambda: not users.away, 60, "each `offline` is told")
     await node.start()
-    await c.whole()
+    await c.wait_healthy()
     # The users are spread over the nodes again.
-    await asyncio.gather(*(users.come(name, node) for name in gone))
+    await asyncio.gather(*(users.connect(name, node) for name in gone))
     await eventually(lambda: {users.last(name) for name in users.names} == {"online"}, 30, "all are online")
 
 
@@ -94,20 +94,20 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     backend = Backend()
     await backend.start()
     users = Users(backend, options.users)
-    settings = [word for setting in SETTINGS for word in ("--set", setting)]
+    settings = [arg for setting in SETTINGS for arg in ("--set", setting)]
     try:
         async with cluster(3, peers=True, args=settings, more=HOOK.format(port=backend.port)) as c:
-            await c.whole()
-            await asyncio.gather(*(users.come(name, c[n % 3]) for n, name in enumerate(users.names)))
+            await c.wait_healthy()
+            await asyncio.gather(*(users.connect(name, c[n % 3]) for n, name in enumerate(users.names)))
             await eventually(lambda: {users.last(name) for name in users.names} == {"online"}, 30, "all are online")
             for number in range(options.kills):
                 await kill_one(c, c[number % 3], users)
-                said = f"{len(users.waits)} offline, {len(users.problems)} untrue"
-                print(f"{number + 1}/{options.kills} {said}", file=sys.stderr, flush=True)
+                output = f"{len(users.latencies)} offline, {len(users.problems)} untrue"
+                print(f"{number + 1}/{options.kills} {output}", file=sys.stderr, flush=True)
     finally:
         await backend.stop()
-    waits = percentiles(users.waits, 2, p50=0.5, p99=0.99, max=1.0)
-    found = {"kills": options.kills, "offline": len(users.waits), "after_s": waits, "problems": users.problems}
+    waits = percentiles(users.latencies, 2, p50=0.5, p99=0.99, max=1.0)
+    found = {"kills": options.kills, "offline": len(users.latencies), "after_s": waits, "problems": users.problems}
     return {"machine": machine(), **found}
 
 
@@ -122,13 +122,13 @@ def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "offline"),
         {"kills": (100, "kill -9 of each node in turn"), "users": (60, "users, each with one connection")},
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
     if found["problems"]:
         sys.exit("\n".join(found["problems"]))
 

@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from harness import cluster
 from harness.cluster import Cluster
-from harness.crowd import Crowd, crowd
-from harness.figures import add_numbers, machine, millis, parser, tell
-from harness.heavy_reads import CONFIG, Found, fill, watched
-from harness.insist import insist
+from harness.crowd import SubscriberPool, subscriber_pool
+from harness.figures import add_int_options, format_latencies, machine, parser, print_results
+from harness.heavy_reads import CONFIG, Results, fill, watched
+from harness.insist import repeat_request
 from harness.latency import latency
 from harness.node import Node
 from harness.raw import Raw
@@ -30,7 +30,7 @@ RATE = 500
 # Seconds in which the latency client warms up before it measures.
 WARM_UP_S = 1.5
 # Seconds for which one client repeats its request.
-INSISTS_S = 3.0
+REPEAT_S = 3.0
 # The page size, and the requests per second, when a client reads a whole history.
 PAGE = 100
 PAGES_A_SECOND = 500
@@ -51,46 +51,46 @@ async def many_channels(node: Node, channels: int) -> AsyncIterator[None]:
         yield
 
 
-async def page_through(c: Cluster, channel: str, publications: int) -> Found:
+async def page_through(c: Cluster, channel: str, publications: int) -> Results:
     """How long one client takes to read a whole history, and the first and the last tenth of it."""
     async with await Raw.dial(c[1].ws) as client:
         await client.connect(token=token("reader"))
         await client.call(subscribe={"channel": channel})
-        began, since, passed = time.monotonic(), None, [0.0]
+        started, since, passed = time.monotonic(), None, [0.0]
         for page in range(publications // PAGE):
             # Stays below the connection's rate limit.
-            await asyncio.sleep(began + page / PAGES_A_SECOND - time.monotonic())
-            asked = time.monotonic()
+            await asyncio.sleep(started + page / PAGES_A_SECOND - time.monotonic())
+            request = time.monotonic()
             found = (await client.call(history={"channel": channel, "limit": PAGE, "since": since}))["history"]
             assert len(found["publications"]) == PAGE, f"{len(found['publications'])} on a page"
             since = {"epoch": found["epoch"], "offset": found["publications"][-1]["offset"]}
-            passed.append(passed[-1] + time.monotonic() - asked)
+            passed.append(passed[-1] + time.monotonic() - request)
     tenth = len(passed) // 10
     parts = {"all": passed[-1], "first_tenth": passed[tenth], "last_tenth": passed[-1] - passed[-1 - tenth]}
     return {name: round(seconds, 3) for name, seconds in parts.items()}
 
 
-def troubles(
-    c: Cluster, room: str, deep: str, before_last: Found, members: Crowd
-) -> dict[str, Callable[[], Awaitable[Found]]]:
+def loads(
+    c: Cluster, room: str, deep: str, before_last: Results, members: SubscriberPool
+) -> dict[str, Callable[[], Awaitable[Results]]]:
     """The loads next to the quiet channel, by name. Each reports its requests and responses."""
 
-    async def nothing() -> Found:
+    async def nothing() -> Results:
         return {}
 
-    async def everybody_asks() -> Found:
+    async def request_from_all() -> Results:
         await asyncio.sleep(WARM_UP_S)
-        told = await members.ask({"presence": {"channel": room}})
-        sample = told.pop("sample")
-        return {**told, "shown": len(sample["presence"]["presence"]) if sample else 0}
+        reported = await members.request_all({"presence": {"channel": room}})
+        sample = reported.pop("sample")
+        return {**reported, "shown": len(sample["presence"]["presence"]) if sample else 0}
 
-    async def one_insists(method: str, channel: str, **more: object) -> Found:
-        async with insist(c[1], method, channel, **more) as found:
-            await asyncio.sleep(WARM_UP_S + INSISTS_S)
+    async def repeat(method: str, channel: str, **more: object) -> Results:
+        async with repeat_request(c[1], method, channel, **more) as found:
+            await asyncio.sleep(WARM_UP_S + REPEAT_S)
         return dict(found)
 
-    async def api_searches() -> Found:
-        calls, end = 0, time.monotonic() + WARM_UP_S + INSISTS_S
+    async def api_searches() -> Results:
+        calls, end = 0, time.monotonic() + WARM_UP_S + REPEAT_S
         while time.monotonic() < end:
             found = await c[1].call("channels", pattern=PATTERN)
             assert found["channels"] == {}, found
@@ -99,46 +99,46 @@ def troubles(
 
     return {
         "alone": nothing,
-        "all members ask for presence at once": everybody_asks,
-        "one asks for presence_stats": lambda: one_insists("presence_stats", room),
-        "one reads the last publication": lambda: one_insists("history", deep, limit=1, since=before_last),
+        "all members ask for presence at once": request_from_all,
+        "one asks for presence_stats": lambda: repeat("presence_stats", room),
+        "one reads the last publication": lambda: repeat("history", deep, limit=1, since=before_last),
         "the API searches all channels": api_searches,
     }
 
 
-async def measure(options: argparse.Namespace) -> Found:
-    found: Found = {"machine": machine(), "members": options.members, "runs": {}}
+async def measure(options: argparse.Namespace) -> Results:
+    found: Results = {"machine": machine(), "members": options.members, "runs": {}}
     async with cluster(NODES, more=CONFIG.format(publications=options.publications)) as c:
         quiet, room, deep = [await c.key(c[0], name) for name in ("quiet-", "crowd:", "deep:")]
         before_last = await fill(c, deep, options.publications)
-        async with crowd(c.nodes, room, options.members) as members, many_channels(c[1], options.channels):
-            for name, trouble in troubles(c, room, deep, before_last, members).items():
-                run: Found = {}
+        async with subscriber_pool(c.nodes, room, options.members) as members, many_channels(c[1], options.channels):
+            for name, load in loads(c, room, deep, before_last, members).items():
+                run: Results = {}
                 async with watched(c, run):
-                    beside = asyncio.ensure_future(trouble())
+                    background = asyncio.ensure_future(load())
                     # The client fails when a publication is refused or lost.
                     with contextlib.suppress(AssertionError):
                         run |= await latency(c[1], c[2], quiet, RATE, options.seconds)
-                    run["beside"] = await beside
+                    run["background"] = await background
                 found["runs"][name] = run
-                await c.whole()
+                await c.wait_healthy()
         found["paging_s"] = await page_through(c, deep, options.publications)
     return found
 
 
-def rows_of(found: Found) -> list[tuple[str, str]]:
+def rows_of(found: Results) -> list[tuple[str, str]]:
     rows = []
     for name, run in found["runs"].items():
-        delivered = millis(run["deliver_us"]) if "deliver_us" in run else "publications failed"
+        delivered = format_latencies(run["deliver_us"]) if "deliver_us" in run else "publications failed"
         rows.append((f"publish → deliver, {name}", delivered))
-        told = {**run["beside"], **{key: run[key] for key in ("grown_megabytes", "views_changed")}}
-        rows.append((f"  meanwhile: {name}", ", ".join(f"{key} {value}" for key, value in told.items())))
+        reported = {**run["background"], **{key: run[key] for key in ("grown_megabytes", "views_changed")}}
+        rows.append((f"  meanwhile: {name}", ", ".join(f"{key} {value}" for key, value in reported.items())))
     paging = (f"{part.replace('_', ' ')} {seconds} s" for part, seconds in found["paging_s"].items())
     return [*rows, ("the long history, page by page", ", ".join(paging))]
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "reads"),
         {
             "members": (3000, "members of the room"),
@@ -147,9 +147,9 @@ def main() -> None:
             "seconds": (4, "how long each run lasts"),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from harness import eventually
-from harness.figures import add_numbers, machine, parser, tell
+from harness.figures import add_int_options, machine, parser, print_results
 from harness.programs import program
 from harness.redis import RedisClient, redis_cluster, redis_server, request
 
@@ -38,7 +38,7 @@ class RedisSystem:
     ports: list[int]
     pids: list[int]
     # Whether a client must send `WAIT` for the replica.
-    waits: bool = False
+    needs_wait: bool = False
 
     def cpu_seconds(self) -> float:
         threads = (thread for pid in self.pids for thread in pathlib.Path(f"/proc/{pid}/task").iterdir())
@@ -49,9 +49,9 @@ def benchmark(port: int, command: str, requests: int, pipeline: int, options: ar
     """Returns the duration in seconds. The benchmark stops at the first error."""
     value = "v" * options.size
     arguments = {"GET": ["key:__rand_int__"], "SET": ["key:__rand_int__", value], "PUBLISH": ["news", value]}
-    words = [program("redis-benchmark"), "-p", port, "-c", options.clients, "-P", pipeline, "-n", requests]
-    words += ["-r", options.keys, "--csv", command, *arguments[command]]
-    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=120, check=False)
+    args = [program("redis-benchmark"), "-p", port, "-c", options.clients, "-P", pipeline, "-n", requests]
+    args += ["-r", options.keys, "--csv", command, *arguments[command]]
+    done = subprocess.run([str(arg) for arg in args], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0 and "rror" not in done.stderr, done.stderr
     # It counts whole milliseconds, so the rate of a shorter run is infinite.
     return max(requests / float(done.stdout.splitlines()[-1].split(",")[1].strip('"')), 0.001)
@@ -62,27 +62,27 @@ def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Name
     keys = [KEY.format(random.randrange(options.keys)) for _ in range(options.keys)]
     sets = [request("SET", key, "v" * options.size) for key in keys]
     batches = [b"".join(random.choices(sets, k=pipeline)) + request("WAIT", 1, 0) for _ in range(options.keys)]
-    answer, unsent, open_batches = b"+OK\r\n" * pipeline + b":1\r\n", requests // pipeline, 0
+    response, unsent, open_batches = b"+OK\r\n" * pipeline + b":1\r\n", requests // pipeline, 0
     with contextlib.ExitStack() as stack:
-        poll, clients, heard = stack.enter_context(select.epoll()), {}, {}
+        poll, clients, received = stack.enter_context(select.epoll()), {}, {}
         for _ in range(options.clients):
             client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
             clients[client.fileno()] = client
             poll.register(client, select.EPOLLIN)
-        began, free = time.monotonic(), list(clients)
+        started, free = time.monotonic(), list(clients)
         while unsent or open_batches:
             for file in free[:unsent]:
-                unsent, open_batches, heard[file] = unsent - 1, open_batches + 1, b""
+                unsent, open_batches, received[file] = unsent - 1, open_batches + 1, b""
                 clients[file].sendall(batches[unsent % len(batches)])
             free, events = [], poll.poll(30)
             assert events, "no answer"
             for file, _ in events:
-                heard[file] += clients[file].recv(65536) or b"closed"
-                assert answer.startswith(heard[file]), heard[file]
-                if heard[file] == answer:
+                received[file] += clients[file].recv(65536) or b"closed"
+                assert response.startswith(received[file]), received[file]
+                if received[file] == response:
                     free.append(file)
                     open_batches -= 1
-        return time.monotonic() - began
+        return time.monotonic() - started
 
 
 @contextlib.contextmanager
@@ -101,7 +101,7 @@ def subscribed(system: RedisSystem) -> Iterator[None]:
 
 def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Namespace) -> dict[str, float]:
     def send(requests: int) -> float:
-        if system.waits and command == "SET":
+        if system.needs_wait and command == "SET":
             return set_and_wait(system.ports[0], requests, pipeline, options)
         return benchmark(system.ports[0], command, requests, pipeline, options)
 
@@ -116,10 +116,10 @@ def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Name
 
 async def start_systems(stack: contextlib.AsyncExitStack) -> list[RedisSystem]:
     # With large messages, Redis accepts data faster than it writes to the subscriber, and would disconnect it at 32 MB.
-    patient = ("--client-output-buffer-limit", "pubsub 0 0 0")
-    one = await stack.enter_async_context(redis_server(*patient))
+    unlimited_buffer = ("--client-output-buffer-limit", "pubsub 0 0 0")
+    one = await stack.enter_async_context(redis_server(*unlimited_buffer))
     primary = await stack.enter_async_context(redis_server("--repl-diskless-sync-delay", 0))
-    replica = await stack.enter_async_context(redis_server("--replicaof", "127.0.0.1", primary.port, *patient))
+    replica = await stack.enter_async_context(redis_server("--replicaof", "127.0.0.1", primary.port, *unlimited_buffer))
     with contextlib.closing(await RedisClient.connect(primary.port)) as client:
 
         async def replicates() -> bool:
@@ -160,13 +160,13 @@ def main() -> None:
         "size": (100, "bytes of a value and of a message"),
         "keys": (10_000, "different keys"),
     }
-    options = add_numbers(parser(__doc__, "redis"), numbers).parse_args()
+    options = add_int_options(parser(__doc__, "redis"), numbers).parse_args()
     found = asyncio.run(measure(options))
     rows = [
         (case, f"{figures['per_second']:>9,.0f} a second, {figures['cpu_us']:6.2f} µs of CPU for each")
         for case, figures in found["cases"].items()
     ]
-    tell(found, rows, options.json)
+    print_results(found, rows, options.json)
 
 
 if __name__ == "__main__":

@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 from harness import API_KEY, Cluster, Node, Raw, cluster, eventually
 from harness.backend import Backend
-from harness.figures import add_numbers, machine, millis, parser, percentiles, tell
+from harness.figures import add_int_options, format_latencies, machine, parser, percentiles, print_results
 from harness.guests import HANDSHAKE
-from harness.latency import used
+from harness.latency import measure_cpu
 
 BATCH = 100
 # Clients that connect at the same time.
@@ -56,13 +56,13 @@ async def publish(c: Cluster, size: int, seconds: int, **more: bool) -> dict[str
         async with aiohttp.ClientSession(headers=headers) as session:
             until = time.monotonic() + seconds
             while time.monotonic() < until:
-                began = time.monotonic()
-                async with session.post(url, json=body) as answer:
-                    text = await answer.text()
-                taken.append((time.monotonic() - began) * 1e6)
+                started = time.monotonic()
+                async with session.post(url, json=body) as response:
+                    text = await response.text()
+                taken.append((time.monotonic() - started) * 1e6)
                 assert text.count('"offset"') == size, text
 
-    _, cpu = await used(c, run())
+    _, cpu = await measure_cpu(c, run())
     return {
         "calls": len(taken),
         "call_us": percentiles(taken, 1, p50=0.5, p99=0.99, max=1.0),
@@ -84,15 +84,15 @@ async def connect(c: Cluster, count: int) -> dict[str, Any]:
             assert b" 101 " in await reader.readuntil(b"\r\n\r\n")
             # The mask is zero, so the payload is unchanged.
             writer.write(bytes([0x81, 0x80 | len(CONNECT)]) + bytes(4) + CONNECT)
-            answer = await reader.read(4096)
-            assert b'"connect"' in answer, answer
+            response = await reader.read(4096)
+            assert b'"connect"' in response, response
 
-    async def all_of_them() -> float:
-        began = time.monotonic()
+    async def connect_all() -> float:
+        started = time.monotonic()
         await asyncio.gather(*(one(c[number % len(c)]) for number in range(count)))
-        return time.monotonic() - began
+        return time.monotonic() - started
 
-    passed, cpu = await used(c, all_of_them())
+    passed, cpu = await measure_cpu(c, connect_all())
     for writer in writers:
         writer.close()
     return {"clients": count, "a_second": round(count / passed), "cpu_us": round(sum(cpu) * 1e6 / count, 1)}
@@ -105,20 +105,20 @@ async def events(c: Cluster, backend: Backend, count: int) -> dict[str, Any]:
         await client.connect()
     wanted = count * CHANNELS
 
-    def heard() -> int:
-        told = (event for body in backend.heard("news") for event in body["events"])
-        return len({event["channel"] for event in told if event["type"] == "occupied"})
+    def received() -> int:
+        reported = (event for body in backend.received("news") for event in body["events"])
+        return len({event["channel"] for event in reported if event["type"] == "occupied"})
 
     async def run() -> float:
-        began = time.monotonic()
+        started = time.monotonic()
         for number, client in enumerate(clients):
-            names = (f"chat:{number}-{place}" for place in range(CHANNELS))
+            names = (f"chat:{number}-{index}" for index in range(CHANNELS))
             await client.send(*({"id": id, "subscribe": {"channel": it}} for id, it in enumerate(names, 10)))
-        await eventually(lambda: heard() == wanted, 300, "all events", poll=0.2)
-        return time.monotonic() - began
+        await eventually(lambda: received() == wanted, 300, "all events", poll=0.2)
+        return time.monotonic() - started
 
-    passed, cpu = await used(c, run())
-    requests = len(backend.heard("news"))
+    passed, cpu = await measure_cpu(c, run())
+    requests = len(backend.received("news"))
     return {
         "events": wanted,
         "a_second": round(wanted / passed),
@@ -131,18 +131,18 @@ async def published(c: Cluster, backend: Backend, count: int) -> dict[str, Any]:
     """Each publication causes an event. Measures the time until the backend has all events."""
     channels = [f"short:{number}" for number in range(CHANNELS)]
 
-    def heard() -> int:
-        told = (event for body in backend.heard("news") for event in body["events"])
-        return len({(it["channel"], it["offset"]) for it in told if it["type"] == "published"})
+    def received() -> int:
+        reported = (event for body in backend.received("news") for event in body["events"])
+        return len({(it["channel"], it["offset"]) for it in reported if it["type"] == "published"})
 
     async def run() -> float:
-        began = time.monotonic()
+        started = time.monotonic()
         for number in range(count):
             await c[number % len(c)].call("broadcast", channels=channels, data={"text": "Hello"})
-        await eventually(lambda: heard() == count * CHANNELS, 300, "all events", poll=0.2)
-        return time.monotonic() - began
+        await eventually(lambda: received() == count * CHANNELS, 300, "all events", poll=0.2)
+        return time.monotonic() - started
 
-    passed, cpu = await used(c, run())
+    passed, cpu = await measure_cpu(c, run())
     events = count * CHANNELS
     return {
         "events": events,
@@ -155,9 +155,9 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {"machine": machine()}
     backend = Backend()
     users = itertools.count()
-    backend.answers["connect"] = lambda _: {"result": {"user": f"u{next(users)}"}}
+    backend.responses["connect"] = lambda _: {"result": {"user": f"u{next(users)}"}}
     await backend.start()
-    settings = [word for setting in SETTINGS for word in ("--set", setting)]
+    settings = [arg for setting in SETTINGS for arg in ("--set", setting)]
     try:
         async with cluster(3, args=settings, more=HOOKS.format(port=backend.port)) as c:
             found["alone"] = await publish(c, 1, options.seconds)
@@ -173,20 +173,20 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
     rows = []
-    for name, words in (
+    for name, label in (
         ("alone", "a publication alone"),
         ("batch", f"{BATCH} publications in a call"),
         ("parallel", f"{BATCH} with `parallel`"),
     ):
         part = found[name]
-        rows.append((f"{words}: a call", f"{millis(part['call_us'])} ({part['calls']} calls)"))
-        rows.append((f"{words}: CPU of all nodes for each", f"{part['cpu_us_a_publication']} µs"))
+        rows.append((f"{label}: a call", f"{format_latencies(part['call_us'])} ({part['calls']} calls)"))
+        rows.append((f"{label}: CPU of all nodes for each", f"{part['cpu_us_a_publication']} µs"))
     part = found["connect"]
     rows.append(("clients that a hook lets in", f"{part['a_second']} a second of {part['clients']}"))
     rows.append(("CPU of all nodes for each", f"{part['cpu_us']} µs"))
     part = found["events"]
-    told = f"{part['a_second']} a second of {part['events']}, in {part['requests']} requests"
-    rows.append(("events, with the subscriptions that make them", told))
+    reported = f"{part['a_second']} a second of {part['events']}, in {part['requests']} requests"
+    rows.append(("events, with the subscriptions that make them", reported))
     rows.append(("CPU of all nodes for both", f"{part['cpu_us']} µs"))
     part = found["published"]
     rows.append(("events of publications, with these", f"{part['a_second']} a second of {part['events']}"))
@@ -195,7 +195,7 @@ def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def main() -> None:
-    words = add_numbers(
+    arguments = add_int_options(
         parser(__doc__, "services"),
         {
             "seconds": (10, "how long each kind of call is made"),
@@ -206,9 +206,9 @@ def main() -> None:
             ),
         },
     )
-    options = words.parse_args()
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, rows_of(found), options.json)
+    print_results(found, rows_of(found), options.json)
 
 
 if __name__ == "__main__":

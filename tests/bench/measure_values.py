@@ -14,7 +14,7 @@ import time
 from typing import Any
 
 from harness import Cluster
-from harness.figures import add_numbers, machine, parser, tell
+from harness.figures import add_int_options, machine, parser, print_results
 from harness.node import BINARY
 from harness.redis import RedisClient, redis_cluster
 from measure_redis import KEY, RedisSystem, run
@@ -26,23 +26,23 @@ async def write(port: int, keys: range, size: int) -> None:
     with contextlib.closing(await RedisClient.connect(port)) as client:
         left = list(keys)
         while left:
-            answers = await client.pipeline([["SET", KEY.format(n), "v" * size] for n in left])
-            left = [n for n, answer in zip(left, answers, strict=True) if answer != "OK"]
+            responses = await client.pipeline([["SET", KEY.format(n), "v" * size] for n in left])
+            left = [n for n, response in zip(left, responses, strict=True) if response != "OK"]
 
 
 async def failover_ms(nodes: Cluster, options: argparse.Namespace) -> float:
-    began = time.monotonic()
+    started = time.monotonic()
     nodes[2].kill()
     await write(nodes[0].redis_port, range(WRITTEN), options.size)
-    took = (time.monotonic() - began) * 1000
+    took = (time.monotonic() - started) * 1000
     await nodes[2].start()
-    await nodes.whole()
-    await asyncio.sleep(options.rest)
+    await nodes.wait_healthy()
+    await asyncio.sleep(options.idle)
     return took
 
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
-    binaries = {"this": BINARY} | ({"other": options.beside} if options.beside else {})
+    binaries = {"this": BINARY} | ({"other": options.baseline} if options.baseline else {})
     found: dict[str, Any] = {"machine": machine(), "cases": {}}
     async with contextlib.AsyncExitStack() as stack:
         clusters = {}
@@ -81,18 +81,20 @@ def main() -> None:
     numbers = {
         "seconds": (1, "about how long each run of SETs lasts"),
         "rounds": (7, "runs of each case; the median counts"),
-        "rest": (6, "seconds of rest after a node is back"),
+        "idle": (6, "seconds of rest after a node is back"),
         "clients": (50, "connections"),
         "pipeline": (16, "requests that a connection sends at once, in the case with pipelining"),
         "size": (100, "bytes of a value"),
         "keys": (10_000, "different keys"),
     }
-    words = add_numbers(parser(__doc__, "values"), numbers)
-    words.add_argument("--beside", type=pathlib.Path, help="another binary, such as that of the last release")
-    words.add_argument("--partition", choices=("serve", "majority"), default="serve", help="the setting of all nodes")
-    options = words.parse_args()
+    arguments = add_int_options(parser(__doc__, "values"), numbers)
+    arguments.add_argument("--baseline", type=pathlib.Path, help="another binary, such as that of the last release")
+    arguments.add_argument(
+        "--partition", choices=("serve", "majority"), default="serve", help="the setting of all nodes"
+    )
+    options = arguments.parse_args()
     found = asyncio.run(measure(options))
-    tell(found, [(case, compared(runs)) for case, runs in found["cases"].items()], options.json)
+    print_results(found, [(case, compared(runs)) for case, runs in found["cases"].items()], options.json)
 
 
 if __name__ == "__main__":

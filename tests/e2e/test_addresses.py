@@ -26,7 +26,7 @@ async def nodes_on(
     /etc/hosts; `advertise` has the host names to advertise."""
     async with cluster(0) as c:
         for host, address in zip(machines, addresses, strict=True):
-            path = c.folder / f"{host.name}.hosts"
+            path = c.directory / f"{host.name}.hosts"
             path.write_text(names(host))
             prefix = [*host.prefix, *WITH_NAMES, str(path)]
             c.node(host.name, host=address, prefix=prefix, mesh=False)
@@ -41,7 +41,7 @@ async def nodes_on(
         yield c, port
 
 
-async def told(c: Cluster) -> dict[str, str]:
+async def advertised(c: Cluster) -> dict[str, str]:
     """Maps each node's name to its advertised address."""
     for node in c:
         await node.ready()
@@ -59,7 +59,7 @@ async def test_hosts_whose_name_resolves_to_loopback_advertise_their_real_addres
         addresses = [host.address for host in machines]
         names = [host.name for host in machines]
         async with nodes_on(machines, addresses, as_debian, "0.0.0.0", names) as (c, port):
-            assert await told(c) == {host.name: f"{host.address}:{port}" for host in machines}
+            assert await advertised(c) == {host.name: f"{host.address}:{port}" for host in machines}
 
 
 async def test_ipv6_only_hosts_form_a_cluster():
@@ -72,11 +72,8 @@ async def test_ipv6_only_hosts_form_a_cluster():
             run("ip", "-n", host.name, "address", "add", f"{address}/64", "dev", "eth0", "nodad")
             addresses.append(f"[{address}]")
         async with nodes_on(machines, addresses, lambda _: "::1 localhost\n", "[::]") as (c, port):
-            expected = {
-                host.name: f"{address}:{port}"
-                for host, address in zip(machines, addresses, strict=True)
-            }
-            assert await told(c) == expected
+            expected = {host.name: f"{address}:{port}" for host, address in zip(machines, addresses, strict=True)}
+            assert await advertised(c) == expected
 
 
 async def test_a_first_node_without_a_default_route_advertises_its_real_address():
@@ -90,7 +87,7 @@ async def test_a_first_node_without_a_default_route_advertises_its_real_address(
             c[1].args += ["--join", f"{machines[0].address}:{port}"]
             for node in c:
                 node.launch()
-            assert await told(c) == {host.name: f"{host.address}:{port}" for host in machines}
+            assert await advertised(c) == {host.name: f"{host.address}:{port}" for host in machines}
 
 
 async def test_a_node_is_live_but_not_ready_until_its_name_resolves():
@@ -98,12 +95,12 @@ async def test_a_node_is_live_but_not_ready_until_its_name_resolves():
         unknown = "127.0.0.1 localhost\n"
         async with nodes_on([host], [host.address], lambda _: unknown, "0.0.0.0", ["late"]) as (c, port):
 
-            async def answers() -> bool:
+            async def is_healthy() -> bool:
                 return await c[0].get_status_code("/healthz") == 200
 
-            await eventually(answers, 10, "the node says that it lives")
+            await eventually(is_healthy, 10, "the node says that it lives")
             assert await c[0].get_status_code("/readyz") == 503
             assert "mesh_advertise.unresolved" in c[0].log
-            with (c.folder / f"{host.name}.hosts").open("a") as names:
+            with (c.directory / f"{host.name}.hosts").open("a") as names:
                 names.write(f"{host.address} late\n")
-            assert await told(c) == {host.name: f"{host.address}:{port}"}
+            assert await advertised(c) == {host.name: f"{host.address}:{port}"}

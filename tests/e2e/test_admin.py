@@ -54,14 +54,14 @@ async def device(node: Node, user: str, name: str, *channels: str) -> AsyncItera
         yield client
 
 
-async def chatter(node: Node) -> None:
+async def publish_forever(node: Node) -> None:
     """Publishes to the lobby until it is cancelled."""
     while True:
         await node.call("publish", channel="chat:lobby", data=1)
         await asyncio.sleep(0.1)
 
 
-async def shoot(page: Page, name: str) -> None:
+async def take_screenshots(page: Page, name: str) -> None:
     """Takes screenshots: light mode on a desktop, dark mode on a phone. The page must fit the phone's width."""
     SCREENSHOTS.mkdir(parents=True, exist_ok=True)
     wide = page.viewport_size
@@ -78,19 +78,19 @@ async def shoot(page: Page, name: str) -> None:
 
 async def test_nothing_is_served_without_a_key() -> None:
     async with cluster(1) as c, aiohttp.ClientSession(c[0].http) as person:
-        async with person.get("/admin") as answer:
-            form = await answer.text()
+        async with person.get("/admin") as response:
+            form = await response.text()
             assert 'type="password"' in form and "<script" not in form
-            assert "default-src 'none'" in answer.headers["content-security-policy"]
+            assert "default-src 'none'" in response.headers["content-security-policy"]
         json = {"content-type": "application/json"}
         for cookie in ({}, {"cookie": "orbweb_admin=99999999999.AAAA"}):
-            async with person.post("/admin/api/status", data="{}", headers=json | cookie) as answer:
-                assert answer.status == 401
-            async with person.get("/admin/key", headers=cookie) as answer:
-                assert answer.status == 401
+            async with person.post("/admin/api/status", data="{}", headers=json | cookie) as response:
+                assert response.status == 401
+            async with person.get("/admin/key", headers=cookie) as response:
+                assert response.status == 401
         for attempt in range(12):
-            async with person.post("/admin/login", data={"key": "wrong"}) as answer:
-                assert answer.status == (401 if attempt < 10 else 429)
+            async with person.post("/admin/login", data={"key": "wrong"}) as response:
+                assert response.status == (401 if attempt < 10 else 429)
 
 
 async def test_the_page_shows_a_failure_a_join_and_a_drain_of_other_nodes() -> None:
@@ -100,12 +100,12 @@ async def test_the_page_shows_a_failure_a_join_and_a_drain_of_other_nodes() -> N
             await people.enter_async_context(device(c[number // 2 % 3], f"user-{number}", "phone", "chat:lobby"))
         totals = page.locator("#totals div")
         await expect(totals.nth(1)).to_have_text("clients6")
-        async with running(chatter(c[0])):
+        async with running(publish_forever(c[0])):
             await expect(totals.nth(2)).to_have_text(re.compile(r"^messages/s to clients[1-9]"))
         await expect(verdict).to_contain_text("Healthy")
         await expect(nodes.locator("h3")).to_have_text(["n1up", "n2up", "n3up"])
         await expect(page.locator("#ring .link")).to_have_count(3)
-        await shoot(page, "cluster")
+        await take_screenshots(page, "cluster")
         c[2].kill()
         await expect(verdict).to_contain_text("n3 is down")
         await expect(page.locator("#latest")).to_contain_text("n3 died: its process has exited.")
@@ -141,7 +141,7 @@ async def test_users_and_channels_are_found_and_actions_need_confirmation() -> N
         await expect(found).to_contain_text("2 subscribers: 1 on n1, 1 on n2")
         await expect(found.get_by_role("link", name="bob", exact=True)).to_be_visible()
         await expect(found).to_contain_text("message 4")
-        await shoot(page, "find")
+        await take_screenshots(page, "find")
         await found.get_by_role("button", name="Send a test message").click()
         await page.fill("#ask-input", '{"text": "from the page"}')
         await page.click("#ask-yes")
@@ -159,7 +159,7 @@ async def test_users_and_channels_are_found_and_actions_need_confirmation() -> N
         await expect(found).to_contain_text("Your parcel has arrived")
         await expect(found.locator(".hints")).to_contain_text("n2 refused a command of bob with error 103")
         await expect(page.locator("#done")).to_be_empty()
-        await shoot(page, "user")
+        await take_screenshots(page, "user")
         await found.get_by_role("button", name="Disconnect").click()
         await page.click("#ask-yes")
         assert await bob.close_code() == 3503
@@ -172,7 +172,7 @@ async def test_users_and_channels_are_found_and_actions_need_confirmation() -> N
 
         await page.get_by_role("link", name="Top").click()
         await eventually(counted, what="the room is among the busiest channels", poll=0.2)
-        await shoot(page, "top")
+        await take_screenshots(page, "top")
 
 
 async def test_processes_are_counted_and_listed() -> None:
@@ -184,5 +184,5 @@ async def test_processes_are_counted_and_listed() -> None:
             await expect(page.locator("#nodes article").nth(1)).to_contain_text("1 via redis")
             await page.get_by_role("link", name="Top").click()
             card = page.locator("#lists section", has_text="Busiest processes")
-            for words in (f"{name} on n2", "3 commands", "redis, shop"):
-                await expect(card).to_contain_text(words)
+            for text in (f"{name} on n2", "3 commands", "redis, shop"):
+                await expect(card).to_contain_text(text)

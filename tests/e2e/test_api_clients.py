@@ -48,11 +48,11 @@ async def php(node: Node) -> list[tuple[int, dict[str, object]]]:
 
 async def test_php_subscribes_publishes_and_unsubscribes() -> None:
     async with cluster(1) as c, await connect("python", c[0], token=token("alice")) as alice:
-        answers = await php(c[0])
-        assert len(answers) == 7
-        for status, answer in answers:
-            assert (status, "error" in answer) == (200, False), answers
-        assert answers[4][1]["result"] == {"num_clients": 1, "num_users": 1}
+        responses = await php(c[0])
+        assert len(responses) == 7
+        for status, response in responses:
+            assert (status, "error" in response) == (200, False), responses
+        assert responses[4][1]["result"] == {"num_clients": 1, "num_users": 1}
         await alice.events.next("unsubscribed", channel="chat:php")
         assert [event["data"] for event in alice.events.seen("publication")] == [{"n": 1}, [], None]
 
@@ -66,8 +66,8 @@ async def test_the_python_library_subscribes_and_reads_a_batch() -> None:
         await server.subscribe(SubscribeRequest(user="alice", channel="chat:a", client=""))
         stats = PresenceStatsRequest(channel="chat:a")
         publish = PublishRequest(channel="chat:a", data=[], tags={}, delta=False)
-        answers = (await server.batch(BatchRequest(requests=[publish, stats]))).replies
-        assert (answers[0].offset, answers[1].num_clients) == (1, 1)
+        responses = (await server.batch(BatchRequest(requests=[publish, stats]))).replies
+        assert (responses[0].offset, responses[1].num_clients) == (1, 1)
         await server.unsubscribe(UnsubscribeRequest(user="alice", channel="chat:a"))
         await alice.events.next("unsubscribed", channel="chat:a")
         # No connection has this id.
@@ -84,14 +84,14 @@ async def test_newline_delimited_commands_with_the_api_key_in_the_url() -> None:
     async with cluster(1, args=("--set", "log.level=trace")) as c, aiohttp.ClientSession() as http:
         for key, status in ((API_KEY, 200), ("k-wrong-5d1c", 401)):
             body = "".join(json.dumps(command) + "\n" for command in commands)
-            async with http.post(f"{c[0].http}/api?api_key={key}", data=body) as answer:
-                assert answer.status == status
-                lines = (await answer.text()).split("\n")
+            async with http.post(f"{c[0].http}/api?api_key={key}", data=body) as response:
+                assert response.status == status
+                lines = (await response.text()).split("\n")
             if status == 200:
                 published, refused, history = map(json.loads, lines)
                 assert published["result"]["offset"] == 1
                 assert refused["error"]["message"].startswith("unknown channel: ")
                 assert [it["data"] for it in history["result"]["publications"]] == [{"n": 1}]
             assert await c[0].get_status_code(f"/api/status?api_key={key}") == status
-        await c[0].says("node.listening")
+        await c[0].wait_for_log("node.listening")
         assert API_KEY not in c[0].log and "k-wrong-5d1c" not in c[0].log

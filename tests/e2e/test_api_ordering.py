@@ -35,7 +35,7 @@ async def arrived(clients: list[PythonClient], wanted: int) -> None:
                 await asyncio.sleep(0.05)
 
 
-def heard(client: PythonClient) -> list[object]:
+def received(client: PythonClient) -> list[object]:
     """The received payloads, in order of arrival."""
     return [event["data"] for event in client.events.seen("publication")]
 
@@ -59,25 +59,25 @@ async def test_sequential_publications_through_different_nodes_arrive_in_order()
                 for half, server in enumerate((next(others), owner)):
                     await server.publish(PublishRequest(channel=channel, data=[backend, n, half]))
 
-        began = time.monotonic()
+        started = time.monotonic()
         await asyncio.gather(*(publish(backend) for backend in range(BACKENDS)))
         for listener in listeners:
             await listener.events.count(BACKENDS * rounds * 2, "publication")
-        took = time.monotonic() - began
+        took = time.monotonic() - started
         pairs = [
             (order.index([backend, n, 0]), order.index([backend, n, 1]))
-            for order in map(heard, listeners)
+            for order in map(received, listeners)
             for backend, n in itertools.product(range(BACKENDS), range(rounds))
         ]
         swapped = sum(first > second for first, second in pairs)
-        said = f"{swapped} of {len(pairs)} pairs came in the wrong order"
-        assert not swapped, f"{said} ({took:.1f} s)"
+        summary = f"{swapped} of {len(pairs)} pairs came in the wrong order"
+        assert not swapped, f"{summary} ({took:.1f} s)"
 
 
 async def devices(c: Cluster, users: list[str]) -> list[PythonClient]:
     """Two connected devices of each user, on different nodes."""
-    places = [(user, c[(n + device) % len(c)]) for n, user in enumerate(users) for device in (0, 1)]
-    connecting = (connect("python", node, token=token(user)) for user, node in places)
+    placements = [(user, c[(n + device) % len(c)]) for n, user in enumerate(users) for device in (0, 1)]
+    connecting = (connect("python", node, token=token(user)) for user, node in placements)
     return await asyncio.gather(*connecting)
 
 
@@ -89,7 +89,7 @@ async def present(server: AsyncClient, channel: str) -> int:
 async def test_a_user_is_subscribed_when_the_call_returns():
     rounds = 24
     async with cluster(3) as c, apis(c) as servers:
-        ways = balanced(servers)
+        balancer = balanced(servers)
         users = [f"user-{n}" for n in range(BACKENDS)]
         connected = await devices(c, users)
         absent = 0
@@ -99,30 +99,30 @@ async def test_a_user_is_subscribed_when_the_call_returns():
             for n in range(rounds):
                 # Every second channel has a history and presence.
                 channel = f"chat:{user}-{n}" if n % 2 else f"plain-{user}-{n}"
-                one, two, three = next(ways)
+                one, two, three = next(balancer)
                 await one.subscribe(SubscribeRequest(user=user, channel=channel))
                 await two.publish(PublishRequest(channel=channel, data=n))
                 if n % 2:
                     absent += 2 - await present(three, channel)
 
-        began = time.monotonic()
+        started = time.monotonic()
         await asyncio.gather(*(use(user) for user in users))
         await arrived(connected, rounds)
-        took = time.monotonic() - began
+        took = time.monotonic() - started
         sent = len(connected) * rounds
-        missed = sent - sum(len(heard(device)) for device in connected)
-        said = f"{missed} of {sent} messages never came; presence lacked {absent} of {sent // 2}"
-        assert (missed, absent) == (0, 0), f"{said} ({took:.1f} s)"
+        missed = sent - sum(len(received(device)) for device in connected)
+        summary = f"{missed} of {sent} messages never came; presence lacked {absent} of {sent // 2}"
+        assert (missed, absent) == (0, 0), f"{summary} ({took:.1f} s)"
 
 
 async def test_a_user_is_unsubscribed_when_the_call_returns():
     rounds = 24
     async with cluster(3) as c, apis(c) as servers:
-        ways = balanced(servers)
+        balancer = balanced(servers)
         users = [f"user-{n}" for n in range(BACKENDS)]
         connected = await devices(c, users)
         channels = {user: [f"chat:{user}-{n}" for n in range(rounds)] for user in users}
-        server, *_ = next(ways)
+        server, *_ = next(balancer)
         calls = [SubscribeRequest(user=user, channel=it) for user in users for it in channels[user]]
         await asyncio.gather(*map(server.subscribe, calls))
         for device in connected:
@@ -132,17 +132,17 @@ async def test_a_user_is_unsubscribed_when_the_call_returns():
         async def use(user: str) -> None:
             nonlocal left
             for channel in channels[user]:
-                one, two, three = next(ways)
+                one, two, three = next(balancer)
                 await one.unsubscribe(UnsubscribeRequest(user=user, channel=channel))
                 left += await present(two, channel)
                 await three.publish(PublishRequest(channel=channel, data="unheard"))
 
-        began = time.monotonic()
+        started = time.monotonic()
         await asyncio.gather(*(use(user) for user in users))
         for device in connected:
             await device.events.count(rounds, "unsubscribed")
-        took = time.monotonic() - began
+        took = time.monotonic() - started
         cases = len(connected) * rounds
-        late = sum(len(heard(device)) for device in connected)
-        said = f"{late} of {cases} messages still came; presence still had {left} of {cases}"
-        assert (late, left) == (0, 0), f"{said} ({took:.1f} s)"
+        late = sum(len(received(device)) for device in connected)
+        summary = f"{late} of {cases} messages still came; presence still had {left} of {cases}"
+        assert (late, left) == (0, 0), f"{summary} ({took:.1f} s)"

@@ -6,7 +6,7 @@ import pathlib
 import shutil
 
 import pytest
-from harness import DEADLINE_S, Cable, Node, cluster, eventually, token
+from harness import DEADLINE_S, Node, TcpRelay, cluster, eventually, token
 from playwright.async_api import async_playwright, expect
 
 pytestmark = pytest.mark.browser
@@ -31,9 +31,7 @@ async def browsers(*users_and_nodes, locale="en-US"):
     async with async_playwright() as playwright, contextlib.AsyncExitStack() as stack:
         pages = []
         for user, node in users_and_nodes:
-            browser = await playwright.chromium.launch(
-                executable_path=shutil.which("chromium"), args=FLAGS
-            )
+            browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
             stack.push_async_callback(browser.close)
             page = await browser.new_page(viewport={"width": 1100, "height": 760}, locale=locale)
             page.errors = []
@@ -53,7 +51,7 @@ async def enter(page, node, user):
     await expect(page.locator("#node")).to_contain_text(node.name)
 
 
-async def say(page, text):
+async def send_message(page, text):
     await page.get_by_label("Message", exact=True).fill(text)
     await page.click("#send")
 
@@ -64,8 +62,8 @@ async def test_two_browsers_on_two_nodes_see_each_other():
             for page in (alice, bob):
                 for user in ("alice", "bob"):
                     await expect(page.locator("#online")).to_contain_text(user)
-            await say(alice, "hello from the first node")
-            await say(bob, "and back from the second")
+            await send_message(alice, "hello from the first node")
+            await send_message(bob, "and back from the second")
             for page in (alice, bob):
                 await expect(page.locator("#messages")).to_contain_text("hello from the first node")
                 await expect(page.locator("#messages")).to_contain_text("and back from the second")
@@ -95,10 +93,10 @@ async def test_a_direct_message_reaches_only_its_recipient():
         async with browsers(*people) as (alice, bob, carol):
             await expect(alice.locator("#online")).to_contain_text("bob")
             await alice.fill("#dm-to", "bob")
-            await say(alice, "for you alone")
+            await send_message(alice, "for you alone")
             await expect(bob.locator("#messages")).to_contain_text("for you alone")
             await alice.fill("#dm-to", "")
-            await say(alice, "for everybody")
+            await send_message(alice, "for everybody")
             await expect(carol.locator("#messages")).to_contain_text("for everybody")
             await expect(carol.locator("#messages")).not_to_contain_text("for you alone")
 
@@ -111,7 +109,7 @@ async def test_a_page_reconnects_to_another_node_when_its_node_dies():
             await expect(alice.locator("#messages")).to_contain_text("Moved from node n1 to n")
             await expect(alice.locator("#status")).to_have_attribute("data-state", "connected")
             await expect(bob.locator("#online")).to_contain_text("alice")
-            await say(alice, "still here")
+            await send_message(alice, "still here")
             for page in (alice, bob):
                 await expect(page.locator("#messages")).to_contain_text("still here")
             await expect(alice.locator("#nodes")).not_to_contain_text("n1")
@@ -131,26 +129,26 @@ async def test_a_page_receives_publications_without_an_sdk() -> None:
             if (push.pub) heard.push(push.pub.data);
         };
     }"""
-    async with cluster(3, args=["--dev"]) as c, Cable(*c) as cable, async_playwright() as playwright:
+    async with cluster(3, args=["--dev"]) as c, TcpRelay(*c) as relay, async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         page = await browser.new_page()
-        await page.goto(cable.ws.replace("ws", "http", 1).replace("connection/websocket", "demo"))
+        await page.goto(relay.ws.replace("ws", "http", 1).replace("connection/websocket", "demo"))
         await page.evaluate(listen, token("alice", channels=["long:news"]))
 
-        async def hears(text: str, publisher: Node) -> None:
-            async def heard() -> bool:
+        async def assert_receives(text: str, publisher: Node) -> None:
+            async def received() -> bool:
                 await publisher.post("publish", channel="long:news", data=text)
                 return await page.evaluate("text => heard.includes(text)", text)
 
-            await eventually(heard, what=f"the page hears {text!r}", poll=0.1)
+            await eventually(received, what=f"the page hears {text!r}", poll=0.1)
 
-        await hears("at first", c[0])
+        await assert_receives("at first", c[0])
         (connection,) = (await c[0].call("connections", user="alice"))["connections"].values()
         holder = c.named(connection["node"])
         other = next(node for node in c if node is not holder)
         holder.kill()
         await other.publish_until_acknowledged("long:news", "while it was away")
-        await hears("after the death of its node", other)
+        await assert_receives("after the death of its node", other)
         assert await page.evaluate("heard.filter(text => text === 'while it was away').length") == 1
         await browser.close()
 
@@ -158,42 +156,42 @@ async def test_a_page_receives_publications_without_an_sdk() -> None:
 async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -> None:
     page_of_docs = pathlib.Path("docs/transports.md").read_text()
     (script,) = (part.split("```")[0] for part in page_of_docs.split("```js\n") if "uni_sse?" in part.split("```")[0])
-    asked = 0
+    requests = 0
 
     def fetch_token() -> str:
-        nonlocal asked
-        asked += 1
-        return token("alice", channels=["news"], lives=2 if asked == 1 else 3600)
+        nonlocal requests
+        requests += 1
+        return token("alice", channels=["news"], ttl=2 if requests == 1 else 3600)
 
     flags = ["--dev", "--set", "client.expired_close_delay=1s"]
     async with cluster(1, args=flags) as c, async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         page = await browser.new_page()
-        heard = []
-        page.on("console", lambda message: heard.append(message.text))
+        received = []
+        page.on("console", lambda message: received.append(message.text))
         await page.expose_function("fetchToken", fetch_token)
         await page.goto(f"{c[0].http}/demo")
         await page.evaluate(f"() => {{ {script} }}")
 
-        async def hears(text: str) -> None:
-            async def has_heard() -> bool:
+        async def assert_receives(text: str) -> None:
+            async def has_received() -> bool:
                 await c[0].call("publish", channel="news", data=text)
-                return f"news {text}" in heard
+                return f"news {text}" in received
 
-            await eventually(has_heard, what=f"the page hears {text!r}", poll=0.1)
+            await eventually(has_received, what=f"the page hears {text!r}", poll=0.1)
 
-        await hears("with the first token")
-        await eventually(lambda: asked == 2, what="the page asks for another token", poll=0.1)
-        await hears("with the second token")
+        await assert_receives("with the first token")
+        await eventually(lambda: requests == 2, what="the page asks for another token", poll=0.1)
+        await assert_receives("with the second token")
         connections = (await c[0].call("connections", user="alice"))["connections"]
-        assert (len(connections), asked) == (1, 2)
+        assert (len(connections), requests) == (1, 2)
         await browser.close()
 
 
 async def test_user_input_is_rendered_as_text():
     async with cluster(1, args=["--dev"]) as c:
         async with browsers(("alice", c[0])) as (alice,):
-            await say(alice, "<img src=x onerror=document.title='broken'>")
+            await send_message(alice, "<img src=x onerror=document.title='broken'>")
             await expect(alice.locator("#messages")).to_contain_text("<img src=x")
             assert await alice.title() != "broken"
 
@@ -202,7 +200,7 @@ async def test_names_and_messages_may_have_any_content() -> None:
     async with cluster(1, args=["--dev"]) as c:
         async with browsers(("Ng, 愛麗絲", c[0]), ("Zoë", c[0])) as (alice, zoe):
             await zoe.fill("#dm-to", "Ng, 愛麗絲")
-            await say(zoe, "for you alone")
+            await send_message(zoe, "for you alone")
             await expect(alice.locator("#messages")).to_contain_text("for you alone")
             odd = {"text": {"toString": 1}, "time": {"valueOf": 1}}
             await c[0].call("publish", channel="chat:lobby", data=odd)

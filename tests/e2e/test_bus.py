@@ -67,7 +67,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
         assert [event["data"] for event in seen] == [*range(600), "/w=="]
         assert {event["tags"]["via"] for event in seen} == {"redis"}
         assert await c[0].counter("orbweb_bus_unshared_total") == 1
-        await c[0].says("bus.not_shared", "`message_max`")
+        await c[0].wait_for_log("bus.not_shared", "`message_max`")
         for client in (near, far, pattern):
             assert await payloads(client, len(sent)) == sent
 
@@ -80,9 +80,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
                 {"from": "api"},
             ]
         await publisher("PUBLISH", "chat:room", "null")
-        assert (
-            await asyncio.gather(*(payloads(client, 1) for client in (near, far, pattern))) == [[b"null"]] * 3
-        )
+        assert await asyncio.gather(*(payloads(client, 1) for client in (near, far, pattern))) == [[b"null"]] * 3
         seen = await alice.events.count(604, "publication")
         assert [event["data"] for event in seen[601:]] == [{"from": "alice"}, {"from": "api"}, None]
         for client in (near, far, pattern, publisher):
@@ -99,9 +97,7 @@ async def test_workerman_and_redis_clients_share_a_channel_without_history():
     async with redis_cluster(2, args=args) as c, frames(c[0], "channel") as php:
         redis = await subscriber(c[1], "SUBSCRIBE", name)
         publish = {"type": "publish", "channels": [name]}
-        php.send(
-            {"type": "subscribe", "channels": [name]}, publish | {"data": [1]}, publish | {"data": "[2]"}
-        )
+        php.send({"type": "subscribe", "channels": [name]}, publish | {"data": [1]}, publish | {"data": "[2]"})
         assert [await php.next(), await php.next()] == [event([1]), event("[2]")]
         assert await payloads(redis, 1) == [b"[2]"]
         await c[1].call("publish", channel=name, data=3)

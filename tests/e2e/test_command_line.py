@@ -43,17 +43,15 @@ async def demo(*arguments):
             await process.wait()
 
 
-async def says(process, pattern, within=DEADLINE_S):
+async def wait_for_output(process, pattern, within=DEADLINE_S):
     """Waits until the process's output matches `pattern`."""
-    return await eventually(
-        lambda: re.search(pattern, process.text), within, f"{pattern!r}, in:\n{process.text}"
-    )
+    return await eventually(lambda: re.search(pattern, process.text), within, f"{pattern!r}, in:\n{process.text}")
 
 
 @pytest.mark.xdist_group("demo")
 async def test_demo_runs_a_cluster_without_a_terminal_until_it_is_stopped():
     async with demo() as process:
-        key = (await says(process, r"--api-key (\S+)"))[1]
+        key = (await wait_for_output(process, r"--api-key (\S+)"))[1]
         urls = re.findall(r"(http://\S+)/demo", process.text)
         assert len(urls) == 3
         assert "press k" not in process.text, "it prompts for a key without a terminal"
@@ -85,14 +83,12 @@ async def test_without_arguments_it_runs_one_node_and_prints_its_address():
         env={**clean_environment(), "ORBWEB_LISTEN": f"127.0.0.1:{port}"},
     )
     try:
-        said = b""
+        output = b""
         async with asyncio.timeout(DEADLINE_S):
-            while b"peers" not in said:
-                said += await process.stdout.readline()
-        assert f"ws://127.0.0.1:{port}/connection/websocket" in said.decode()
-        await eventually(
-            lambda: asyncio.to_thread(ready, f"http://127.0.0.1:{port}"), what="it is ready"
-        )
+            while b"peers" not in output:
+                output += await process.stdout.readline()
+        assert f"ws://127.0.0.1:{port}/connection/websocket" in output.decode()
+        await eventually(lambda: asyncio.to_thread(ready, f"http://127.0.0.1:{port}"), what="it is ready")
     finally:
         process.send_signal(signal.SIGINT)
         assert await process.wait() == 0
@@ -129,22 +125,22 @@ async def test_a_command_at_the_wrong_address_of_a_node_explains_the_error(tmp_p
     made = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost"]
     subprocess.run([*made, "-keyout", key, "-out", cert], check=True, capture_output=True)
     tls = ["--set", f"client.tls.cert={cert}", "--set", f"client.tls.key={key}"]
-    apart = ["--set", f"admin_listen=127.0.0.1:{admin}"]
+    admin_port_args = ["--set", f"admin_listen=127.0.0.1:{admin}"]
     async with cluster(0) as c:
-        for arguments, said in (
-            (apart, "is the client listener of an Orbweb node"),
+        for arguments, output in (
+            (admin_port_args, "is the client listener of an Orbweb node"),
             (tls, "requires TLS: use https://"),
         ):
             node = c.node(mesh=False, args=arguments).launch()
 
-            async def told(node=node, said=said):
+            async def has_reported(node=node, output=output):
                 for command in (["status"], ["owner", "alice"]):
-                    words = [*command, "--node", node.http, "--api-key", API_KEY]
-                    done = await asyncio.to_thread(orbweb, *words, check=False)
-                    assert done.returncode == 1 and said in done.stderr, done
+                    args = [*command, "--node", node.http, "--api-key", API_KEY]
+                    done = await asyncio.to_thread(orbweb, *args, check=False)
+                    assert done.returncode == 1 and output in done.stderr, done
                 return True
 
-            await eventually(told, what=said)
+            await eventually(has_reported, what=output)
 
 
 async def test_status_shows_the_protocol_version_of_links():
@@ -164,8 +160,8 @@ async def test_status_shows_the_protocol_version_of_links():
 
 async def statuses(node):
     """Queries a node's status concurrently as JSON and as a table."""
-    words, env = ("status", "--node", node.http), {"ORBWEB_API_KEY": API_KEY}
-    both = (asyncio.to_thread(orbweb, *words, *more, env=env) for more in (["--json"], []))
+    args, env = ("status", "--node", node.http), {"ORBWEB_API_KEY": API_KEY}
+    both = (asyncio.to_thread(orbweb, *args, *more, env=env) for more in (["--json"], []))
     whole, table = await asyncio.gather(*both)
     return json.loads(whole.stdout), table.stdout
 

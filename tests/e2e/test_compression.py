@@ -2,20 +2,20 @@
 
 from harness import Raw, cluster, connect, token
 
-PACKED = ("--set", "client.compression=true")
+COMPRESSED = ("--set", "client.compression=true")
 # A typical publication: above the compression threshold, and repetitive.
 DATA = [{"name": f"player {number}", "score": 0, "alive": True} for number in range(100)]
 
 
 async def test_clients_send_and_receive_compressed_messages() -> None:
-    async with cluster(1, args=PACKED) as c, await connect("js", c[0], token=token("alice")) as alice:
+    async with cluster(1, args=COMPRESSED) as c, await connect("js", c[0], token=token("alice")) as alice:
         await alice.subscribe("chat:room")
         async with (
             await Raw.dial(c[0].ws, compression="deflate") as bob,
             await Raw.dial(c[0].ws) as carol,
         ):
-            answer = bob.socket.response.headers["Sec-WebSocket-Extensions"]
-            assert "server_no_context_takeover" in answer and "client_no_context_takeover" in answer
+            response = bob.socket.response.headers["Sec-WebSocket-Extensions"]
+            assert "server_no_context_takeover" in response and "client_no_context_takeover" in response
             assert "Sec-WebSocket-Extensions" not in carol.socket.response.headers
             for client, name in ((bob, "bob"), (carol, "carol")):
                 await client.connect(token=token(name))
@@ -31,7 +31,7 @@ async def test_clients_send_and_receive_compressed_messages() -> None:
 
 async def test_the_size_limit_applies_to_the_decompressed_message() -> None:
     async with (
-        cluster(1, args=PACKED) as c,
+        cluster(1, args=COMPRESSED) as c,
         await Raw.dial(c[0].ws, compression="deflate") as client,
     ):
         await client.connect(token=token("alice"))

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 from harness import RARE_PINGS, Raw, assert_timing, cluster, token
-from harness.crowd import crowd
+from harness.crowd import subscriber_pool
 from harness.heavy_reads import CONFIG, fill, watched
-from harness.insist import insist
+from harness.insist import repeat_request
 from harness.latency import latency
 
 MEMBERS = 450
@@ -25,24 +25,24 @@ async def test_concurrent_queries_of_all_members_of_a_room_do_not_delay_other_cl
     async with cluster(3, more=CONFIG.format(publications=PUBLICATIONS)) as c:
         quiet, room, deep = [await c.key(c[0], name) for name in ("quiet-", "crowd:", "deep:")]
         await fill(c, deep, PUBLICATIONS)
-        async with crowd(c.nodes, room, MEMBERS) as members, watched(c, run):
-            told = await members.ask({"presence": {"channel": room}})
-            assert (told["asked"], told["failed"]) == (MEMBERS, 0), told["errors"]
-            present = told["sample"]["presence"]["presence"]
+        async with subscriber_pool(c.nodes, room, MEMBERS) as members, watched(c, run):
+            reported = await members.request_all({"presence": {"channel": room}})
+            assert (reported["asked"], reported["failed"]) == (MEMBERS, 0), reported["errors"]
+            present = reported["sample"]["presence"]["presence"]
             users = {info["user"] for info in present.values()}
             assert users == {f"member-{n}" for n in range(MEMBERS)}
-            told = await members.ask({"presence_stats": {"channel": room}})
-            stats = told["sample"]["presence_stats"]
+            reported = await members.request_all({"presence_stats": {"channel": room}})
+            stats = reported["sample"]["presence_stats"]
             assert stats == {"num_clients": MEMBERS, "num_users": MEMBERS}
 
             async with (
-                insist(c[1], "presence_stats", room) as counts,
-                insist(c[2], "history", deep, limit=1, reverse=True) as reads,
+                repeat_request(c[1], "presence_stats", room) as counts,
+                repeat_request(c[2], "history", deep, limit=1, reverse=True) as reads,
             ):
                 found = await latency(c[1], c[2], quiet, 500, 2)
-    for asked in (counts, reads):
-        assert asked["answered"] > 0, asked
-        assert not [name for name in asked if name.startswith("error")], asked
+    for request in (counts, reads):
+        assert request["answered"] > 0, request
+        assert not [name for name in request if name.startswith("error")], request
     assert run["views_changed"] == 0
     assert found["deliver_us"]["p99"] < P99_US_MAX, found
 
@@ -64,9 +64,9 @@ async def test_matching_many_wildcards_against_long_names_does_not_block_clients
         searches = [c[0].call("channels", pattern="*a" * 127), c[0].call("find", name="a*" * 120)]
         searching = asyncio.gather(*searches)
         while not searching.done():
-            began = time.monotonic()
+            started = time.monotonic()
             await other.call(rpc={"method": "orbweb.node", "data": {}})
-            longest = max(longest, time.monotonic() - began)
+            longest = max(longest, time.monotonic() - started)
         found, _ = searching.result()
         assert found["channels"] == {}, found
         assert_timing(longest * 1_000_000 < P99_US_MAX, f"a client waited for {longest:.2f} s")

@@ -36,13 +36,13 @@ async def test_a_revoked_token_stays_revoked_after_the_owner_dies(sdk: str) -> N
         issued = int(time.time()) - 60
         lost, kept = {"jti": "lost", "iat": issued}, {"jti": "kept", "iat": issued}
         async with (
-            await connect(sdk, there, token=token("alice", **lost)) as thief,
+            await connect(sdk, there, token=token("alice", **lost)) as stolen_device,
             await connect(sdk, other, token=token("alice", **kept)) as alice,
         ):
             with time_limit(1):
                 held = await call(other, "revoke_token", user="alice", uid="lost")
                 assert held == {"copies": 2}
-                assert (await thief.events.next("disconnected"))["code"] == INVALID_TOKEN
+                assert (await stolen_device.events.next("disconnected"))["code"] == INVALID_TOKEN
             for node in c:
                 await refused(sdk, node, **lost)
             assert not alice.events.seen("disconnected")
@@ -63,21 +63,19 @@ async def test_a_revocation_that_identifies_no_token_is_rejected() -> None:
     async with cluster(1) as c:
         with pytest.raises(SdkError, match="`expire_at` is in the past"):
             await call(c[0], "revoke_token", user="alice", uid="t", expire_at=1_000)
-        for body, word in [
+        for body, fragment in [
             ({"uid": "t"}, "missing field `user`"),
             ({"user": "alice"}, "one of `uid`, `client` and `session`"),
             ({"user": "alice", "uid": "t" * 256}, "256 bytes"),
             ({"user": "alice", "client": "0" * 32}, "no such connection"),
         ]:
-            with pytest.raises(SdkError, match=word):
+            with pytest.raises(SdkError, match=fragment):
                 await call(c[0], "revoke_token", **body)
 
 
 async def test_connections_are_listed_refreshed_and_closed_through_any_node(sdk: str) -> None:
     async with cluster(3) as c, api(c[2]) as server:
-        devices = await asyncio.gather(
-            *(connect(sdk, node, token=token("alice", jti=node.name)) for node in c)
-        )
+        devices = await asyncio.gather(*(connect(sdk, node, token=token("alice", jti=node.name)) for node in c))
         listed = (await call(c[1], "connections", user="alice"))["connections"]
         names = {one["node"]: client for client, one in listed.items()}
         assert sorted(names) == ["n1", "n2", "n3"]

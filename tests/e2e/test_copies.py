@@ -5,7 +5,7 @@ import time
 
 import pytest
 from cent import HistoryRequest, PublishRequest
-from harness import API_KEY, Cable, api, assert_timing, cluster, connect, eventually, time_limit, token
+from harness import API_KEY, TcpRelay, api, assert_timing, cluster, connect, eventually, time_limit, token
 from harness.bulk import Bulk
 from harness.feed import resumed
 from harness.node import orbweb
@@ -33,19 +33,19 @@ async def test_a_publication_is_stored_on_as_many_nodes_as_configured():
     for copies in (2, 3):
         async with cluster(4, more=f"copies = {copies}\n") as c:
             for number in range(12):
-                answer = await publish(c[number % 4], f"chat:{number}")
-                assert answer["copies"] == copies, answer
+                response = await publish(c[number % 4], f"chat:{number}")
+                assert response["copies"] == copies, response
             assert "copies" not in await publish(c[0], "ephemeral")
-            await c.whole()
+            await c.wait_healthy()
 
 
 async def test_a_restarted_node_is_ready_only_when_all_slots_are_fully_replicated():
     recorder = Recorder()
     async with cluster(3, peers=True) as c, Bulk(c.nodes) as bulk:
         await bulk.broadcast([f"long:{n}" for n in range(STREAMS)], data="x" * STREAM_BYTES)
-        await c.whole()
+        await c.wait_healthy()
         victim, others = c[2], c.nodes[:2]
-        traffic = Traffic(others, recorder, CHANNELS, rate=200, keepers=4, sdks=())
+        traffic = Traffic(others, recorder, CHANNELS, rate=200, recovering_clients=4, sdks=())
         async with traffic:
             for at_once in (False, True):
                 await recorder.reaches(recorder.acknowledged + 100)
@@ -55,13 +55,13 @@ async def test_a_restarted_node_is_ready_only_when_all_slots_are_fully_replicate
                     await c.gone(victim, key)
                 victim.launch()
                 await victim.ready(poll=0.01)
-                told = await victim.members()
-                claims = told[victim.name]["slots_owned"], told[victim.name]["slots_claiming"]
+                reported = await victim.members()
+                claims = reported[victim.name]["slots_owned"], reported[victim.name]["slots_claiming"]
                 assert claims[0] > 0 and claims[1] == 0, claims
                 for name in ("slots_unrepaired", "slots_under_replicated", "slots_astray"):
-                    short = {node.name: told[node.name][name] for node in c}
+                    short = {node.name: reported[node.name][name] for node in c}
                     assert not any(short.values()), (name, short)
-                await c.whole()
+                await c.wait_healthy()
             await traffic.stop()
             assert not any((await traffic.arrived()).values())
 
@@ -71,22 +71,24 @@ async def test_a_rolling_restart_changes_the_replication_factor():
     recorder = Recorder()
     async with cluster(3, peers=True) as c:
         sdks = ("js", "python")
-        async with Traffic(c, recorder, CHANNELS, rate=200, keepers=4, sdks=sdks) as traffic:
+        async with Traffic(c, recorder, CHANNELS, rate=200, recovering_clients=4, sdks=sdks) as traffic:
             await change_copies(c, recorder, 2, 3)
             assert recorder.count(REFUSED) == 0, traffic.failures
             for victim in c.nodes[:2]:
                 victim.kill()
             for victim in c.nodes[:2]:
                 victim.launch()
-            await c.whole()
+            await c.wait_healthy()
             refused = recorder.count(REFUSED)
             await change_copies(c, recorder, 3, 2)
             assert recorder.count(REFUSED) == refused, traffic.failures
             await traffic.stop()
-            lacking = await traffic.arrived()
-    assert not any(lacking.values()), lacking
-    for account in recorder.accounts:
-        assert (account.gaps, account.foreign, account.again) == ([], [], []), account
+            missing = await traffic.arrived()
+    assert not any(missing.values()), missing
+    for subscriber_log in recorder.subscriber_logs:
+        assert (subscriber_log.gaps, subscriber_log.never_sent, subscriber_log.duplicates) == ([], [], []), (
+            subscriber_log
+        )
 
 
 async def change_copies(c, recorder, before, after):
@@ -101,17 +103,17 @@ async def change_copies(c, recorder, before, after):
         is_last = node is c[len(c) - 1]
         holds = after if is_last else min(before, after)
         members = await node.members()
-        told = {name: (member["copies"], member["copies_set"]) for name, member in members.items()}
-        assert {copies for copies, _ in told.values()} == {holds}, told
-        assert told[node.name] == (holds, after)
+        reported = {name: (member["copies"], member["copies_set"]) for name, member in members.items()}
+        assert {copies for copies, _ in reported.values()} == {holds}, reported
+        assert reported[node.name] == (holds, after)
         assert await node.counter("orbweb_serving_copies") == holds
         if after > before and not is_last:
-            await node.says("copies.held_back")
+            await node.wait_for_log("copies.held_back")
         else:
             assert "copies.held_back" not in node.log
-        answer = await publish(node, "chat:held")
-        assert answer["copies"] >= holds, answer
-    await c.whole()
+        response = await publish(node, "chat:held")
+        assert response["copies"] >= holds, response
+    await c.wait_healthy()
 
 
 async def test_a_single_node_reports_that_it_is_standalone():
@@ -119,10 +121,8 @@ async def test_a_single_node_reports_that_it_is_standalone():
         assert (await publish(c[0], "chat:a"))["copies"] == 1
         assert (await c[0].members())["n1"]["serving"] == "standalone"
         assert await c[0].counter("orbweb_serving_standalone") == 1
-        await c[0].says("node.standalone")
-        status = await asyncio.to_thread(
-            orbweb, "status", "--node", c[0].http, "--api-key", API_KEY
-        )
+        await c[0].wait_for_log("node.standalone")
+        status = await asyncio.to_thread(orbweb, "status", "--node", c[0].http, "--api-key", API_KEY)
         assert "warning: n1 is standalone: it acknowledges with fewer replicas" in status.stdout
 
 
@@ -130,31 +130,29 @@ async def test_a_single_node_reports_that_it_is_standalone():
 async def test_a_node_reports_that_it_is_degraded_until_its_peer_returns():
     async with cluster(2, peers=True, more='degraded = "accept"\n') as c:
         assert (await publish(c[0], "chat:a"))["copies"] == 2
-        await c.whole()
+        await c.wait_healthy()
         killed = time.monotonic()
         c[1].kill()
         # The node first waits for its peer to return, and then serves alone.
         with time_limit(5):
             assert (await c[0].publish_until_acknowledged("chat:a", 1))["copies"] == 1
 
-        async def said():
+        async def has_reported():
             report = (await c[0].members())["n1"]
             short = [report[name] for name in ("slots_under_replicated", "slots_unrepaired")]
             return report["serving"] == "degraded" and short == [1, 0]
 
-        await eventually(said, what="status says so")
+        await eventually(has_reported, what="status says so")
         assert await c[0].counter("orbweb_serving_degraded") == 1
         assert await c[0].counter("orbweb_slot_under_replicated") == 1
-        await c[0].says("node.degraded")
-        status = await asyncio.to_thread(
-            orbweb, "status", "--node", c[0].http, "--api-key", API_KEY
-        )
+        await c[0].wait_for_log("node.degraded")
+        status = await asyncio.to_thread(orbweb, "status", "--node", c[0].http, "--api-key", API_KEY)
         assert "warning: n1 is degraded: it acknowledges with fewer replicas" in status.stdout
         assert "warning: n1 has too few replicas of 1 slot: add nodes" in status.stdout
         await eventually(lambda: "slots.under_replicated" in c[0].log, what="the log tells of it")
         assert time.monotonic() - killed >= UNDER_REPLICATED_S, "brief under-replication must not be logged"
         await c[1].start()
-        await c.whole()
+        await c.wait_healthy()
         assert (await publish(c[0], "chat:a"))["copies"] == 2
         await eventually(lambda: "slots.replicated" in c[0].log, what="the log tells of the end")
 
@@ -169,12 +167,12 @@ async def test_the_second_node_serves_alone_with_all_data_that_the_first_stored_
             kept = await c[0].call("session_set", user=name, key="kept", value=name)
             assert kept["copies"] == 1
         await c.add()
-        await c.whole()
+        await c.wait_healthy()
         room = await c.key(c[0])
         assert room in names
         async with (
-            Cable(c[1]) as cable,
-            await connect("js", cable, token=token("alice")) as alice,
+            TcpRelay(c[1]) as relay,
+            await connect("js", relay, token=token("alice")) as alice,
             await connect("python", c[1], token=token("bob")) as bob,
         ):
             for client in (alice, bob):
@@ -184,13 +182,13 @@ async def test_the_second_node_serves_alone_with_all_data_that_the_first_stored_
                 await client.events.next("publication", channel=room)
             # No node reports that its membership is stable, so this leaves a wide margin.
             await asyncio.sleep(1.5 * STABLE_S)
-            await cable.cut()
+            await relay.cut()
             killed = time.monotonic()
             c[0].kill()
             alone = await c[1].publish_until_acknowledged(room, "alone")
             waited = time.monotonic() - killed
             assert (alone["copies"], alone["offset"]) == (1, 3)
-            await cable.mend()
+            await relay.restore()
             await resumed(alice, room)
             for client in (alice, bob):
                 await client.events.next("publication", channel=room, data="alone")
@@ -202,9 +200,9 @@ async def test_the_second_node_serves_alone_with_all_data_that_the_first_stored_
         assert waited >= ALONE_S[0]
         assert_timing(waited <= ALONE_S[1], waited)
         for name in names:
-            past = (await c[1].call("history", channel=name, limit=10))["publications"]
+            history = (await c[1].call("history", channel=name, limit=10))["publications"]
             more = [{"n": 1}, "alone"] if name == room else []
-            assert [pub["data"] for pub in past] == [{"n": 1}, *more]
+            assert [pub["data"] for pub in history] == [{"n": 1}, *more]
             kept = await c[1].call("session_get", user=name)
             assert kept == {"attributes": {"kept": name}}
         assert (await c[1].members())["n2"]["serving"] == "degraded"
@@ -217,17 +215,17 @@ async def test_a_node_that_may_not_serve_degraded_refuses_writes():
         await eventually(lambda: refuses(c[0]), what="a refusal")
         assert await c[0].get_status_code("/readyz") == 503
         await c[1].start()
-        await c.whole()
+        await c.wait_healthy()
         await publish(c[0], "chat:a")
-        past = await server.history(HistoryRequest(channel="chat:a", limit=10))
-        offsets = [publication.offset for publication in past.publications]
+        history = await server.history(HistoryRequest(channel="chat:a", limit=10))
+        offsets = [publication.offset for publication in history.publications]
         # A refused publication may or may not be stored; the acknowledged ones must be.
         assert offsets == list(range(1, len(offsets) + 1)) and len(offsets) >= 2
 
 
 async def refuses(node):
-    answer = await node.post("publish", channel="chat:a", data=1)
-    return answer.get("error", {}).get("code") == 100
+    response = await node.post("publish", channel="chat:a", data=1)
+    return response.get("error", {}).get("code") == 100
 
 
 async def test_an_idempotency_key_outlives_the_owner():
@@ -239,5 +237,5 @@ async def test_an_idempotency_key_outlives_the_owner():
         c[2].kill()
         again = await server.publish(request)
         assert (again.offset, again.epoch) == (first.offset, first.epoch)
-        past = await server.history(HistoryRequest(channel=channel, limit=10))
-        assert [publication.data for publication in past.publications] == ["once"]
+        history = await server.history(HistoryRequest(channel=channel, limit=10))
+        assert [publication.data for publication in history.publications] == ["once"]

@@ -25,13 +25,13 @@ async def start(*arguments, keys=asyncio.subprocess.PIPE, **env):
     )
 
 
-async def line_with(words, process):
-    """Returns the next output line that contains `words`."""
+async def line_with(text, process):
+    """Returns the next output line that contains `text`."""
     async with asyncio.timeout(DEADLINE_S):
         while line := (await process.stdout.readline()).decode():
-            if words in line:
+            if text in line:
                 return line
-    raise AssertionError(f"the demo ended without {words!r}")
+    raise AssertionError(f"the demo ended without {text!r}")
 
 
 async def killed_and_back(process):

@@ -48,10 +48,10 @@ class Balancer:
                 node = sorted(self.ready, key=lambda node: node.name)[number % len(self.ready)]
                 body = {"channel": f"chat:{number}", "data": self.done}
                 try:
-                    async with session.post(f"{node.http}/api/publish", json=body) as answer:
-                        told = await answer.json()
-                        if "result" not in told:
-                            self.failures.append(told)
+                    async with session.post(f"{node.http}/api/publish", json=body) as response:
+                        reported = await response.json()
+                        if "result" not in reported:
+                            self.failures.append(reported)
                 except aiohttp.ClientConnectorError:
                     self.ready.discard(node)
                     continue
@@ -107,16 +107,16 @@ async def test_during_the_drain_notice_a_node_serves_and_keeps_its_slots():
 
 async def test_a_node_leaves_after_the_drain_notice():
     async with cluster(2, args=NOTICE) as c:
-        began = time.monotonic()
+        started = time.monotonic()
         c[1].terminate()
         assert await c[1].exit_code() == 0
-        assert time.monotonic() - began >= NOTICE_S
+        assert time.monotonic() - started >= NOTICE_S
 
 
 async def drain(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs `orbweb drain`."""
-    words = ("drain", "--node", node.http, *arguments)
-    return await asyncio.to_thread(orbweb, *words, env=KEY, check=False)
+    args = ("drain", "--node", node.http, *arguments)
+    return await asyncio.to_thread(orbweb, *args, env=KEY, check=False)
 
 
 @pytest.mark.has_timing
@@ -148,10 +148,10 @@ async def test_a_node_is_drained_by_a_remote_command():
 
 async def test_a_script_waits_until_a_node_is_ready():
     async with cluster(1, start=False) as c:
-        words = ("status", "--wait", "ready", "--node", c[0].http)
-        none = await asyncio.to_thread(orbweb, *words, "--timeout", "300ms", check=False)
+        args = ("status", "--wait", "ready", "--node", c[0].http)
+        none = await asyncio.to_thread(orbweb, *args, "--timeout", "300ms", check=False)
         assert none.returncode == 1 and "does not respond" in none.stderr, none
-        waiting = asyncio.ensure_future(asyncio.to_thread(orbweb, *words))
+        waiting = asyncio.ensure_future(asyncio.to_thread(orbweb, *args))
         c[0].launch()
         assert "is ready" in (await waiting).stdout
 
@@ -164,11 +164,11 @@ async def test_two_signals_in_quick_succession_count_as_one():
         try:
             c[1].terminate()
             await eventually(lambda: "node.leaving" in c[1].log, 5, "the drain began")
-            began = time.monotonic()
+            started = time.monotonic()
             c[1].terminate()
             c[1].process.send_signal(signal.SIGHUP)
             # A node waits 10 s for a peer that has disappeared. After 2 s, a signal counts as a new request.
-            await asyncio.sleep(began + 2.1 - time.monotonic())
+            await asyncio.sleep(started + 2.1 - time.monotonic())
             assert c[1].running, c[1].log
             c[1].terminate()
             assert await c[1].exit_code(within=2) == 130

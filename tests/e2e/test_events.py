@@ -19,12 +19,12 @@ SETTINGS = (
 
 
 @asynccontextmanager
-async def told() -> AsyncIterator[tuple[Backend, Cluster]]:
+async def backend_and_cluster() -> AsyncIterator[tuple[Backend, Cluster]]:
     """Starts a backend that receives all event types, and three nodes."""
     backend = Backend()
     await backend.start()
     hook = f'[[hooks]]\nname = "news"\nurl = "http://127.0.0.1:{backend.port}/news"\ntimeout = "4s"\n'
-    settings = [word for setting in SETTINGS for word in ("--set", setting)]
+    settings = [arg for setting in SETTINGS for arg in ("--set", setting)]
     try:
         async with cluster(3, args=settings, more=hook) as c:
             yield backend, c
@@ -34,45 +34,45 @@ async def told() -> AsyncIterator[tuple[Backend, Cluster]]:
 
 def events(backend: Backend, name: str) -> list[dict[str, Any]]:
     """The received events of a user or channel, deduplicated."""
-    heard: dict[str, Any] = {}
-    for event in (event for body in backend.heard("news") for event in body["events"]):
+    received: dict[str, Any] = {}
+    for event in (event for body in backend.received("news") for event in body["events"]):
         what = {key: value for key, value in event.items() if key != "time_ms"}
-        assert heard.setdefault(event["id"], what) == what, "different events share an id"
-    of = [event for event in heard.values() if name == (event.get("channel") or event.get("user"))]
+        assert received.setdefault(event["id"], what) == what, "different events share an id"
+    of = [event for event in received.values() if name == (event.get("channel") or event.get("user"))]
     assert [event["id"] for event in of] == sorted(event["id"] for event in of), "events are out of order"
     return of
 
 
-def news(backend: Backend, name: str) -> list[str]:
+def event_types(backend: Backend, name: str) -> list[str]:
     return [event["type"] for event in events(backend, name)]
 
 
 async def test_disconnected_offline_and_vacated_are_sent_once_when_the_clients_node_dies() -> None:
-    async with told() as (backend, c):
+    async with backend_and_cluster() as (backend, c):
         alice = await connect("python", c[0], token=token("alice"))
         await alice.subscribe("chat:room")
         await alice.publish("chat:room", {"text": "Hello"})
         here, room = ["online", "connected"], ["occupied", "published"]
-        await eventually(lambda: news(backend, "alice")[:2] == here, what="alice is online")
-        await eventually(lambda: news(backend, "chat:room") == room, what="the room is occupied")
+        await eventually(lambda: event_types(backend, "alice")[:2] == here, what="alice is online")
+        await eventually(lambda: event_types(backend, "chat:room") == room, what="the room is occupied")
         published = events(backend, "chat:room")[1]
         client = events(backend, "alice")[1]["client"]
         assert (published["data"], published["offset"]) == ({"text": "Hello"}, 1)
         assert (published["user"], published["client"]) == ("alice", client)
         c[0].kill()
         here, room = [*here, "disconnected", "offline"], [*room, "vacated"]
-        await eventually(lambda: news(backend, "alice") == here, what="alice is offline")
+        await eventually(lambda: event_types(backend, "alice") == here, what="alice is offline")
         assert events(backend, "alice")[2]["client"] == client
-        await eventually(lambda: news(backend, "chat:room") == room, what="the room is empty")
+        await eventually(lambda: event_types(backend, "chat:room") == room, what="the room is empty")
         await alice.close()
 
 
 async def test_a_backend_receives_the_events_that_it_missed_during_an_outage() -> None:
-    async with told() as (backend, c):
-        backend.answers["news"] = lambda _: web.Response(status=503)
+    async with backend_and_cluster() as (backend, c):
+        backend.responses["news"] = lambda _: web.Response(status=503)
         async with await connect("python", c[1], token=token("bob")):
-            await eventually(lambda: news(backend, "bob")[:1] == ["online"], what="a first try")
+            await eventually(lambda: event_types(backend, "bob")[:1] == ["online"], what="a first try")
             c.named(await c[0].owner("bob")).kill()
-            backend.asked.clear()
-            backend.answers["news"] = lambda _: web.Response(status=204)
-            await eventually(lambda: news(backend, "bob")[:1] == ["online"], what="told again by the next owner")
+            backend.calls.clear()
+            backend.responses["news"] = lambda _: web.Response(status=204)
+            await eventually(lambda: event_types(backend, "bob")[:1] == ["online"], what="told again by the next owner")

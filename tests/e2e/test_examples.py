@@ -20,17 +20,17 @@ BACKENDS = {
 
 
 @contextlib.asynccontextmanager
-async def chat(language: str, folder: pathlib.Path) -> AsyncIterator[tuple[str, str]]:
+async def chat(language: str, directory: pathlib.Path) -> AsyncIterator[tuple[str, str]]:
     """Starts the backend and its node as documented, and yields their addresses."""
-    port, words = free_port(), BACKENDS[language]
+    port, args = free_port(), BACKENDS[language]
     config = (EXAMPLES / "chat.toml").read_text()
     assert config.count("127.0.0.1:3000") == 3
-    config = config.replace("127.0.0.1:3000", f"127.0.0.1:{port}").replace('"secret"', f'"{folder}/secret"')
-    (folder / "secret").write_text("s-e2e-0123456789abcdef0123456789abcdef\n")
+    config = config.replace("127.0.0.1:3000", f"127.0.0.1:{port}").replace('"secret"', f'"{directory}/secret"')
+    (directory / "secret").write_text("s-e2e-0123456789abcdef0123456789abcdef\n")
     async with cluster(1, config=config, mesh=False) as c:
         process = await asyncio.create_subprocess_exec(
-            *(word.format(port=port, examples=EXAMPLES) for word in words),
-            cwd=folder,
+            *(arg.format(port=port, examples=EXAMPLES) for arg in args),
+            cwd=directory,
             env={**os.environ, "PORT": str(port), "NODE": c[0].http},
             stdin=asyncio.subprocess.DEVNULL,
         )
@@ -45,13 +45,13 @@ async def log_in(site: str, name: str) -> str:
     """Logs in and returns the session cookie."""
     async with (
         aiohttp.ClientSession() as browser,
-        browser.post(f"{site}/login", data={"name": name}, allow_redirects=False) as answer,
+        browser.post(f"{site}/login", data={"name": name}, allow_redirects=False) as response,
     ):
-        assert answer.status == 303, answer
-        return answer.headers["Set-Cookie"].partition(";")[0]
+        assert response.status == 303, response
+        return response.headers["Set-Cookie"].partition(";")[0]
 
 
-async def hear(client: Raw, sender: str) -> str:
+async def receive(client: Raw, sender: str) -> str:
     """Receives the next message from this sender in the lobby."""
     while True:
         message = (await client.receive())["push"]
@@ -69,17 +69,17 @@ async def test_users_log_in_and_chat(language: str, tmp_path: pathlib.Path) -> N
                 assert "<title>Chat</title>" in await page.text()
             async with session.post(f"{site}/hooks/connect", json={}) as forged:
                 assert forged.status == 403
-        async with await Raw.dial(node) as stranger:
-            await stranger.send({"id": 1, "connect": {}})
-            assert await stranger.close_code() == 4501
+        async with await Raw.dial(node) as unauthenticated:
+            await unauthenticated.send({"id": 1, "connect": {}})
+            assert await unauthenticated.close_code() == 4501
         dialled = [await Raw.dial(node, additional_headers={"Cookie": cookie}) for cookie in cookies]
         async with dialled[0] as ann, dialled[1] as bob:
             assert "chat:lobby" in (await ann.connect())["subs"]
-            assert await hear(ann, "server") == "ann is online"
+            assert await receive(ann, "server") == "ann is online"
             await bob.connect()
-            assert await hear(ann, "server") == "bob is online"
+            assert await receive(ann, "server") == "bob is online"
             refused = await bob.call(publish={"channel": "chat:lobby", "data": {"text": " "}})
             assert refused["error"]["code"] == 400
-            said = asyncio.create_task(hear(ann, "bob"))
+            received = asyncio.create_task(receive(ann, "bob"))
             await bob.call(publish={"channel": "chat:lobby", "data": {"text": "Hello", "from": "ann"}})
-            assert await said == "Hello"
+            assert await received == "Hello"

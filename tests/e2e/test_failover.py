@@ -4,15 +4,15 @@ position."""
 import contextlib
 
 import pytest
-from harness import Cable, api, assert_timing, cluster, connect, token
+from harness import TcpRelay, api, assert_timing, cluster, connect, token
 from harness.failover import Plan, failover
 from harness.feed import Feed, resumed
 
 
 @contextlib.asynccontextmanager
-async def client_of(sdk, cable, user, kind):
+async def client_of(sdk, relay, user, kind):
     """A client that is subscribed to its inbox (`kind` is "inbox") or to the channel named `user`."""
-    async with await connect(sdk, cable, token=token(user if kind == "inbox" else "alice")) as it:
+    async with await connect(sdk, relay, token=token(user if kind == "inbox" else "alice")) as it:
         if kind == "inbox":
             await it.events.next("subscribed", channel=f"#{user}", server=True)
         else:
@@ -24,40 +24,40 @@ async def client_of(sdk, cable, user, kind):
 @pytest.mark.parametrize("kind", ["subscription", "inbox"])
 async def test_a_client_keeps_its_position_when_the_owner_is_killed(sdk, kind, position):
     """`position`: whether the client is disconnected before, during or after the failover, or never."""
-    async with cluster(3) as c, Cable(c[0]) as cable, api(c[1]) as server:
+    async with cluster(3) as c, TcpRelay(c[0]) as relay, api(c[1]) as server:
         owner = c[2]
         key = await c.key(owner, "user-" if kind == "inbox" else "chat:")
         channel = f"#{key}" if kind == "inbox" else key
-        async with client_of(sdk, cable, key, kind) as alice:
+        async with client_of(sdk, relay, key, kind) as alice:
             feed = Feed(server, channel)
             await feed.publish()
             await feed.reached(alice)
             if position == "before":
-                await cable.cut()
+                await relay.cut()
             await feed.publish()
             owner.kill()
             if position == "during":
-                await cable.cut()
+                await relay.cut()
             await feed.publish()
             if position == "after":
                 await feed.reached(alice)
-                await cable.cut()
+                await relay.cut()
             await feed.publish()
             if position == "never lost":
                 await feed.reached_exactly(alice)
                 assert len(alice.events.seen("connected")) == 1, "the failover made the client reconnect"
                 return
-            await cable.mend()
+            await relay.restore()
             await resumed(alice, channel)
             await feed.reached_exactly(alice)
 
 
 @pytest.mark.parametrize("victim", ["gateway", "gateway and owner"])
 async def test_clients_of_a_killed_node_resume_on_another(sdk, victim):
-    async with cluster(3) as c, Cable(c[0], c[1]) as cable, api(c[1]) as server:
+    async with cluster(3) as c, TcpRelay(c[0], c[1]) as relay, api(c[1]) as server:
         owner = c[0] if victim == "gateway and owner" else c[2]
         user, room = await c.key(owner, "user-"), await c.key(owner)
-        async with client_of(sdk, cable, user, "inbox") as alice:
+        async with client_of(sdk, relay, user, "inbox") as alice:
             await alice.subscribe(room)
             feed = Feed(server, f"#{user}", room)
             await feed.publish()

@@ -10,7 +10,7 @@ from harness import Raw, cluster, eventually, time_limit, token
 async def test_hints_for_a_user_include_refusals_by_other_nodes():
     async with cluster(2) as c:
         async with await Raw.dial(c[1].ws) as client:
-            refused = await client.call(connect={"token": token("alice", lives=-90)})
+            refused = await client.call(connect={"token": token("alice", ttl=-90)})
             assert refused["error"]["code"] == 109
         found = await c[0].call("find", name="alice")
         assert any("n2 refused a client with a token of alice: it expired" in hint for hint in found["hints"]), found
@@ -20,15 +20,15 @@ async def test_hints_for_a_user_include_refusals_by_other_nodes():
                 refused = await client.call(subscribe={"channel": "closed:door"})
                 assert refused["error"]["code"] == 103
             hints = (await c[0].call("find", name="alice"))["hints"]
-            told = next(hint for hint in hints if "n2 refused a command of alice" in hint)
-            assert "allow_subscribe isn't set" in told and "happened 3 times" in told, hints
+            reported = next(hint for hint in hints if "n2 refused a command of alice" in hint)
+            assert "allow_subscribe isn't set" in reported and "happened 3 times" in reported, hints
             assert any("subscribed to no channel" in hint for hint in hints), hints
             await c[0].call("disconnect", user="alice")
             assert await client.close_code() == 3503
         hints = (await c[0].call("find", name="alice"))["hints"]
         assert "n2 closed a connection of alice with code 3503" in hints[0], hints
         # The log names the user, too.
-        await c[1].says("user alice: ")
+        await c[1].wait_for_log("user alice: ")
         lines = [line for line in c[1].log.splitlines() if "client.refused" in line]
         assert any("user alice: " in line for line in lines), lines
 
@@ -54,9 +54,9 @@ async def test_overview_long_polls_and_returns_as_soon_as_an_event_occurs():
 
         async def quiet() -> bool:
             """Whether a poll returns no events. A cluster has many events just after it starts."""
-            seen, began = await c[0].call("overview"), time.monotonic()
+            seen, started = await c[0].call("overview"), time.monotonic()
             again = await c[0].call("overview", mark=seen["mark"])
-            return "events" not in again and time.monotonic() - began > 1.5
+            return "events" not in again and time.monotonic() - started > 1.5
 
         await eventually(quiet)
         seen = await c[0].call("overview")
@@ -64,9 +64,9 @@ async def test_overview_long_polls_and_returns_as_soon_as_an_event_occurs():
         await asyncio.sleep(0.2)
         c[2].kill()
         with time_limit(1):
-            news = await waiting
+            overview = await waiting
         # On a slow machine, the call may return before the node detects the failure.
-        while not any("n3 died" in event["text"] for event in news.get("events", [])):
-            news = await c[0].call("overview", mark=news["mark"])
-        assert "n3 died: its process has exited." in [event["text"] for event in news["events"]]
-        assert {node["name"] for node in news["nodes"]} == {"n1", "n2"}
+        while not any("n3 died" in event["text"] for event in overview.get("events", [])):
+            overview = await c[0].call("overview", mark=overview["mark"])
+        assert "n3 died: its process has exited." in [event["text"] for event in overview["events"]]
+        assert {node["name"] for node in overview["nodes"]} == {"n1", "n2"}

@@ -13,24 +13,24 @@ from harness.backend import Backend
 from harness.cluster import Cluster
 from harness.gatewayworker import HANDSHAKE, SECRET, gateways
 from harness.node import free_port
-from harness.php import Json, Socket, ask, browser, heard, php, told_of, worker
+from harness.php import Json, Socket, browser, call_in_callback, php, receive, wait_for_addresses, worker
 
 Call = Callable[..., Awaitable[Json]]
 # With an address for each node, workers reach all nodes. With one address, each worker reaches only its local node.
-both_ways = pytest.mark.parametrize("one_address", [False, True], ids=["own-addresses", "one-address"])
+both_address_modes = pytest.mark.parametrize("one_address", [False, True], ids=["own-addresses", "one-address"])
 
 
 async def test_events_of_a_client_arrive_in_order_with_its_session() -> None:
     async with gateways(1) as c, worker(c) as app:
         async with browser(c[0], "chat?room=5") as ann:
             connected, opened = await app.events("onConnect", "onWebSocketConnect")
-            told = opened[2]
-            assert told["get"] == {"room": "5"}
-            assert told["server"]["REQUEST_URI"] == "/chat?room=5"
-            assert "HTTP_SEC_WEBSOCKET_KEY" in told["server"]
-            assert await ask(ann, ["session", {"name": "Ann"}]) == [{"name": "Ann"}]
+            reported = opened[2]
+            assert reported["get"] == {"room": "5"}
+            assert reported["server"]["REQUEST_URI"] == "/chat?room=5"
+            assert "HTTP_SEC_WEBSOCKET_KEY" in reported["server"]
+            assert await call_in_callback(ann, ["session", {"name": "Ann"}]) == [{"name": "Ann"}]
             # The worker writes the session after the callback returns.
-            assert await ask(ann, ["getSession", "$me"]) == [{"name": "Ann"}]
+            assert await call_in_callback(ann, ["getSession", "$me"]) == [{"name": "Ann"}]
             for number in range(100):
                 await ann.send(f"message {number}")
         messages = await app.events(*["onMessage"] * 100)
@@ -56,27 +56,27 @@ class Caller:
         return call
 
 
-@both_ways
+@both_address_modes
 async def test_all_methods_with_three_nodes(one_address: bool) -> None:
     async with (
         gateways(3, one_address) as c,
         worker(c) as _,
         php("client.php", c[1]) as client,
-        browser(c[2]) as asking,
+        browser(c[2]) as requester,
     ):
 
         async def by_worker(method: str, *arguments: Json) -> Json:
-            return (await ask(asking, [method, *arguments]))[0]
+            return (await call_in_callback(requester, [method, *arguments]))[0]
 
         called = set()
         for gateway in (Caller(by_worker), Caller(client.call)):
             async with browser(c[0]) as ann, browser(c[1]) as bob, browser(c[2]) as eve:
-                people = {(await ask(it, ["id"]))[0]: it for it in (ann, bob, eve)}
+                people = {(await call_in_callback(it, ["id"]))[0]: it for it in (ann, bob, eve)}
                 await check_users(gateway, *people)
                 await check_groups(gateway, *people)
                 await check_sessions(gateway, *people)
                 await check_messages(gateway, people)
-                await check_ends(gateway, people)
+                await check_disconnects(gateway, people)
             called |= gateway.called
         called |= await check_current_client(c)
         assert len(called) == 42, called
@@ -160,43 +160,43 @@ async def check_messages(gateway: Caller, people: dict[str, Socket]) -> None:
         eve: ["to all", "to all but Ann", "to group", "to groups", "end"],
     }
     for who, messages in expected.items():
-        assert [await heard(people[who]) for _ in messages] == messages
+        assert [await receive(people[who]) for _ in messages] == messages
 
 
-async def check_ends(gateway: Caller, people: dict[str, Socket]) -> None:
+async def check_disconnects(gateway: Caller, people: dict[str, Socket]) -> None:
     ann, bob, _ = people
     await gateway.closeClient(ann, "bye")
     await gateway.destoryClient(bob)
     assert [await gateway.isOnline(who) for who in people] == [0, 0, 1]
-    assert await heard(people[ann]) == "bye"
+    assert await receive(people[ann]) == "bye"
     for who in (ann, bob):
         with contextlib.suppress(websockets.ConnectionClosed):
-            raise AssertionError(await heard(people[who]))
+            raise AssertionError(await receive(people[who]))
 
 
 async def check_current_client(c: Cluster) -> set[str]:
     """Calls the methods that act on the callback's current client, and returns their names."""
     async with browser(c[0]) as ann, browser(c[1]) as bob, browser(c[2]) as eve:
-        [other] = await ask(bob, ["id"])
+        [other] = await call_in_callback(bob, ["id"])
         await ann.send(json.dumps([["setBusinessWorker", other], ["sendToCurrentClient", "hi"]]))
-        assert await heard(bob) == "hi"
+        assert await receive(bob) == "hi"
         await bob.send(json.dumps([["closeCurrentClient", "bye"]]))
-        assert await heard(bob) == "bye"
+        assert await receive(bob) == "bye"
         await eve.send(json.dumps([["destoryCurrentClient"]]))
         for socket in (bob, eve):
             with contextlib.suppress(websockets.ConnectionClosed):
-                raise AssertionError(await heard(socket))
+                raise AssertionError(await receive(socket))
     return {"setBusinessWorker", "sendToCurrentClient", "closeCurrentClient", "destoryCurrentClient"}
 
 
-@both_ways
+@both_address_modes
 async def test_queries_and_group_messages_are_ordered_with_joins_and_leaves(
     one_address: bool,
 ) -> None:
     async with gateways(2, one_address) as c, worker(c) as _, browser(c[0]) as ann, browser(c[1]) as bob:
-        [other] = await ask(bob, ["id"])
+        [other] = await call_in_callback(bob, ["id"])
         for number in range(100):
-            results = await ask(
+            results = await call_in_callback(
                 ann,
                 ["sendToGroup", "g", "too early"],
                 ["joinGroup", other, "g"],
@@ -207,7 +207,7 @@ async def test_queries_and_group_messages_are_ordered_with_joins_and_leaves(
                 ["sendToGroup", "g", "too late"],
             )
             assert [results[2], results[5]] == [1, 0]
-            assert await heard(bob) == str(number)
+            assert await receive(bob) == str(number)
 
 
 async def test_clients_stay_connected_while_their_worker_restarts() -> None:
@@ -215,12 +215,12 @@ async def test_clients_stay_connected_while_their_worker_restarts() -> None:
         async with worker(c) as app:
             ann = await browser(c[0])
             [[_, who, *_], _] = await app.events("onConnect", "onWebSocketConnect")
-            assert await ask(ann, ["session", {"n": 1}], ["joinGroup", "$me", "g"]) == [{"n": 1}, None]
-            assert await ask(ann, ["getSession", "$me"]) == [{"n": 1}]
+            assert await call_in_callback(ann, ["session", {"n": 1}], ["joinGroup", "$me", "g"]) == [{"n": 1}, None]
+            assert await call_in_callback(ann, ["getSession", "$me"]) == [{"n": 1}]
         async with worker(c) as app:
             await ann.send("again")
             assert await app.events("onMessage") == [["onMessage", who, "again", {"n": 1}]]
-            assert await ask(ann, ["getClientIdCountByGroup", "g"]) == [1]
+            assert await call_in_callback(ann, ["getClientIdCountByGroup", "g"]) == [1]
             await ann.close()
             assert await app.events("onClose") == [["onClose", who, "", {"n": 1}]]
 
@@ -230,12 +230,12 @@ async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> 
         for _ in range(4):
             # The events of the two nodes arrive in any order.
             assert (await app.next())[0] in ("onConnect", "onWebSocketConnect")
-        gone, _ = await ask(bob, ["id"], ["session", {"n": 1}])
+        gone, _ = await call_in_callback(bob, ["id"], ["session", {"n": 1}])
         kept = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
         await eventually(lambda: any(kept.search(node.log) for node in c))
         c[1].kill()
         assert await app.events("onClose") == [["onClose", gone, "", {"n": 1}]]
-        assert await ask(ann, ["isOnline", gone], ["getAllClientIdCount"]) == [0, 1]
+        assert await call_in_callback(ann, ["isOnline", gone], ["getAllClientIdCount"]) == [0, 1]
         await ann.send("still here")
         await app.events("onMessage")
 
@@ -261,26 +261,26 @@ async def test_a_client_that_no_worker_can_serve_is_closed() -> None:
 async def test_a_node_that_leaves_closes_its_clients() -> None:
     async with gateways(2) as c, worker(c) as app, browser(c[1]) as bob:
         await app.events("onConnect", "onWebSocketConnect")
-        [gone] = await ask(bob, ["id"])
+        [gone] = await call_in_callback(bob, ["id"])
         c[1].terminate()
         with contextlib.suppress(websockets.ConnectionClosed):
-            raise AssertionError(await heard(bob))
+            raise AssertionError(await receive(bob))
         assert bob.close_code == 1001
         assert (await app.events("onClose"))[0][1] == gone
         assert await c[1].exit_code() == 0
 
 
 async def test_rejected_clients_receive_no_messages() -> None:
-    backend, waits, goes_on = Backend(), asyncio.Event(), asyncio.Event()
+    backend, waits, proceed = Backend(), asyncio.Event(), asyncio.Event()
 
-    async def decide(asked: Json) -> Json:
-        if asked["data"]["get"]["token"] == "valid":
+    async def decide(request: Json) -> Json:
+        if request["data"]["get"]["token"] == "valid":
             return {"result": {}}
         waits.set()
-        await goes_on.wait()
+        await proceed.wait()
         return {"error": {"code": 403, "message": "log in first"}}
 
-    backend.answers["connect"] = decide
+    backend.responses["connect"] = decide
     await backend.start()
     file = f"""{backend.hooks()}
 [client]
@@ -293,25 +293,25 @@ allowed_origins = ["https://chat.example.org"]"""
         ):
             with pytest.raises(websockets.InvalidStatus) as refused:
                 await browser(c[0], "?token=valid", origin="https://other.example.org")
-            answer = refused.value.response
-            assert answer.status_code == 403 and b"client.allowed_origins" in answer.body
-            assert backend.asked == []
+            response = refused.value.response
+            assert response.status_code == 403 and b"client.allowed_origins" in response.body
+            assert backend.calls == []
             await app.events("onConnect", "onClose")
             async with browser(c[0], "?token=valid", origin="https://chat.example.org") as ann:
-                [[_, who, *_], [*_, told, _]] = await app.events("onConnect", "onWebSocketConnect")
-                [asked] = backend.heard("connect")
-                assert asked["client"] == who and asked["data"]["get"] == told["get"] == {"token": "valid"}
-                assert asked["data"]["server"] == told["server"]
+                [[_, who, *_], [*_, reported, _]] = await app.events("onConnect", "onWebSocketConnect")
+                [request] = backend.received("connect")
+                assert request["client"] == who and request["data"]["get"] == reported["get"] == {"token": "valid"}
+                assert request["data"]["server"] == reported["server"]
                 reader, writer = await asyncio.open_connection("127.0.0.1", c[0].php_clients)
                 writer.write(HANDSHAKE.replace("/ ", "/?token=wrong ", 1).encode())
                 async with asyncio.timeout(DEADLINE_S):
                     await waits.wait()
                     assert await client.call("getAllClientIdCount") == 2
                     await client.call("sendToAll", "for friends")
-                    assert await heard(ann) == "for friends"
-                    goes_on.set()
-                    answer = (await reader.read()).decode()
-                assert answer.startswith("HTTP/1.1 403 ") and answer.endswith("\r\n\r\nlog in first\n"), answer
+                    assert await receive(ann) == "for friends"
+                    proceed.set()
+                    response = (await reader.read()).decode()
+                assert response.startswith("HTTP/1.1 403 ") and response.endswith("\r\n\r\nlog in first\n"), response
                 writer.close()
                 await app.events("onConnect", "onClose")
     finally:
@@ -319,41 +319,41 @@ allowed_origins = ["https://chat.example.org"]"""
 
 
 async def test_php_gateways_are_registered_on_all_nodes() -> None:
-    async with gateways(3) as c, contextlib.AsyncExitStack() as ends:
+    async with gateways(3) as c, contextlib.AsyncExitStack() as stack:
 
         async def register(node: int, line: Json) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
             reader, writer = await asyncio.open_connection("127.0.0.1", c[node].php_workers)
-            ends.callback(writer.close)
+            stack.callback(writer.close)
             writer.write(json.dumps({"secret_key": SECRET, **line}).encode() + b"\n")
             return reader, writer
 
         worker, _ = await register(1, {"event": "worker_connect"})
 
-        async def told(*gateways: str) -> None:
+        async def wait_for_gateways(*gateways: str) -> None:
             """Waits until the worker's address list has exactly these gateways and the running nodes."""
             wanted = sorted([*gateways, *(node.php_address for node in c.running)])
             async with asyncio.timeout(DEADLINE_S):
                 while sorted(json.loads(await worker.readline())["addresses"]) != wanted:
                     pass
 
-        await told()
+        await wait_for_gateways()
         one, other = "127.0.0.1:2900", "127.0.0.1:2901"
         _, first = await register(0, {"event": "gateway_connect", "address": one})
-        await told(one)
+        await wait_for_gateways(one)
         await register(0, {"event": "gateway_connect", "address": other})
-        await told(one, other)
+        await wait_for_gateways(one, other)
         first.close()
-        await told(other)
+        await wait_for_gateways(other)
         c[0].kill()
-        await told()
+        await wait_for_gateways()
 
 
 async def test_a_wrong_secret_is_rejected() -> None:
     async with gateways(1) as c:
-        async with php("worker.php", c[0], "App:0", secret="wrong") as stranger:
-            assert await stranger.next() == ["refused"]
-        async with php("client.php", c[0], secret="wrong") as stranger:
-            assert "error" in await stranger.call("getAllClientIdCount")
+        async with php("worker.php", c[0], "App:0", secret="wrong") as unauthenticated:
+            assert await unauthenticated.next() == ["refused"]
+        async with php("client.php", c[0], secret="wrong") as unauthenticated:
+            assert "error" in await unauthenticated.call("getAllClientIdCount")
         await eventually(lambda: "wrong secret key" in c[0].log)
         assert SECRET not in c[0].log
 
@@ -365,7 +365,7 @@ async def pushed(raw: Raw, kind: str) -> tuple[str, Json]:
     return push["channel"], push[kind]
 
 
-async def said_by_php(raw: Raw) -> tuple[str, Json]:
+async def next_php_publication(raw: Raw) -> tuple[str, Json]:
     """The channel and the data of the next publication that is tagged as coming from GatewayWorker."""
     while True:
         channel, publication = await pushed(raw, "pub")
@@ -373,7 +373,7 @@ async def said_by_php(raw: Raw) -> tuple[str, Json]:
             return channel, publication["data"]
 
 
-@both_ways
+@both_address_modes
 async def test_gatewayworker_and_sdk_clients_share_a_room(one_address: bool) -> None:
     async with (
         gateways(3, one_address, namespace="chat") as c,
@@ -386,7 +386,7 @@ async def test_gatewayworker_and_sdk_clients_share_a_room(one_address: bool) -> 
         await eve.connect(token=token("eve"))
         assert "error" not in await eve.call(subscribe={"channel": "chat:lobby"})
         for old, uid in ((ann, "ann"), (bob, "bob")):
-            await ask(old, ["joinGroup", "$me", "lobby"], ["bindUid", "$me", uid])
+            await call_in_callback(old, ["joinGroup", "$me", "lobby"], ["bindUid", "$me", uid])
 
         async def present() -> bool:
             presence = (await eve.call(presence={"channel": "chat:lobby"}))["presence"]["presence"]
@@ -397,16 +397,16 @@ async def test_gatewayworker_and_sdk_clients_share_a_room(one_address: bool) -> 
         # A duplicate would arrive instead of the next expected message.
         for number in range(20):
             await client.call("sendToGroup", "lobby", f"old {number}")
-            assert [await heard(ann), await heard(bob)] == [f"old {number}"] * 2
-            assert await said_by_php(eve) == ("chat:lobby", f"old {number}")
-            say = {"say": number}
-            assert "error" not in await eve.call(publish={"channel": "chat:lobby", "data": say})
-            assert [json.loads(await heard(old)) for old in (ann, bob)] == [say, say]
+            assert [await receive(ann), await receive(bob)] == [f"old {number}"] * 2
+            assert await next_php_publication(eve) == ("chat:lobby", f"old {number}")
+            message = {"say": number}
+            assert "error" not in await eve.call(publish={"channel": "chat:lobby", "data": message})
+            assert [json.loads(await receive(old)) for old in (ann, bob)] == [message, message]
         await client.call("sendToGroup", "lobby", {"an": "array"})
-        assert await said_by_php(eve) == ("chat:lobby", {"an": "array"})
+        assert await next_php_publication(eve) == ("chat:lobby", {"an": "array"})
         await call(c[0], "publish", channel="chat:lobby", data="plain")
         for old in (ann, bob):
-            assert [await heard(old), await heard(old)] == ['{"an":"array"}', "plain"]
+            assert [await receive(old), await receive(old)] == ['{"an":"array"}', "plain"]
 
 
 async def test_each_room_still_has_a_publishing_node_after_a_node_dies() -> None:
@@ -425,11 +425,11 @@ async def test_each_room_still_has_a_publishing_node_after_a_node_dies() -> None
             async with php("client.php", c[0]) as client:
                 for room in rooms:
                     assert await client.call("sendToGroup", room, turn) is None
-            said = [await said_by_php(eve) for _ in rooms]
-            assert sorted(said) == sorted((f"readonly:{room}", turn) for room in rooms)
+            output = [await next_php_publication(eve) for _ in rooms]
+            assert sorted(output) == sorted((f"readonly:{room}", turn) for room in rooms)
             if turn == "before":
                 c[1].kill()
-                await asyncio.gather(told_of(first, c), told_of(second, c))
+                await asyncio.gather(wait_for_addresses(first, c), wait_for_addresses(second, c))
                 await c.settled()
 
 
@@ -442,7 +442,7 @@ async def test_a_uid_is_the_same_user_for_gatewayworker_and_sdk_clients() -> Non
         await Raw.dial(c[1].ws) as new,
     ):
         await new.connect(token=token("ann"))
-        [who, _] = await ask(old, ["id"], ["bindUid", "$me", "ann"])
+        [who, _] = await call_in_callback(old, ["id"], ["bindUid", "$me", "ann"])
 
         async def connected() -> dict[str, Json]:
             connections = (await call(c[1], "connections", user="ann"))["connections"]
@@ -454,13 +454,13 @@ async def test_a_uid_is_the_same_user_for_gatewayworker_and_sdk_clients() -> Non
         assert described["node"] == c[0].name and list(described["state"]["channels"]) == ["#ann"]
         await call(c[1], "publish", channel="#ann", data=7)
         # Messages from different senders may be reordered.
-        assert await heard(old) == "7"
+        assert await receive(old) == "7"
         await client.call("sendToUid", "ann", "from PHP")
-        assert await heard(old) == "from PHP"
+        assert await receive(old) == "from PHP"
         assert [(await pushed(new, "pub"))[1]["data"] for _ in range(2)] == [7, "from PHP"]
         assert (await call(c[1], "disconnect", user="ann"))["connections"] == 2
         with contextlib.suppress(websockets.ConnectionClosed):
-            raise AssertionError(await heard(old))
+            raise AssertionError(await receive(old))
         assert old.close_code == 3503
 
 

@@ -7,7 +7,7 @@ import ssl
 import websockets
 from harness.gatewayworker import gateways
 from harness.node import free_port
-from harness.php import ask, worker
+from harness.php import call_in_callback, worker
 from harness.proxies import proxied
 
 MANUAL = pathlib.Path(__file__).parents[2] / "docs" / "from-gatewayworker.md"
@@ -20,12 +20,12 @@ async def test_clients_behind_nginx_keep_their_addresses() -> None:
         for number, node in enumerate(c, 1):
             example = example.replace(f"10.0.0.{number}:8283", f"127.0.0.1:{node.php_clients}")
         example = example.replace("listen 8282", f"listen 127.0.0.1:{port}")
-        example = example.replace("/etc/ssl/orbweb", str(c.folder / "nginx"))
+        example = example.replace("/etc/ssl/orbweb", str(c.directory / "nginx"))
         async with proxied("nginx", c, {"    proxy_http_version": f"{example}\n    proxy_http_version"}) as proxy:
-            trusted = ssl.create_default_context(cafile=proxy.authority)
+            trusted = ssl.create_default_context(cafile=proxy.ca_file)
             address = ("127.0.0.2", 0)
             async with websockets.connect(f"wss://localhost:{port}", ssl=trusted, local_addr=address) as ann:
                 _, opened = await app.events("onConnect", "onWebSocketConnect")
                 assert opened[2]["server"]["REMOTE_ADDR"] == "127.0.0.2"
-                (client,) = await ask(ann, ["id"])
-                assert await ask(ann, ["isOnline", client]) == [1]
+                (client,) = await call_in_callback(ann, ["id"])
+                assert await call_in_callback(ann, ["isOnline", client]) == [1]

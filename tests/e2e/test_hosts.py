@@ -5,7 +5,7 @@ import contextlib
 import time
 
 import pytest
-from harness import API_KEY, SILENCE_S, Reads, cluster, connect, eventually, token
+from harness import API_KEY, FAILURE_DETECTION_S, Reads, cluster, connect, eventually, token
 from harness.hosts import hosts
 from harness.node import orbweb
 
@@ -45,8 +45,8 @@ async def unready(node):
     await eventually(refuses, 15, "the host that is cut off says it isn't ready")
 
 
-@pytest.mark.parametrize("way", ["unplugged", "filtered"])
-async def test_a_partitioned_host_rejoins(way):
+@pytest.mark.parametrize("mode", ["unplugged", "filtered"])
+async def test_a_partitioned_host_rejoins(mode):
     async with cluster_on_hosts() as (c, machines):
         away = machines[2]
         kept, lost = await c.key(c[0]), await c.key(c[2])
@@ -59,7 +59,7 @@ async def test_a_partitioned_host_rejoins(way):
             await publish_all(alice, kept, range(5))
             await bob.events.count(5, "publication", channel=kept)
 
-            if way == "unplugged":
+            if mode == "unplugged":
                 away.unplug()
             else:
                 away.cut_peers()
@@ -70,24 +70,22 @@ async def test_a_partitioned_host_rejoins(way):
 
             await eventually(without_it, 5, "the others go on without it")
             await publish_all(alice, kept, range(5, 20))
-            if way == "filtered":
+            if mode == "filtered":
                 # It still responds, and knows that it has no quorum: one of three is less than half.
                 await unready(c[2])
 
-            if way == "unplugged":
+            if mode == "unplugged":
                 away.plug()
             else:
-                away.mend_peers()
+                away.heal_peers()
             await c.settled(within=30)
             await publish_all(alice, kept, range(20, 25))
             got = await bob.events.count(25, "publication", within=25, channel=kept)
             assert [event["data"] for event in got] == list(range(25))
 
 
-@pytest.mark.parametrize(
-    "way", [{}, {"mute": False}, {"deaf": False}], ids=["cut off", "deaf", "mute"]
-)
-async def test_a_replaced_owner_serves_no_stale_reads(way):
+@pytest.mark.parametrize("mode", [{}, {"outbound": False}, {"inbound": False}], ids=["cut off", "inbound", "outbound"])
+async def test_a_replaced_owner_serves_no_stale_reads(mode):
     async with (
         cluster_on_hosts() as (c, machines),
         await connect("python", c[0], token=token("alice")) as alice,
@@ -96,26 +94,28 @@ async def test_a_replaced_owner_serves_no_stale_reads(way):
         async with Reads(c[2], channel) as reads:
             await c[0].call("publish", channel=channel, data="before")
             await reads.more()
-            machines[2].cut_peers(**way)
+            machines[2].cut_peers(**mode)
             cut = time.monotonic()
             await c[0].publish_until_acknowledged(channel, "after")
             await alice.subscribe(channel)
-            gone_on = time.monotonic()
+            resumed_at = time.monotonic()
             await reads.more(60)
             # Until it is fully isolated, it may still see one peer and consider the other dead, along with that peer's
             # clients.
             await unready(c[2])
-            machines[2].mend_peers()
+            machines[2].heal_peers()
             await c.settled(within=30)
-            mended = time.monotonic()
+            healed_at = time.monotonic()
             await reads.more()
             await reads.stop()
         assert ["before"] in reads.histories(until=cut), "it served no reads while it was the owner"
-        for got in reads.histories(gone_on):
+        for got in reads.histories(resumed_at):
             assert got == ["before", "after"]
-        for users in reads.users(gone_on):
+        for users in reads.users(resumed_at):
             assert users == {"alice"}
-        assert reads.histories(mended) and reads.users(mended), "it serves no reads after the partition has healed"
+        assert reads.histories(healed_at) and reads.users(healed_at), (
+            "it serves no reads after the partition has healed"
+        )
 
 
 async def test_with_majority_a_lock_has_one_holder_during_a_partition():
@@ -141,12 +141,12 @@ def block_tcp_of_peers(c, machines):
 
 async def test_a_process_crash_on_a_host_is_detected_immediately():
     async with cluster_on_hosts() as (c, _):
-        await c.lined()
+        await c.wait_for_liveness_connections()
         key = await c.key(c[2])
-        began = time.monotonic()
+        started = time.monotonic()
         c[2].kill()
         await c.gone(c[2], key, within=1.5, poll=0.005)
-        assert time.monotonic() - began < 0.3
+        assert time.monotonic() - started < 0.3
 
 
 @pytest.mark.parametrize("blocked", ["from the start", "later"])
@@ -154,13 +154,13 @@ async def test_gossip_detects_failures_when_tcp_between_peers_is_dropped(blocked
     options = {"before": block_tcp_of_peers} if blocked == "from the start" else {}
     async with cluster_on_hosts(**options) as (c, machines):
         if blocked == "later":
-            await c.lined()
+            await c.wait_for_liveness_connections()
             block_tcp_of_peers(c, machines)
         else:
             assert [await node.counter("orbweb_lifeline_up") for node in c] == [0, 0, 0]
         key = await c.key(c[2])
         c[2].kill()
-        assert await c.gone(c[2], key, within=1.5) > SILENCE_S
+        assert await c.gone(c[2], key, within=1.5) > FAILURE_DETECTION_S
         await c.settled()
 
 
@@ -185,7 +185,7 @@ async def test_two_hosts_that_cannot_reach_each_other_relay_through_the_third():
             await alice.events.next("publication", channel=channel, data="through the third")
             # All three stay in the view: one broken link of three removes no node.
             await c.settled()
-            machines[0].mend_peers()
+            machines[0].heal_peers()
             await publish_all(alice, channel, range(5))
             got = [await bob.events.next("publication", channel=channel, data=n) for n in range(5)]
             assert len(got) == 5
@@ -194,15 +194,17 @@ async def test_two_hosts_that_cannot_reach_each_other_relay_through_the_third():
 async def test_doctor_detects_a_firewall_that_allows_only_established_connections():
     async with cluster_on_hosts() as (c, machines):
 
-        async def told() -> str:
-            asked = ("doctor", "--node", c[1].http, "--api-key", API_KEY)
-            return (await asyncio.to_thread(orbweb, *asked, check=False)).stdout
+        async def has_reported() -> str:
+            doctor_args = ("doctor", "--node", c[1].http, "--api-key", API_KEY)
+            return (await asyncio.to_thread(orbweb, *doctor_args, check=False)).stdout
 
-        assert "ok     ports: " in await told()
+        assert "ok     ports: " in await has_reported()
         # The existing links stay up, so there is no other symptom.
-        machines[0].take_only_answers()
-        said = await told()
+        machines[0].block_unsolicited_udp()
+        reported = await has_reported()
         one = c[0].name
         for other in (c[1].name, c[2].name):
-            assert f"FAIL   ports: {other} can't open a UDP connection to {one}" in said, said
-        assert "ok     links: " in said and f"let the firewall of {one} accept new UDP packets" in said, said
+            assert f"FAIL   ports: {other} can't open a UDP connection to {one}" in reported, reported
+        assert "ok     links: " in reported and f"let the firewall of {one} accept new UDP packets" in reported, (
+            reported
+        )

@@ -15,7 +15,7 @@ import time
 import aiohttp
 import pytest
 import yaml
-from harness import Ended, connect, eventually
+from harness import ProcessExited, connect, eventually
 from harness.node import clean_environment, free_port, orbweb
 from harness.settings import token
 
@@ -31,29 +31,29 @@ def image_config():
     return json.loads(pathlib.Path(os.environ["ORBWEB_IMAGE_JSON"]).read_text())["Docker"]["config"]
 
 
-def in_container(*words, **env):
-    """The command line that runs `words` in the container, with the image's user and environment."""
+def in_container(*args, **env):
+    """The command line that runs `args` in the container, with the image's user and environment."""
     run = shlex.split(os.environ["ORBWEB_CONTAINER_RUN"])
     return [
         *run,
         *(f"--env={key}={value}" for key, value in env.items()),
         os.environ["ORBWEB_CONTAINER"],
         "--",
-        *words,
+        *args,
     ]
 
 
 async def status_code(url):
-    async with aiohttp.ClientSession() as session, session.get(url) as answer:
-        return answer.status
+    async with aiohttp.ClientSession() as session, session.get(url) as response:
+        return response.status
 
 
 def pid_of(name):
     """The pid of the process with this name. The test runs in its own PID namespace."""
-    for folder in pathlib.Path("/proc").glob("[0-9]*"):
+    for directory in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (folder / "comm").read_text().strip() == name:
-                return int(folder.name)
+            if (directory / "comm").read_text().strip() == name:
+                return int(directory.name)
     raise LookupError(f"no process {name}")
 
 
@@ -70,14 +70,12 @@ async def test_a_container_serves_a_client_is_healthy_and_stops_gracefully():
     env = {"ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET}
     health = in_container(*config["Healthcheck"]["Test"][1:], **env)
     assert subprocess.run(health, capture_output=True).returncode != 0, "healthy before the start"
-    process = subprocess.Popen(
-        in_container(*config["Entrypoint"], *config["Cmd"], **env), stdin=subprocess.DEVNULL
-    )
+    process = subprocess.Popen(in_container(*config["Entrypoint"], *config["Cmd"], **env), stdin=subprocess.DEVNULL)
     try:
 
         async def ready():
             if process.poll() is not None:
-                raise Ended(f"the container ended with {process.returncode}")
+                raise ProcessExited(f"the container ended with {process.returncode}")
             return await status_code("http://127.0.0.1:8000/readyz") == 200
 
         await eventually(ready, 15, "the container is ready")
@@ -144,12 +142,12 @@ async def test_the_commands_of_the_compose_file_form_a_cluster(tmp_path):
         async def together():
             for name, url in http.items():
                 if processes[name].poll() is not None:
-                    raise Ended(f"{name} ended with {processes[name].returncode}")
+                    raise ProcessExited(f"{name} ended with {processes[name].returncode}")
                 assert await status_code(url + "/readyz") == 200, f"{name} isn't ready"
                 headers = {"X-API-Key": API_KEY}
                 async with aiohttp.ClientSession(headers=headers) as session:
-                    async with session.get(url + "/api/status") as answer:
-                        nodes = (await answer.json())["result"]["nodes"]
+                    async with session.get(url + "/api/status") as response:
+                        nodes = (await response.json())["result"]["nodes"]
                 assert sorted(node["name"] for node in nodes) == sorted(services)
             return True
 

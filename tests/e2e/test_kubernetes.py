@@ -62,10 +62,10 @@ HELM = program("helm")
 needs_helm = pytest.mark.skipif(HELM is None, reason=NO_HELM)
 
 
-def helm(*words: str, values: dict[str, Any] | None = None) -> str:
+def helm(*args: str, values: dict[str, Any] | None = None) -> str:
     assert HELM
-    words = (*words, "--values", "-") if values else words
-    done = subprocess.run([HELM, *words], input=json.dumps(values), capture_output=True, text=True, check=False)
+    args = (*args, "--values", "-") if values else args
+    done = subprocess.run([HELM, *args], input=json.dumps(values), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -153,9 +153,9 @@ def test_probes_and_the_service_monitor_use_the_admin_port() -> None:
     pod = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
     assert {"name": "ORBWEB_ADMIN_LISTEN", "value": "0.0.0.0:9000"} in pod["env"]
     assert {"name": "admin", "containerPort": 9000} in pod["ports"]
-    asked = [pod[probe]["httpGet"]["port"] for probe in ("startupProbe", "readinessProbe", "livenessProbe")]
-    asked += [end["port"] for end in only(objects, "ServiceMonitor")["spec"]["endpoints"]]
-    assert asked == ["admin"] * 4
+    ports_used = [pod[probe]["httpGet"]["port"] for probe in ("startupProbe", "readinessProbe", "livenessProbe")]
+    ports_used += [end["port"] for end in only(objects, "ServiceMonitor")["spec"]["endpoints"]]
+    assert ports_used == ["admin"] * 4
     assert {"name": "tls", "mountPath": "/tls"} in pod["volumeMounts"]
 
 
@@ -177,7 +177,7 @@ async def test_pods_discover_each_other_by_one_dns_name_and_leave_without_data_l
 
             async def start(*starting: Node) -> None:
                 for pod in starting:
-                    k8s.names.pods[pod.name] = pod.host
+                    k8s.dns.pods[pod.name] = pod.host
                     pod.launch()
                 await asyncio.gather(*(pod.ready(30) for pod in starting))
 
@@ -187,7 +187,7 @@ async def test_pods_discover_each_other_by_one_dns_name_and_leave_without_data_l
                     pod.terminate()
                 for pod in stopping:
                     assert await pod.exit_code(within=40) == 0
-                    del k8s.names.pods[pod.name]
+                    del k8s.dns.pods[pod.name]
 
             # The first pod finds only itself, and the others find the first.
             await start(pods[0])

@@ -8,7 +8,7 @@ import os
 import pytest
 import websockets
 from cent import PublishRequest
-from harness import Cable, Raw, api, assert_timing, cluster, connect, eventually, time_limit, token
+from harness import Raw, TcpRelay, api, assert_timing, cluster, connect, eventually, time_limit, token
 from harness.bulk import BATCH_MAX, Bulk
 from harness.latency import latency
 
@@ -18,47 +18,48 @@ MANY_CHANNELS = int(os.environ.get("ORBWEB_MANY_CHANNELS", "20000"))
 # The maximum p99 latency from publish to delivery, for a debug build on a shared machine.
 P99_S_MAX = 0.5
 
+
 @contextlib.asynccontextmanager
-async def node_with_a_witness(**options):
+async def node_with_a_bystander(**options):
     """Starts one node with a bystander connection, which must survive whatever the test does."""
     async with cluster(1, **options) as c:
-        async with await connect("python", c[0], token=token("witness")) as witness:
-            await witness.subscribe("chat:witness")
+        async with await connect("python", c[0], token=token("witness")) as bystander:
+            await bystander.subscribe("chat:witness")
             yield c[0]
-            await witness.publish("chat:witness", "unharmed")
-            await witness.events.next("publication", channel="chat:witness", data="unharmed")
-            assert len(witness.events.seen("connected")) == 1
+            await bystander.publish("chat:witness", "unharmed")
+            await bystander.events.next("publication", channel="chat:witness", data="unharmed")
+            assert len(bystander.events.seen("connected")) == 1
         assert c[0].running
 
 
 async def test_a_command_of_64_kib_passes_and_a_longer_one_is_refused():
-    async with node_with_a_witness() as node:
+    async with node_with_a_bystander() as node:
         async with await Raw.dial(node.ws) as raw:
             await raw.connect(token=token("alice"))
             await raw.call(subscribe={"channel": "chat:room"})
             shell = len(json.dumps({"id": 3, "publish": {"channel": "chat:room", "data": ""}}))
-            answer = await raw.call(publish={"channel": "chat:room", "data": "x" * (65536 - shell)})
-            assert "error" not in answer
-            answer = await raw.call(publish={"channel": "chat:room", "data": "x" * 65536})
-            assert answer["error"]["code"] == 106
+            response = await raw.call(publish={"channel": "chat:room", "data": "x" * (65536 - shell)})
+            assert "error" not in response
+            response = await raw.call(publish={"channel": "chat:room", "data": "x" * 65536})
+            assert response["error"]["code"] == 106
             await raw.send({"id": 9, "publish": {"channel": "chat:room", "data": "x" * (16 * 65536)}})
             assert await raw.close_code() == 3100
 
 
 async def test_channel_names_have_at_most_255_bytes():
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
         assert "error" not in await raw.call(subscribe={"channel": "x" * 255})
-        answer = await raw.call(subscribe={"channel": "x" * 256})
-        assert answer["error"]["code"] in (106, 107)
+        response = await raw.call(subscribe={"channel": "x" * 256})
+        assert response["error"]["code"] in (106, 107)
         # Bytes, not characters.
-        answer = await raw.call(subscribe={"channel": "ü" * 128})
-        assert answer["error"]["code"] in (106, 107)
+        response = await raw.call(subscribe={"channel": "ü" * 128})
+        assert response["error"]["code"] in (106, 107)
 
 
 @pytest.mark.has_timing
 async def test_a_client_that_does_not_authenticate_in_time_is_closed():
-    async with node_with_a_witness(more='client.auth_timeout = "1s"\n') as node:
+    async with node_with_a_bystander(more='client.auth_timeout = "1s"\n') as node:
         async with await Raw.dial(node.ws) as raw:
             with time_limit(5):
                 assert await raw.close_code() == 3101
@@ -66,7 +67,7 @@ async def test_a_client_that_does_not_authenticate_in_time_is_closed():
 
 @pytest.mark.has_timing
 async def test_a_slow_consumer_is_closed_with_3008():
-    async with node_with_a_witness() as node, api(node) as server:
+    async with node_with_a_bystander() as node, api(node) as server:
         flood = PublishRequest(channel="chat:flood", data="x" * 60_000)
         async with await Raw.dial(node.ws, max_queue=1) as raw:
             await raw.connect(token=token("alice"))
@@ -88,7 +89,7 @@ async def test_a_slow_consumer_is_closed_with_3008():
 
 
 async def test_a_client_that_never_reads_uses_no_more_memory_than_its_backlog():
-    async with node_with_a_witness() as node, api(node) as server:
+    async with node_with_a_bystander() as node, api(node) as server:
         flood = PublishRequest(channel="chat:flood", data="x" * 60_000)
         async with await Raw.dial(node.ws, max_queue=1) as raw:
             await raw.connect(token=token("alice"))
@@ -108,30 +109,30 @@ async def test_a_client_that_never_reads_uses_no_more_memory_than_its_backlog():
 
 
 async def test_a_connection_has_at_most_128_channels():
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
-        answers = [await raw.call(subscribe={"channel": f"c{number}"}) for number in range(130)]
-        refused = [number for number, answer in enumerate(answers) if "error" in answer]
+        responses = [await raw.call(subscribe={"channel": f"c{number}"}) for number in range(130)]
+        refused = [number for number, response in enumerate(responses) if "error" in response]
         # The inbox may count as one.
         assert refused in (list(range(127, 130)), list(range(128, 130)))
-        assert answers[-1]["error"]["code"] == 106
+        assert responses[-1]["error"]["code"] == 106
 
 
-async def answers(raw, count):
+async def receive_replies(raw, count):
     """Receives the next `count` replies, and discards pushes."""
     found = []
     while len(found) < count:
-        answer = await raw.receive()
-        if "id" in answer:
-            found.append(answer)
+        response = await raw.receive()
+        if "id" in response:
+            found.append(response)
     return found
 
 
 async def test_requests_beyond_256_in_flight_wait_until_earlier_ones_complete():
     async with cluster(3) as c, await Raw.dial(c[0].ws) as raw:
         channel, other = await c.key(c[2]), await c.key(c[1])
-        async with await connect("python", c[0], token=token("witness")) as witness:
-            await witness.subscribe(other)
+        async with await connect("python", c[0], token=token("witness")) as bystander:
+            await bystander.subscribe(other)
             await raw.connect(token=token("alice"))
             await raw.call(subscribe={"channel": channel})
             publish = {"channel": channel, "data": 1}
@@ -139,16 +140,16 @@ async def test_requests_beyond_256_in_flight_wait_until_earlier_ones_complete():
             c[2].pause()
             try:
                 await raw.send(*({"id": number, "publish": publish} for number in numbers))
-                await witness.publish(other, "unharmed")
+                await bystander.publish(other, "unharmed")
             finally:
                 c[2].resume()
-            assert await answers(raw, 300) == [{"id": number, "publish": {}} for number in numbers]
-            await witness.events.next("publication", channel=other, data="unharmed")
-            assert len(witness.events.seen("connected")) == 1
+            assert await receive_replies(raw, 300) == [{"id": number, "publish": {}} for number in numbers]
+            await bystander.events.next("publication", channel=other, data="unharmed")
+            assert len(bystander.events.seen("connected")) == 1
 
 
 async def test_many_concurrent_publishers_within_their_limits_all_get_replies():
-    async def speak(raw, channel):
+    async def publish_to(raw, channel):
         publish = {"channel": channel, "data": 1}
         await raw.send(*({"id": number, "publish": publish} for number in range(1000, 1256)))
         pushed = 0
@@ -158,14 +159,14 @@ async def test_many_concurrent_publishers_within_their_limits_all_get_replies():
             pushed += "push" in message
         assert pushed == 256
 
-    async with node_with_a_witness() as node, contextlib.AsyncExitStack() as stack:
-        speakers = {}
+    async with node_with_a_bystander() as node, contextlib.AsyncExitStack() as stack:
+        publishers = {}
         for number in range(60):
             raw = await stack.enter_async_context(await Raw.dial(node.ws))
             await raw.connect(token=token(f"u{number}"))
             await raw.call(subscribe={"channel": f"c{number}"})
-            speakers[f"c{number}"] = raw
-        await asyncio.gather(*(speak(raw, channel) for channel, raw in speakers.items()))
+            publishers[f"c{number}"] = raw
+        await asyncio.gather(*(publish_to(raw, channel) for channel, raw in publishers.items()))
 
 
 async def fill(node, channel, count):
@@ -187,7 +188,7 @@ async def pages_of(read):
 
 
 async def test_history_is_paginated_at_300_publications():
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         await fill(node, "long:room", 700)
         await raw.connect(token=token("alice"))
         await raw.call(subscribe={"channel": "long:room"})
@@ -207,12 +208,12 @@ async def test_history_is_paginated_at_300_publications():
 
 @pytest.mark.parametrize("missed", [300, 301])
 async def test_a_client_recovers_at_most_300_missed_publications(missed):
-    async with node_with_a_witness() as node, Cable(node) as cable:
-        async with await connect("python", cable, token=token("alice")) as alice:
+    async with node_with_a_bystander() as node, TcpRelay(node) as relay:
+        async with await connect("python", relay, token=token("alice")) as alice:
             await alice.subscribe("long:room")
-            await cable.cut()
+            await relay.cut()
             await fill(node, "long:room", missed)
-            await cable.mend()
+            await relay.restore()
             back = await alice.events.next("subscribed", channel="long:room", was_recovering=True)
             assert back["recovered"] == (missed == 300)
             await node.call("publish", channel="long:room", data="now")
@@ -229,7 +230,7 @@ async def test_a_batch_has_at_most_1000_commands_and_a_broadcast_10000_channels(
     def broadcast(count):
         return {"channels": [f"long:{n}" for n in range(count)], "data": 1}
 
-    async with node_with_a_witness() as node:
+    async with node_with_a_bystander() as node:
         replies = (await node.post("batch", **batch(1000)))["replies"]
         assert sorted(reply["publish"]["offset"] for reply in replies) == list(range(1, 1001))
         responses = (await node.call("broadcast", **broadcast(10_000)))["responses"]
@@ -243,7 +244,7 @@ async def test_a_batch_has_at_most_1000_commands_and_a_broadcast_10000_channels(
 @pytest.mark.has_timing
 async def test_a_node_has_no_channel_limit_and_serves_very_many_channels():
     channels = [f"long:{n}" for n in range(MANY_CHANNELS)]
-    async with node_with_a_witness() as node, Bulk([node]) as bulk:
+    async with node_with_a_bystander() as node, Bulk([node]) as bulk:
         await bulk.broadcast(channels, data="first")
         found = await latency(node, node, "long:many", rate=200, seconds=2)
         assert_timing(found["deliver_us"]["p99"] < P99_S_MAX * 1e6, found)
@@ -251,8 +252,8 @@ async def test_a_node_has_no_channel_limit_and_serves_very_many_channels():
         some = channels[:: MANY_CHANNELS // BATCH_MAX][:BATCH_MAX]
         reads = [{"history": {"channel": channel, "limit": 10}} for channel in some]
         replies = (await bulk.call("batch", commands=reads, parallel=True))["replies"]
-        pasts = [[pub["data"] for pub in reply["history"]["publications"]] for reply in replies]
-        assert pasts == [["first", "second"]] * BATCH_MAX
+        histories = [[pub["data"] for pub in reply["history"]["publications"]] for reply in replies]
+        assert histories == [["first", "second"]] * BATCH_MAX
         assert await node.counter("orbweb_stream_held") >= MANY_CHANNELS
 
 
@@ -266,7 +267,7 @@ BROKEN = {
 
 @pytest.mark.parametrize("name", BROKEN)
 async def test_a_protocol_violation_closes_the_connection_with_3501(name):
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         for frame in BROKEN[name]:
             if frame == "CONNECT":
                 await raw.connect(token=token("alice"))
@@ -276,20 +277,20 @@ async def test_a_protocol_violation_closes_the_connection_with_3501(name):
 
 
 async def test_an_unknown_command_is_an_error():
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
         for unknown in ({}, {"of_a_later_version": {}}):
-            answer = await raw.call(**unknown)
-            assert answer["error"]["code"] == 104
+            response = await raw.call(**unknown)
+            assert response["error"]["code"] == 104
         assert "error" not in await raw.call(subscribe={"channel": "chat:room"})
 
 
 async def test_subscribing_twice_is_an_error():
-    async with node_with_a_witness() as node, await Raw.dial(node.ws) as raw:
+    async with node_with_a_bystander() as node, await Raw.dial(node.ws) as raw:
         await raw.connect(token=token("alice"))
         await raw.call(subscribe={"channel": "chat:room"})
-        answer = await raw.call(subscribe={"channel": "chat:room"})
-        assert answer["error"]["code"] == 105
+        response = await raw.call(subscribe={"channel": "chat:room"})
+        assert response["error"]["code"] == 105
 
 
 @pytest.mark.parametrize("owner", ["here", "elsewhere"])
@@ -303,23 +304,23 @@ async def test_commands_of_a_frame_are_executed_in_order(owner):
             {"id": 4, "presence_stats": {"channel": channel}},
             {"id": 5, "history": {"channel": channel, "limit": 10}},
         )
-        answers, pushed = {}, []
-        while len(answers) < 5 or not pushed:
-            answer = await raw.receive()
-            if "id" in answer:
-                answers[answer["id"]] = answer
-            elif publication := answer["push"].get("pub"):
+        responses, pushed = {}, []
+        while len(responses) < 5 or not pushed:
+            response = await raw.receive()
+            if "id" in response:
+                responses[response["id"]] = response
+            elif publication := response["push"].get("pub"):
                 pushed.append(publication["data"])
-        assert all("error" not in answer for answer in answers.values()), answers
-        assert answers[4]["presence_stats"] == {"num_clients": 1, "num_users": 1}
-        assert [pub["data"] for pub in answers[5]["history"]["publications"]] == [5]
+        assert all("error" not in response for response in responses.values()), responses
+        assert responses[4]["presence_stats"] == {"num_clients": 1, "num_users": 1}
+        assert [pub["data"] for pub in responses[5]["history"]["publications"]] == [5]
         assert pushed == [5]
 
 
 @pytest.mark.has_timing
 async def test_a_client_that_ignores_pings_is_closed_with_3012():
     more = 'client.ping_interval = "6s"\nclient.pong_timeout = "5s"\n'
-    async with node_with_a_witness(more=more) as node:
+    async with node_with_a_bystander(more=more) as node:
         async with await Raw.dial(node.ws) as raw:
             reply = await raw.connect(token=token("alice"))
             assert (reply["ping"], reply["pong"]) == (6, True)
@@ -329,7 +330,7 @@ async def test_a_client_that_ignores_pings_is_closed_with_3012():
 
 
 async def test_other_paths_and_plain_requests_are_refused():
-    async with node_with_a_witness() as node:
+    async with node_with_a_bystander() as node:
         assert await node.get_status_code("/connection/websocket") in (400, 426)
         assert await node.get_status_code("/nothing/here") == 404
         with pytest.raises(websockets.InvalidStatus):
@@ -337,7 +338,7 @@ async def test_other_paths_and_plain_requests_are_refused():
 
 
 async def test_an_incomplete_handshake_does_not_block_other_requests():
-    async with node_with_a_witness() as node:
+    async with node_with_a_bystander() as node:
         _, writer = await asyncio.open_connection(node.host, node.port)
         writer.write(b"GET /connection/websocket HTTP/1.1\r\nHost: x\r\nUpgr")
         await writer.drain()

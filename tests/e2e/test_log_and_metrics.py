@@ -48,7 +48,7 @@ async def test_each_json_log_line_is_an_object_with_an_event():
 
 
 @contextlib.contextmanager
-def log_that_takes_nothing(why: str) -> Iterator[tuple[int, int | None]]:
+def unwritable_log(why: str) -> Iterator[tuple[int, int | None]]:
     """Yields a file descriptor that accepts no log output, and its read end if there is one."""
     if why == "its disk is full":
         log = os.open("/dev/full", os.O_WRONLY)
@@ -74,7 +74,7 @@ def log_that_takes_nothing(why: str) -> Iterator[tuple[int, int | None]]:
 @pytest.mark.parametrize("why", ["its disk is full", "its reader is gone", "its reader stands still"])
 async def test_a_node_serves_without_its_log_if(why: str) -> None:
     port = free_port()
-    with log_that_takes_nothing(why) as (log, reader):
+    with unwritable_log(why) as (log, reader):
         process = await asyncio.create_subprocess_exec(
             *(str(BINARY), "serve", "--listen", f"127.0.0.1:{port}", "--set", "log.format=json"),
             stdin=asyncio.subprocess.DEVNULL,
@@ -86,8 +86,8 @@ async def test_a_node_serves_without_its_log_if(why: str) -> None:
             async with aiohttp.ClientSession(f"http://127.0.0.1:{port}", raise_for_status=True) as session:
 
                 async def get(path: str) -> str:
-                    async with session.get(path) as answer:
-                        return await answer.text()
+                    async with session.get(path) as response:
+                        return await response.text()
 
                 async def lost() -> int:
                     found = re.search(r"^orbweb_log_lines_lost_total (\d+)$", await get("/metrics"), re.MULTILINE)
@@ -111,9 +111,9 @@ async def test_a_node_serves_without_its_log_if(why: str) -> None:
                 await process.wait()
 
 
-def read_until(file: int, word: bytes) -> bytes:
+def read_until(file: int, marker: bytes) -> bytes:
     text = b""
-    while word not in text or not text.endswith(b"\n"):
+    while marker not in text or not text.endswith(b"\n"):
         text += os.read(file, 1 << 16)
     return text
 
@@ -122,9 +122,9 @@ async def test_metrics_use_the_prometheus_text_format_on_request() -> None:
     promtool = program("promtool") or "promtool"
     async with cluster(1, mesh=False) as c, aiohttp.ClientSession() as session:
         for accept, kind in {"text/plain;version=0.0.4": "text/plain", "*/*": "application/openmetrics-text"}.items():
-            async with session.get(f"{c[0].http}/metrics", headers={"Accept": accept}) as answer:
-                assert answer.content_type == kind
-                text = await answer.text()
+            async with session.get(f"{c[0].http}/metrics", headers={"Accept": accept}) as response:
+                assert response.content_type == kind
+                text = await response.text()
             if kind == "text/plain":
                 done = subprocess.run([promtool, "check", "metrics"], input=text, capture_output=True, text=True)
                 assert done.returncode == 0, done.stderr
@@ -132,7 +132,7 @@ async def test_metrics_use_the_prometheus_text_format_on_request() -> None:
 
 async def test_log_levels_can_be_set_per_module():
     async with cluster(2, more='[log]\nlevel = "error,orbweb::peers=info,orbweb::node::shortage=info"\n') as c:
-        await c[0].says("link.up", "node.serves")
+        await c[0].wait_for_log("link.up", "node.serves")
         events = set(re.findall(r" (orbweb::\S+): (\w+\.\w+)", c[0].log))
     assert ("orbweb::peers::lanes", "link.up") in events, c[0].log
     assert ("orbweb::node::shortage", "node.serves") in events, c[0].log
@@ -152,7 +152,7 @@ async def test_each_metric_is_documented():
     assert len(heads) > 50, heads
     assert [head for head in heads if len(head) < 2 or " " not in head[1]] == []
     manual = (README.parent / "docs" / "metrics.md").read_text()
-    explained = set(re.findall(r"`(orbweb_\w+)`", manual))
-    counted = {name.removesuffix("_total") for name in explained} | {"orbweb_build"}
-    unexplained = {name for name, _ in heads if not name.startswith("orbweb_gateway_refused_")} - counted
-    assert unexplained == set()
+    documented = set(re.findall(r"`(orbweb_\w+)`", manual))
+    counted = {name.removesuffix("_total") for name in documented} | {"orbweb_build"}
+    undocumented = {name for name, _ in heads if not name.startswith("orbweb_gateway_refused_")} - counted
+    assert undocumented == set()

@@ -38,7 +38,7 @@ RUNS = {
         )
     ],
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
-    "values --rounds 1 --rest 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
+    "values --rounds 1 --idle 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
     "memory --users 50 --streams 50 --publications 1 --seconds 1": [
         (f"50 {kept}, {kind}", r"[\d.]+ \+ [\d.]+ \+ [\d.]+ MB .* -?\d+ bytes each")
         for kept in ("users", "streams")
@@ -51,8 +51,8 @@ RUNS = {
     ],
     "reads --members 30 --publications 1000 --channels 1000 --seconds 1": [
         *(
-            (f"publish → deliver, {trouble}", LATENCIES)
-            for trouble in (
+            (f"publish → deliver, {load}", LATENCIES)
+            for load in (
                 "alone",
                 "all members ask for presence at once",
                 "one asks for presence_stats",
@@ -61,7 +61,7 @@ RUNS = {
         ),
         ("the long history, page by page", r"all [\d.]+ s, first tenth [\d.]+ s, last tenth [\d.]+ s"),
     ],
-    "door --clients 50 --rush 100 --seconds 1": [
+    "door --clients 50 --storm 100 --seconds 1": [
         ("hard limit high: clients reached", "50"),
         ("100 clients at once", r"half in [\d.]+ s, all in [\d.]+ s, refused \{\}"),
     ],
@@ -106,15 +106,15 @@ RUNS = {
     ],
     "disk --seconds 1 --rounds 1 --rate 200 --idle 1 --publications 500": [
         *(
-            (f"Orbweb, {way}: {figure}", value)
-            for way in ("in memory", "synced every 100 ms", "acknowledged when synced")
+            (f"Orbweb, {mode}: {figure}", value)
+            for mode in ("in memory", "synced every 100 ms", "acknowledged when synced")
             for figure, value in (("publish → acknowledge", LATENCIES), ("CPU of all nodes", r"-?[\d.]+ µs"))
         ),
         ("Orbweb, in memory: bytes written for each published", r"0\.0"),
         ("Orbweb, acknowledged when synced: bytes written for each published", r"[1-9][\d.]*"),
         *(
-            (f"start with 500 publications after nodes were {way}", r"[\d.]+ s, from \d+ MB on all disks")
-            for way in ("stopped", "killed")
+            (f"start with 500 publications after nodes were {mode}", r"[\d.]+ s, from \d+ MB on all disks")
+            for mode in ("stopped", "killed")
         ),
     ],
     "redis --seconds 0 --rounds 1 --clients 4 --keys 50": [
@@ -144,11 +144,11 @@ RUNS = {
 }
 
 
-async def measure(*words):
+async def measure(*args):
     """Runs the command on the binaries of these tests. Returns its output if it succeeds."""
     process = await asyncio.create_subprocess_exec(
         str(COMMAND),
-        *words,
+        *args,
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
@@ -167,14 +167,14 @@ async def measure(*words):
 
 # The benchmarks count events within one second, and their clients run at the lowest priority.
 @pytest.mark.timing
-@pytest.mark.parametrize("words", RUNS)
-async def test_a_benchmark_prints_its_results(words, tmp_path):
+@pytest.mark.parametrize("args", RUNS)
+async def test_a_benchmark_prints_its_results(args, tmp_path):
     file = tmp_path / "figures.json"
-    out, errors = await measure(*words.split(), "--json", str(file))
-    for name, figure in RUNS[words]:
+    out, errors = await measure(*args.split(), "--json", str(file))
+    for name, figure in RUNS[args]:
         assert re.search(rf"^{re.escape(name)}  +{figure}", out, re.MULTILINE), (name, out)
     found = json.loads(file.read_text())
-    if words.startswith("failover"):
+    if args.startswith("failover"):
         (fault,) = found["faults"]
         assert fault["resumed_s"] > 0 and found["problems"] == [], found
         assert re.search(r"^1/1 kill owner", errors, re.MULTILINE), errors
@@ -186,8 +186,8 @@ async def test_a_benchmark_prints_its_results(words, tmp_path):
 @pytest.mark.hosts
 async def test_the_scale_benchmark_reports_each_cluster_size(tmp_path):
     file = tmp_path / "figures.json"
-    words = "scale --sizes 3,4 --rest 1 --rate 100 --seconds 1 --json"
-    out, _ = await measure(*words.split(), str(file))
+    args = "scale --sizes 3,4 --idle 1 --rate 100 --seconds 1 --json"
+    out, _ = await measure(*args.split(), str(file))
     heading, _, *rows = [line.split("|") for line in out.splitlines() if line.startswith("|")]
     assert [row[1].strip() for row in rows] == ["3", "4"], out
     assert all(len(row) == len(heading) for row in rows), out
@@ -195,22 +195,22 @@ async def test_the_scale_benchmark_reports_each_cluster_size(tmp_path):
     assert [size["links"] for size in sizes] == [2, 3], sizes
     for size in sizes:
         assert size["death"]["claims"] >= 1 and size["join"]["claims"] >= 1, size
-        assert size["publication"]["datagrams"] > 1 and size["rest"]["bytes"] > 0, size
+        assert size["publication"]["datagrams"] > 1 and size["idle"]["bytes"] > 0, size
         assert size["publication_to_all"]["datagrams"] > 1, size
 
 
 @pytest.mark.hosts
 @pytest.mark.parametrize(
-    "trouble",
+    "load",
     ["a hot channel", "a large room", "clients that read slowly or not", "a node with a slow link"],
 )
-async def test_the_noisy_neighbour_benchmark_reports_latencies(trouble, tmp_path):
+async def test_the_noisy_neighbour_benchmark_reports_latencies(load, tmp_path):
     file = tmp_path / "figures.json"
-    words = "beside --rounds 1 --tries 1 --seconds 4 --json"
-    out, _ = await measure(*words.split(), str(file), "--trouble", trouble)
+    args = "beside --rounds 1 --tries 1 --seconds 4 --json"
+    out, _ = await measure(*args.split(), str(file), "--load", load)
     runs = json.loads(file.read_text())["runs"]
     for name in runs:
         for figure in ("acknowledge", "deliver"):
             assert re.search(rf"^publish → {figure}, {name} +p50 [\d.]+ ms, p99 ", out, re.MULTILINE), out
-    kinds = {"alone", f"beside {trouble}", f"beside {trouble} in another cluster"}
+    kinds = {"alone", f"beside {load}", f"beside {load} in another cluster"}
     assert set(runs) == kinds and all(run["messages"] > 0 for (run,) in runs.values()), runs

@@ -9,11 +9,11 @@ import time
 import pytest
 from cent import CentApiResponseError, PublishRequest
 from harness import (
-    SILENCE_S,
-    Cable,
-    Ended,
+    FAILURE_DETECTION_S,
     Load,
+    ProcessExited,
     Reads,
+    TcpRelay,
     api,
     assert_timing,
     cluster,
@@ -40,14 +40,14 @@ async def test_a_killed_process_is_detected_by_its_liveness_connections():
     async with cluster(3) as c:
         taken = []
         for victim in (c[2], c[1], c[2], c[1], c[2]):
-            await c.lined()
+            await c.wait_for_liveness_connections()
             key = await c.key(victim)
             survivors = [node for node in c if node is not victim]
             deaths = sum(node.log.count("member.dead") for node in survivors)
-            began = time.monotonic()
+            started = time.monotonic()
             victim.kill()
             await c.gone(victim, key, poll=0.005)
-            taken.append(time.monotonic() - began)
+            taken.append(time.monotonic() - started)
             # A heartbeat timeout would be logged as `member.lost`.
             await eventually(lambda: sum(node.log.count("member.dead") for node in survivors) > deaths)
             await c.settled()
@@ -60,15 +60,15 @@ async def test_a_killed_process_is_detected_by_its_liveness_connections():
 @pytest.mark.has_timing
 async def test_a_paused_process_keeps_its_liveness_connections_and_is_detected_by_missing_heartbeats():
     async with cluster(3) as c:
-        await c.lined()
+        await c.wait_for_liveness_connections()
         key = await c.key(c[2])
-        began = time.monotonic()
+        started = time.monotonic()
         c[2].pause()
         try:
             # Its kernel keeps the TCP connections open, so only gossip can detect the failure.
             with time_limit(5):
                 await c.gone(c[2], key, poll=0.005)
-            assert time.monotonic() - began > SILENCE_S
+            assert time.monotonic() - started > FAILURE_DETECTION_S
             for node in (c[0], c[1]):
                 assert await node.counter("orbweb_lifeline_cut_total") == 0
                 assert await node.counter("orbweb_lifeline_up") == 2
@@ -81,21 +81,21 @@ ONE_COPY = "copies = 1\n"
 
 
 async def test_streams_of_a_killed_owner_continue_from_their_positions(sdk):
-    async with cluster(3) as c, Cable(c[0]) as cable:
+    async with cluster(3) as c, TcpRelay(c[0]) as relay:
         channel = await c.key(c[2])
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[1], token=token("bob")) as bob,
         ):
             await alice.subscribe(channel)
             await bob.subscribe(channel)
             await bob.publish(channel, "before")
             await alice.events.next("publication", channel=channel, data="before")
-            await cable.cut()
+            await relay.cut()
             await bob.publish(channel, "missed")
             c[2].kill()
             await c.gone(c[2], channel)
-            await cable.mend()
+            await relay.restore()
             await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
             # The publish waits for the new owner, so no client has to retry.
             await bob.publish(channel, "after")
@@ -125,20 +125,20 @@ async def test_an_inbox_of_a_killed_owner_continues_without_a_reconnect(sdk):
 
 
 async def test_without_replication_streams_of_a_killed_owner_report_a_gap(sdk):
-    async with cluster(3, more=ONE_COPY) as c, Cable(c[0]) as cable:
+    async with cluster(3, more=ONE_COPY) as c, TcpRelay(c[0]) as relay:
         channel = await c.key(c[2])
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[1], token=token("bob")) as bob,
         ):
             await alice.subscribe(channel)
             await bob.subscribe(channel)
             await bob.publish(channel, "before")
             await alice.events.next("publication", channel=channel, data="before")
-            await cable.cut()
+            await relay.cut()
             c[2].kill()
             await c.gone(c[2], channel)
-            await cable.mend()
+            await relay.restore()
             # Both clients are notified of the gap: the one that reconnects, and the one that stayed connected.
             for client in (alice, bob):
                 await client.events.next("subscribed", channel=channel, was_recovering=True, recovered=False)
@@ -195,10 +195,10 @@ async def test_presence_is_restored_after_its_owner_is_killed(sdk):
 
 
 async def test_clients_of_a_killed_node_reconnect_to_another_and_miss_nothing(sdk):
-    async with cluster(3) as c, Cable(c[2], c[0]) as cable:
+    async with cluster(3) as c, TcpRelay(c[2], c[0]) as relay:
         channel = await c.key(c[1])
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[0], token=token("bob")) as bob,
         ):
             await alice.subscribe(channel)
@@ -258,14 +258,14 @@ async def test_a_node_with_a_duplicate_name_is_refused_and_logs_why():
 
 async def test_a_node_with_a_wrong_secret_is_rejected_and_does_not_affect_the_cluster():
     async with cluster(2) as c:
-        stranger = c.node("stranger", secret=c.new_secret("other")).launch()
+        outsider = c.node("stranger", secret=c.new_secret("other")).launch()
         try:
             await eventually(
-                lambda: any(word in node.log for node in c for word in ("refused", "secret")),
+                lambda: any(fragment in node.log for node in c for fragment in ("refused", "secret")),
                 what="somebody says why the stranger is kept out",
             )
-            if stranger.running:
-                assert await stranger.get_status_code("/readyz") == 503
+            if outsider.running:
+                assert await outsider.get_status_code("/readyz") == 503
             for node in c.nodes[:2]:
                 assert sorted(await node.members()) == ["n1", "n2"]
                 # The node logs this once for each source, however often the source retries.
@@ -277,8 +277,8 @@ async def test_a_node_with_a_wrong_secret_is_rejected_and_does_not_affect_the_cl
             # The rejected node retries, and each attempt is counted.
             await eventually(counted, what="refusals are counted")
         finally:
-            if stranger.running:
-                stranger.kill()
+            if outsider.running:
+                outsider.kill()
 
 
 async def test_the_secret_is_rotated_node_by_node():
@@ -351,7 +351,7 @@ async def test_a_paused_node_is_removed_and_serves_no_stale_reads_when_it_resume
             try:
                 await c[0].publish_until_acknowledged(channel, "after")
                 await alice.subscribe(channel)
-                gone_on = time.monotonic()
+                resumed_at = time.monotonic()
                 # These requests wait in the node's socket buffers until the node resumes.
                 await reads.more()
             finally:
@@ -361,7 +361,7 @@ async def test_a_paused_node_is_removed_and_serves_no_stale_reads_when_it_resume
             await reads.more()
             await eventually(lambda: reads.histories(resumed) and reads.users(resumed), what="it answers again")
             await reads.stop()
-        for since, until in ((gone_on, resumed), (resumed, math.inf)):
+        for since, until in ((resumed_at, resumed), (resumed, math.inf)):
             for got in reads.histories(since, until):
                 assert got == ["before", "after"]
             for users in reads.users(since, until):
@@ -375,15 +375,15 @@ async def test_traffic_between_surviving_nodes_continues_while_a_node_dies():
             await load.listen("n1", c[0])
             await load.listen("n2", c[1])
             await load.publish_on(c[0], c[1])
-            await load.flows()
+            await load.wait_for_progress()
             c[2].kill()
-            await load.flows(100)
+            await load.wait_for_progress(100)
             await load.stop()
             await load.check()
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    ("arguments", "fragments"),
     [
         (["--join", "127.0.0.1:7401"], ["orbweb secret"]),
         (["--mesh-listen", "127.0.0.1:7401"], ["orbweb secret"]),
@@ -391,12 +391,12 @@ async def test_traffic_between_surviving_nodes_continues_while_a_node_dies():
         (["--dev", "--listen", "0.0.0.0:0"], ["dev"]),
     ],
 )
-async def test_invalid_arguments_fail_the_start_with_an_explanation(arguments, words):
+async def test_invalid_arguments_fail_the_start_with_an_explanation(arguments, fragments):
     async with cluster(1, start=False, mesh=False, config="") as c:
-        c[0].words = ["serve", *arguments]
+        c[0].full_args = ["serve", *arguments]
         c[0].launch()
         assert await c[0].exit_code() != 0
-        assert all(word in c[0].log for word in words), c[0].log
+        assert all(fragment in c[0].log for fragment in fragments), c[0].log
 
 
 async def owners_of(key, nodes):
@@ -410,7 +410,7 @@ async def owners_of(key, nodes):
 
 async def serves(node):
     if not node.running:
-        raise Ended(node.log)
+        raise ProcessExited(node.log)
     return await node.get_status_code("/healthz") == 200
 
 

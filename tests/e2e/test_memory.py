@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from harness import RARE_PINGS, Cluster, Node, Raw, cluster, eventually, hoards, token
 from harness.backend import ALLOW, Backend
 from harness.bulk import Bulk
-from harness.full import NO_MEMORY, Filler, Gauge
-from harness.hoards import SLOW_S, Crowd, Witness, late_guest
+from harness.full import NO_MEMORY, Filler, MemoryMonitor
+from harness.hoards import SLOW_S, LatencyProbe, WorkloadClients, check_late_client
 
 MEMORY_MAX = 128 << 20
 LIMITED = f"memory_max = {MEMORY_MAX}\n"
@@ -35,7 +35,7 @@ async def read_back(nodes: Iterable[Node], channels: Iterable[str]) -> None:
 
 async def test_a_client_that_fills_streams_crashes_no_node() -> None:
     async with cluster(3, peers=True, more=LIMITED) as c:
-        async with Gauge(c, Node.own_bytes) as gauge, Filler(c[0]) as filler:
+        async with MemoryMonitor(c, Node.anonymous_bytes) as monitor, Filler(c[0]) as filler:
             await filler.fill(until_refused=True)
             await filler.fill(until_refused=False, publications=MORE)
             assert filler.refusals == {NO_MEMORY}
@@ -54,8 +54,8 @@ async def test_a_client_that_fills_streams_crashes_no_node() -> None:
             await eventually(copied(c), what="two nodes hold everything")
             await read_back(c.running, filler.taken)
         assert c[0].running and c[1].running
-        print(f"at most {max(gauge.most.values()) >> 20} MiB")
-        assert max(gauge.most.values()) < MEMORY_MAX - PROGRAM, gauge.most
+        print(f"at most {max(monitor.peak.values()) >> 20} MiB")
+        assert max(monitor.peak.values()) < MEMORY_MAX - PROGRAM, monitor.peak
 
 
 def copied(c: Cluster) -> Callable[[], Awaitable[bool]]:
@@ -84,8 +84,8 @@ async def test_a_repeated_idempotency_key_returns_the_first_position() -> None:
         c[2].kill()
 
         async def repeated() -> dict | None:
-            answer = await c[0].post("publish", channel=channel, data="x", idempotency_key="order-7")
-            return answer.get("result")
+            response = await c[0].post("publish", channel=channel, data="x", idempotency_key="order-7")
+            return response.get("result")
 
         again = await eventually(repeated, what="the next owner answers")
         assert (again["offset"], again["epoch"]) == (first["offset"], first["epoch"])
@@ -93,7 +93,7 @@ async def test_a_repeated_idempotency_key_returns_the_first_position() -> None:
 
 async def test_no_kind_of_input_exceeds_the_memory_limit() -> None:
     backend = Backend()
-    backend.answers["connect"] = lambda _: asyncio.sleep(SLOW_S, ALLOW)
+    backend.responses["connect"] = lambda _: asyncio.sleep(SLOW_S, ALLOW)
     await backend.start()
     try:
         # All kinds share one node: memory that one kind used must be reusable by the next, whatever its block size.
@@ -101,14 +101,18 @@ async def test_no_kind_of_input_exceeds_the_memory_limit() -> None:
         async with cluster(1, more=more, args=RARE_PINGS) as c, Bulk(c.nodes) as bulk:
             await hoards.fill(bulk)
             # The last two kinds free large blocks and then allocate small ones.
-            for name in [*hoards.KINDS, "bases of changes", "tag filters"]:
-                kind = hoards.KINDS[name]
-                async with Gauge(c, Node.own_bytes) as gauge, Witness(c[0]), Crowd(c[0], kind):
-                    if kind.strangers:
-                        await late_guest(c[0])
-                most = max(gauge.most.values())
-                print(f"{name}: {most >> 20} MiB")
-                assert most < MEMORY_MAX, f"{name}: {most >> 20} MiB"
+            for name in [*hoards.WORKLOADS, "delta bases", "tag filters"]:
+                kind = hoards.WORKLOADS[name]
+                async with (
+                    MemoryMonitor(c, Node.anonymous_bytes) as monitor,
+                    LatencyProbe(c[0]),
+                    WorkloadClients(c[0], kind),
+                ):
+                    if kind.unauthenticated:
+                        await check_late_client(c[0])
+                peak = max(monitor.peak.values())
+                print(f"{name}: {peak >> 20} MiB")
+                assert peak < MEMORY_MAX, f"{name}: {peak >> 20} MiB"
     finally:
         await backend.stop()
 

@@ -31,5 +31,5 @@ def test_json_and_protobuf_encode_the_same_message(kind: str, digits: str, text:
     read = getattr(client_pb2, kind).FromString(bytes.fromhex(digits))
     # The SDK doesn't know every field, such as the epoch of a publication.
     read.DiscardUnknownFields()
-    meant = ParseDict(with_bytes(json.loads(text)), type(read)(), ignore_unknown_fields=True)
-    assert read == meant
+    expected = ParseDict(with_bytes(json.loads(text)), type(read)(), ignore_unknown_fields=True)
+    assert read == expected

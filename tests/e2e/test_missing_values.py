@@ -16,53 +16,54 @@ COMMAND = "orbweb give-up-values"
 
 async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned() -> None:
     async with redis_cluster(5, peers=True, args=("--set", "partition=majority")) as c:
-        asked, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
+        queried, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
 
         async def all_written() -> bool:
-            return await send(asked, [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
+            return await send(queried, [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
 
         await eventually(all_written)
-        assert "nothing was changed" in await run(asked, "give-up-values")
+        assert "nothing was changed" in await run(queried, "give-up-values")
 
         refused = await stop(c, stopped)
-        for words in (("MGET", *KEYS), ("KEYS", "*"), ("DBSIZE",), ("SCAN", 0, "COUNT", 1000)):
-            [answer] = await send(asked, [words])
-            assert is_refusal(answer), (words[0], answer)
-        [answer] = await send(asked, [("SET", refused[0], "another", "NX")])
-        assert is_refusal(answer), answer
-        assert (await asked.post("value_get", key=refused[0]))["error"]["code"] == 509
+        for args in (("MGET", *KEYS), ("KEYS", "*"), ("DBSIZE",), ("SCAN", 0, "COUNT", 1000)):
+            [response] = await send(queried, [args])
+            assert is_refusal(response), (args[0], response)
+        [response] = await send(queried, [("SET", refused[0], "another", "NX")])
+        assert is_refusal(response), response
+        assert (await queried.post("value_get", key=refused[0]))["error"]["code"] == 509
 
-        async def reported() -> bool:
+        async def has_reported() -> bool:
             slots = sum([int(await node.counter("orbweb_slot_values_waiting")) for node in rest])
             for command in ("status", "doctor"):
-                said = await run(asked, command)
+                output = await run(queried, command)
                 assert (
-                    f"the values of {slots} slots are unavailable and waiting for n4, n5" in said and COMMAND in said
-                ), said
+                    f"the values of {slots} slots are unavailable and waiting for n4, n5" in output
+                    and COMMAND in output
+                ), output
             return any("values.waiting" in line and "n4, n5" in line and COMMAND in line for line in logs(rest))
 
-        await eventually(reported, what="metrics, status, doctor and log report the slots")
+        await eventually(has_reported, what="metrics, status, doctor and log report the slots")
 
         for node in stopped:
             node.resume()
         for node in c:
             await eventually(lambda node=node: has_all(node), what=f"{node.name} has all values")
         await eventually(lambda: any("values.resolved" in line for line in logs(rest)))
-        await c.whole()
-        assert COMMAND not in await run(asked, "status")
+        await c.wait_healthy()
+        assert COMMAND not in await run(queried, "status")
 
         refused = await stop(c, stopped)
-        said = await run(asked, "give-up-values")
-        assert "waited for n4, n5: the latest values are lost unless a replica returns" in said, said
+        output = await run(queried, "give-up-values")
+        assert "waited for n4, n5: the latest values are lost unless a replica returns" in output, output
 
-        async def goes_on() -> bool:
-            values = dict(zip(KEYS, await send(asked, [("GET", key) for key in KEYS]), strict=True))
+        async def has_recovered() -> bool:
+            values = dict(zip(KEYS, await send(queried, [("GET", key) for key in KEYS]), strict=True))
             for key, value in values.items():
                 assert value == key.encode() or (value is None and key in refused), (key, value)
-            return COMMAND not in await run(asked, "status")
+            return COMMAND not in await run(queried, "status")
 
-        await eventually(goes_on, what="the slots go on")
-        assert await send(asked, [("SET", refused[0], "new")]) == ["OK"]
+        await eventually(has_recovered, what="the slots go on")
+        assert await send(queried, [("SET", refused[0], "new")]) == ["OK"]
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
@@ -72,7 +73,7 @@ async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
         # DBSIZE reads every slot, and an owner replies only after it has registered the slot's replicas.
         return await send(c[0], [("DBSIZE",)]) == [len(KEYS)]
 
-    await c.whole()
+    await c.wait_healthy()
     await eventually(all_have_replicas)
     keys = [await c.key(node) for node in nodes]
     for node in nodes:
@@ -118,8 +119,8 @@ async def run(node: Node, command: str) -> str:
     return done.stdout + done.stderr
 
 
-def is_refusal(answer: object) -> bool:
-    return isinstance(answer, RedisError) and answer.text.startswith("TRYAGAIN ")
+def is_refusal(response: object) -> bool:
+    return isinstance(response, RedisError) and response.text.startswith("TRYAGAIN ")
 
 
 def logs(nodes: list[Node]) -> list[str]:

@@ -24,7 +24,7 @@ HOOK = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'
 # Only nodes that load certificates from files export these metrics.
 ONLY_WITH_FILES = {"orbweb_link_certificate_seconds_left", "orbweb_gateway_certificate_seconds_left"}
 # A busy machine alone can fire these alerts.
-ABOUT_SPEED = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind"}
+LATENCY_ALERTS = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind"}
 
 
 class Prometheus:
@@ -33,31 +33,31 @@ class Prometheus:
     def __init__(self, port: int) -> None:
         self.url = f"http://127.0.0.1:{port}/api/v1"
 
-    async def ask(self, path: str, **params: str) -> dict[str, Any]:
+    async def get(self, path: str, **params: str) -> dict[str, Any]:
         """Returns the whole response; the result is in `data`."""
         url = f"{self.url}/{path}"
-        async with aiohttp.ClientSession() as session, session.get(url, params=params) as answer:
-            body = await answer.json()
+        async with aiohttp.ClientSession() as session, session.get(url, params=params) as response:
+            body = await response.json()
             assert body["status"] == "success", (params, body)
             return body
 
     async def query(self, expression: str) -> list[dict[str, Any]]:
-        return (await self.ask("query", query=expression))["data"]["result"]
+        return (await self.get("query", query=expression))["data"]["result"]
 
 
 @contextlib.asynccontextmanager
-async def prometheus(nodes: Cluster, folder: pathlib.Path) -> AsyncIterator[Prometheus]:
+async def prometheus(nodes: Cluster, directory: pathlib.Path) -> AsyncIterator[Prometheus]:
     """Runs Prometheus with the manual's configuration, but with these nodes as targets and shorter intervals."""
     config = (MONITORING / "prometheus.yaml").read_text()
     config = re.sub(r"targets: .*", f"targets: {json.dumps([node.http[7:] for node in nodes])}", config)
     config = config.replace("15s", "1s").replace("alerts.yaml", str(MONITORING / "alerts.yaml"))
-    (folder / "prometheus.yaml").write_text(config)
+    (directory / "prometheus.yaml").write_text(config)
     port, binary = free_port(), program("prometheus")
     assert binary, "prometheus is missing: run `.ci/test setup`"
     process = await asyncio.create_subprocess_exec(
         binary,
-        f"--config.file={folder}/prometheus.yaml",
-        f"--storage.tsdb.path={folder}/data",
+        f"--config.file={directory}/prometheus.yaml",
+        f"--storage.tsdb.path={directory}/data",
         f"--web.listen-address=127.0.0.1:{port}",
         "--log.level=warn",
     )
@@ -79,10 +79,10 @@ def dashboard() -> list[str]:
 async def with_a_disk() -> AsyncIterator[Cluster]:
     """Starts two nodes. The first has a data directory, so it also exports disk metrics."""
     async with cluster(2, start=False, more=HOOK) as c:
-        c[0].args += ["--set", f"data_dir={c.folder}/data"]
+        c[0].args += ["--set", f"data_dir={c.directory}/data"]
         for node in c:
             node.launch()
-        yield await c.whole()
+        yield await c.wait_healthy()
 
 
 @pytest.mark.has_timing
@@ -93,8 +93,8 @@ async def test_prometheus_scrapes_every_metric_that_dashboard_and_alerts_use(tmp
         await alice.publish("chat:room", 2)
         async with prometheus(c, tmp_path) as server:
 
-            async def has_looked() -> bool:
-                rules = [it for group in (await server.ask("rules"))["data"]["groups"] for it in group["rules"]]
+            async def has_scraped() -> bool:
+                rules = [it for group in (await server.get("rules"))["data"]["groups"] for it in group["rules"]]
                 assert len(rules) == ALERTS.count("- alert:")
                 assert all(rule["health"] in ("ok", "unknown") for rule in rules), rules
                 # Nodes update the histograms every 250 ms. They sample the first delivery and one in eight.
@@ -103,8 +103,8 @@ async def test_prometheus_scrapes_every_metric_that_dashboard_and_alerts_use(tmp
                 seen = [await server.query(it) for it in ("sum(up) == 2", measured, delivered)]
                 return all(seen) and all(rule["health"] == "ok" for rule in rules)
 
-            await eventually(has_looked)
-            known = set((await server.ask("label/__name__/values"))["data"])
+            await eventually(has_scraped)
+            known = set((await server.get("label/__name__/values"))["data"])
             expressions = dashboard()
             used = set(re.findall(r"\borbweb_[a-z_]+\b(?!\.)", " ".join(expressions) + ALERTS))
             used -= {"orbweb_gateway_refused_", "orbweb_"}
@@ -119,11 +119,11 @@ async def test_prometheus_scrapes_every_metric_that_dashboard_and_alerts_use(tmp
             assert_timing(seconds < 5, seconds)
 
             async def alerts() -> set[str]:
-                return {it["labels"]["alertname"] for it in (await server.ask("alerts"))["data"]["alerts"]}
+                return {it["labels"]["alertname"] for it in (await server.get("alerts"))["data"]["alerts"]}
 
             async def is_healthy() -> bool:
                 """A scrape that has timed out raises an alert until the next one."""
-                return await alerts() <= ABOUT_SPEED
+                return await alerts() <= LATENCY_ALERTS
 
             await eventually(is_healthy)
             assert_timing(not await alerts(), "nothing is wrong with this cluster")

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from cent import PublishRequest
-from harness import DEADLINE_S, Cable, api, cluster, connect, token
+from harness import DEADLINE_S, TcpRelay, api, cluster, connect, token
 
 
 class Feed:
@@ -18,16 +18,16 @@ class Feed:
     async def _publish(self, server, channel):
         while not self._is_stopped:
             try:
-                answer = await server.publish(PublishRequest(channel=channel, data=self.sent))
+                response = await server.publish(PublishRequest(channel=channel, data=self.sent))
             except Exception as error:  # whatever the client raises is a failed publish
                 self.failed.append((self.sent, repr(error)))
                 continue
             self.sent += 1
-            if answer.epoch not in self.epochs:
-                self.epochs.append(answer.epoch)
+            if response.epoch not in self.epochs:
+                self.epochs.append(response.epoch)
             await asyncio.sleep(0.02)
 
-    async def flows(self, number=10, within=DEADLINE_S):
+    async def wait_for_progress(self, number=10, within=DEADLINE_S):
         goal = self.sent + number
         async with asyncio.timeout(within):
             while self.sent < goal:
@@ -42,35 +42,35 @@ class Feed:
 
 @pytest.mark.parametrize("kind", ["subscription", "inbox"])
 async def test_a_client_keeps_its_position_while_its_stream_migrates_away_and_back(sdk, kind):
-    async with cluster(4) as c, Cable(c[0]) as cable, api(c[1]) as server:
+    async with cluster(4) as c, TcpRelay(c[0]) as relay, api(c[1]) as server:
         mover, server_side = c[3], kind == "inbox"
         key = await c.key(mover, "user-" if server_side else "long:")
         user, channel = (key, f"#{key}") if server_side else ("alice", key)
-        async with await connect(sdk, cable, token=token(user)) as alice:
+        async with await connect(sdk, relay, token=token(user)) as alice:
             if not server_side:
                 await alice.subscribe(channel)
             feed = Feed(server, channel)
-            await feed.flows()
+            await feed.wait_for_progress()
             mover.terminate()
             assert await mover.exit_code() == 0
             await c.settled()
-            await feed.flows()
+            await feed.wait_for_progress()
             await mover.start()
             await c.settled()
             assert await c[0].owner(key) == mover.name
-            await feed.flows()
+            await feed.wait_for_progress()
             assert len(feed.epochs) >= 3, feed.epochs
             # Neither migration closed the connection.
             assert len(alice.events.seen("connected")) == 1
 
             # By now, the SDK's position is in the latest epoch.
             before = len(alice.events.seen("subscribed", channel=channel))
-            cable.drop()
+            relay.drop()
             await alice.events.count(2, "connected")
             back = (await alice.events.count(before + 1, "subscribed", channel=channel))[-1]
             assert (back["was_recovering"], back["recovered"]) == (True, True), back
             assert back["epoch"] == feed.epochs[-1]
-            await feed.flows()
+            await feed.wait_for_progress()
 
             sent = await feed.stop()
             assert feed.failed == []

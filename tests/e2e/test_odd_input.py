@@ -49,9 +49,9 @@ async def test_a_payload_that_other_parsers_reject_is_not_delivered() -> None:
         for number, payload in enumerate(("[" * 1000 + "]" * 1000, "7" * 5000, "NaN"), 50):
             publish = f'{{"channel":"{ROOM}","data":{payload}}}'
             await raw.socket.send(f'{{"id":{number},"publish":{publish}}}')
-            while (answer := await raw.receive()).get("id") != number:
-                assert "push" in answer
-            assert answer["error"]["code"] == 107
+            while (response := await raw.receive()).get("id") != number:
+                assert "push" in response
+            assert response["error"]["code"] == 107
         deep = json.loads("[" * 200 + "]" * 200)
         assert "error" not in await raw.call(publish={"channel": ROOM, "data": deep})
 
@@ -132,11 +132,11 @@ async def test_a_page_that_mounts_twice_resubscribes_without_an_error() -> None:
                 {"id": 3, "unsubscribe": page},
                 {"id": 4, "subscribe": page},
             )
-            answers = {}
-            while len(answers) < 3:
-                answer = await raw.receive()
-                answers[answer.get("id")] = answer
-            assert answers[2]["subscribe"] == answers[4]["subscribe"], answers
+            responses = {}
+            while len(responses) < 3:
+                response = await raw.receive()
+                responses[response.get("id")] = response
+            assert responses[2]["subscribe"] == responses[4]["subscribe"], responses
 
 
 @pytest.mark.parametrize("user", ["Ng, Alice", "CN=Alice,OU=Staff"])
@@ -166,9 +166,9 @@ async def test_the_reason_for_a_refusal_is_sent_to_the_client_and_logged_once(sd
         forged = token("alice", secret="another-secret-0123456789abcdef0123456789")
         for _ in range(3):
             async with await start_client(sdk, c[0], token=forged) as alice:
-                told = await alice.events.next("error")
+                reported = await alice.events.next("error")
                 await alice.events.next("disconnected")
-            assert "another secret" in told["reason"], told
+            assert "another secret" in reported["reason"], reported
         assert await c[0].counter("orbweb_gateway_refused_token_secret_total") == 3
         async with await Raw.dial(c[0].ws) as raw:
             await raw.connect(token=token("bob"))

@@ -4,7 +4,7 @@
 """
 
 import pytest
-from harness import Cable, cluster, token
+from harness import TcpRelay, cluster, token
 from harness.old_sdk import OldClient, install
 
 INBOX = "#alice"
@@ -26,18 +26,18 @@ async def test_an_inbox_that_had_no_owner_at_connect_delivers_later(version: str
         owner = c.named(await c[0].owner("alice"))
         gateway, other = [node for node in c if node is not owner]
         async with (
-            Cable(gateway) as cable,
-            OldClient(version, cable.ws, token("alice")) as alice,
+            TcpRelay(gateway) as relay,
+            OldClient(version, relay.ws, token("alice")) as alice,
         ):
             await alice.events.next("subscribed", channel=INBOX)
-            await cable.cut()
+            await relay.cut()
             # One client has a position in the inbox, the other is new. Its process starts in advance, because the inbox
             # stays without an owner only for a moment.
-            async with OldClient(version, cable.ws, token("alice")) as newcomer:
+            async with OldClient(version, relay.ws, token("alice")) as newcomer:
                 await newcomer.events.next("connecting")
                 other.pause()
                 owner.kill()
-                await cable.mend()
+                await relay.restore()
                 await newcomer.events.next("connected")
                 await alice.events.count(2, "connected")
                 other.resume()
@@ -50,17 +50,17 @@ async def test_an_old_sdk_recovers_more_than_fits_in_one_frame(version: str) -> 
     channels = (INBOX, "long:room")
     async with (
         cluster(1) as c,
-        Cable(c[0]) as cable,
-        OldClient(version, cable.ws, token("alice"), "long:room") as alice,
+        TcpRelay(c[0]) as relay,
+        OldClient(version, relay.ws, token("alice"), "long:room") as alice,
     ):
         for channel in channels:
             await alice.events.next("subscribed", channel=channel)
-        await cable.cut()
+        await relay.cut()
         for number in MISSED:
             content = {"number": number, "text": TEXT}
             await c[0].call("broadcast", channels=channels, data=content)
-        await cable.mend()
+        await relay.restore()
         for channel in channels:
-            heard = await alice.events.count(len(MISSED), "publication", channel=channel)
-            assert [event["data"] for event in heard] == list(MISSED)
+            received = await alice.events.count(len(MISSED), "publication", channel=channel)
+            assert [event["data"] for event in received] == list(MISSED)
         assert len(alice.events.seen("connected")) == 2

@@ -3,7 +3,7 @@
 import pytest
 import websockets
 from cent import PublishRequest
-from harness import Cable, Raw, SdkError, api, cluster, connect, start_client, token
+from harness import Raw, SdkError, TcpRelay, api, cluster, connect, start_client, token
 
 
 def data_of(events):
@@ -28,8 +28,8 @@ async def test_a_publication_reaches_every_subscriber(sdk):
 
 async def test_an_ephemeral_channel_has_no_positions(sdk):
     async with cluster(1) as c, await connect(sdk, c[0], token=token("alice")) as alice:
-        answer = await alice.subscribe("room")
-        assert not answer["recoverable"]
+        response = await alice.subscribe("room")
+        assert not response["recoverable"]
         await alice.publish("room", "hi")
         assert (await alice.events.next("publication"))["offset"] == 0
 
@@ -105,9 +105,9 @@ async def test_an_unknown_rpc_method_is_an_error(sdk):
 
 
 async def test_missed_publications_are_recovered_after_a_disconnect(sdk):
-    async with cluster(1) as c, Cable(c[0]) as cable:
+    async with cluster(1) as c, TcpRelay(c[0]) as relay:
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[0], token=token("bob")) as bob,
         ):
             first = await alice.subscribe("chat:room")
@@ -116,10 +116,10 @@ async def test_missed_publications_are_recovered_after_a_disconnect(sdk):
             for number in range(3):
                 await bob.publish("chat:room", number)
             await alice.events.count(3, "publication", channel="chat:room")
-            await cable.cut()
+            await relay.cut()
             for number in range(3, 8):
                 await bob.publish("chat:room", number)
-            await cable.mend()
+            await relay.restore()
             await alice.events.next("subscribed", channel="chat:room", was_recovering=True, recovered=True)
             got = await alice.events.count(8, "publication", channel="chat:room")
             assert data_of(got) == list(range(8))
@@ -129,19 +129,19 @@ async def test_missed_publications_are_recovered_after_a_disconnect(sdk):
 
 
 async def test_a_position_that_is_too_old_is_not_recovered(sdk):
-    async with cluster(1) as c, Cable(c[0]) as cable:
+    async with cluster(1) as c, TcpRelay(c[0]) as relay:
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[0], token=token("bob")) as bob,
         ):
             await alice.subscribe("short:room")
             await bob.subscribe("short:room")
             await bob.publish("short:room", 0)
             await alice.events.next("publication", data=0)
-            await cable.cut()
+            await relay.cut()
             for number in range(1, 11):
                 await bob.publish("short:room", number)
-            await cable.mend()
+            await relay.restore()
             await alice.events.next("subscribed", channel="short:room", was_recovering=True, recovered=False)
             await bob.publish("short:room", "now")
             await alice.events.next("publication", channel="short:room", data="now")
@@ -149,19 +149,19 @@ async def test_a_position_that_is_too_old_is_not_recovered(sdk):
 
 
 async def test_a_user_is_subscribed_to_their_inbox_and_recovers_it(sdk):
-    async with cluster(1) as c, Cable(c[0]) as cable:
+    async with cluster(1) as c, TcpRelay(c[0]) as relay:
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             api(c[0]) as server,
         ):
             inbox = await alice.events.next("subscribed", channel="#alice", server=True)
             assert inbox["recoverable"]
             await server.publish(PublishRequest(channel="#alice", data={"n": 1}))
             await alice.events.next("publication", channel="#alice", server=True, data={"n": 1})
-            await cable.cut()
+            await relay.cut()
             for number in (2, 3):
                 await server.publish(PublishRequest(channel="#alice", data={"n": number}))
-            await cable.mend()
+            await relay.restore()
             await alice.events.next("subscribed", channel="#alice", was_recovering=True, recovered=True)
             got = await alice.events.count(3, "publication", channel="#alice")
             assert data_of(got) == [{"n": 1}, {"n": 2}, {"n": 3}]
@@ -225,7 +225,7 @@ async def test_a_token_with_an_old_secret_is_replaced_by_a_new_one(sdk):
 
 async def test_an_expired_token_is_replaced_by_a_new_one(sdk):
     async with cluster(1) as c:
-        client = await start_client(sdk, c[0], token=token("alice", lives=-5), tokens=[token("alice")])
+        client = await start_client(sdk, c[0], token=token("alice", ttl=-5), tokens=[token("alice")])
         async with client:
             await client.events.next("token asked")
             await client.events.next("connected")
@@ -233,7 +233,7 @@ async def test_an_expired_token_is_replaced_by_a_new_one(sdk):
 
 async def test_a_connection_is_refreshed_before_its_token_expires(sdk):
     async with cluster(1) as c:
-        tokens = [token("alice", lives=2), token("alice", lives=3600)]
+        tokens = [token("alice", ttl=2), token("alice", ttl=3600)]
         client = await start_client(sdk, c[0], tokens=tokens)
         async with client:
             await client.events.next("connected")

@@ -29,24 +29,24 @@ async def test_calls_generated_from_the_document_get_the_responses_that_it_descr
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "schemathesis.cli", "run", f"{c[0].http}/api/openapi.json"),
             *("--header", f"X-API-Key: {API_KEY}", *OPTIONS),
-            cwd=c.folder,
+            cwd=c.directory,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
         try:
-            said, _ = await process.communicate()
+            output, _ = await process.communicate()
         finally:
             if process.returncode is None:
                 process.kill()
                 await process.wait()
-        assert process.returncode == 0, said.decode()
+        assert process.returncode == 0, output.decode()
 
 
 async def test_every_node_serves_the_document_without_a_key():
     async with cluster(2) as c, aiohttp.ClientSession() as session:
         documents = []
         for node in c.nodes:
-            async with session.get(f"{node.http}/api/openapi.json") as answer:
-                assert answer.status == 200
-                documents.append(await answer.json())
+            async with session.get(f"{node.http}/api/openapi.json") as response:
+                assert response.status == 200
+                documents.append(await response.json())
         assert documents[0] == documents[1] and "/api/publish" in documents[0]["paths"]

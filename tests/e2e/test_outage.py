@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 from cent import PublishRequest, SubscribeRequest
-from harness import Cable, api, assert_timing, call, cluster, connect, eventually, token
-from harness.blackout import BEHIND_S_MAX, rounds
+from harness import TcpRelay, api, assert_timing, call, cluster, connect, eventually, token
+from harness.blackout import WRITE_LAG_S_MAX, rounds
 from harness.blackout import with_disks as disks_of_all
 from harness.cluster import Cluster
 from harness.feed import Feed, resumed
@@ -27,7 +27,7 @@ async def with_disks(nodes: int, disks: int | None = None) -> AsyncIterator[Clus
     """Starts a cluster in which all nodes have a data directory, or only the first `disks` nodes."""
     async with cluster(nodes, start=False) as c:
         for node in list(c)[:disks]:
-            node.args += ["--set", f"data_dir={c.folder}/{node.name}"]
+            node.args += ["--set", f"data_dir={c.directory}/{node.name}"]
         await start_all(c)
         yield c
 
@@ -47,8 +47,8 @@ async def stop_all(c: Cluster) -> None:
 async def test_clients_resume_after_all_nodes_were_stopped(sdk: str) -> None:
     async with (
         with_disks(3) as c,
-        Cable(c[0]) as cable,
-        await connect(sdk, cable, token=token("alice")) as alice,
+        TcpRelay(c[0]) as relay,
+        await connect(sdk, relay, token=token("alice")) as alice,
     ):
         async with api(c[1]) as server:
             await server.subscribe(SubscribeRequest(user="alice", channel="chat:news"))
@@ -59,12 +59,12 @@ async def test_clients_resume_after_all_nodes_were_stopped(sdk: str) -> None:
             await call(c[2], "session_set", user="alice", key="theme", value="dark")
             once = PublishRequest(channel="chat:other", data="once", idempotency_key="k")
             first = await server.publish(once)
-            await cable.cut()
+            await relay.cut()
             await feed.publish()
         await stop_all(c)
-        assert "complete     yes" in orbweb("data", "inspect", str(c.folder / "n2")).stdout
+        assert "complete     yes" in orbweb("data", "inspect", str(c.directory / "n2")).stdout
         await start_all(c)
-        await cable.mend()
+        await relay.restore()
         await resumed(alice, "chat:news", "#alice")
         async with api(c[1]) as server:
             feed._server = server
@@ -77,8 +77,8 @@ async def test_clients_resume_after_all_nodes_were_stopped(sdk: str) -> None:
 async def publish(c: Cluster, channels: list[str], size: int = 1) -> list[int]:
     """Publishes to each channel. Returns the offsets."""
     async with api(c[0]) as server:
-        told = [await server.publish(PublishRequest(channel=it, data="x" * size)) for it in channels]
-    return [it.offset for it in told]
+        reported = [await server.publish(PublishRequest(channel=it, data="x" * size)) for it in channels]
+    return [it.offset for it in reported]
 
 
 CHANNELS = [f"chat:{number}" for number in range(60)]
@@ -90,7 +90,7 @@ async def test_nodes_that_are_stopped_one_after_the_other_all_keep_the_data() ->
         for node in c:
             node.terminate()
             assert await node.exit_code() == 0
-        shutil.rmtree(c.folder / "n3")  # the last one
+        shutil.rmtree(c.directory / "n3")  # the last one
         await start_all(c)
         assert set(await publish(c, CHANNELS)) == {2}
 
@@ -106,8 +106,8 @@ async def test_nodes_serve_without_one_whose_disk_fails() -> None:
         await asyncio.gather(*(node.ready() for node in c[:2]))
         assert set(await publish(c, CHANNELS)) == {2}
         assert await c[2].get_status_code("/readyz") == 503
-        said = orbweb("status", "--ready", "--node", f"{c[2].host}:{c[2].port}", check=False)
-        assert "`data_dir` can't be written: File too large" in said.stdout + said.stderr
+        output = orbweb("status", "--ready", "--node", f"{c[2].host}:{c[2].port}", check=False)
+        assert "`data_dir` can't be written: File too large" in output.stdout + output.stderr
         c[2].kill()
         c[2].prefix = []
         await c[2].start()
@@ -123,7 +123,7 @@ async def test_a_node_whose_last_write_fails_reports_it_on_exit() -> None:
         await eventually(lambda: "data.failed" in c[0].log, what="the disk is full")
         c[0].terminate()
         assert await c[0].exit_code() == 1
-        assert f"`data_dir` {c.folder}/n1 is missing the latest changes" in c[0].log
+        assert f"`data_dir` {c.directory}/n1 is missing the latest changes" in c[0].log
 
 
 @pytest.mark.hosts  # needs root
@@ -131,20 +131,20 @@ async def test_a_read_only_data_directory_is_loaded() -> None:
     async with with_disks(1) as c:
         assert set(await publish(c, CHANNELS)) == {1}
         await stop_all(c)
-        c[0].prefix = [*READ_ONLY, str(c.folder / "n1")]
+        c[0].prefix = [*READ_ONLY, str(c.directory / "n1")]
         await start_all(c)
         assert set(await publish(c, CHANNELS)) == {2}
         await eventually(lambda: "data.failed" in c[0].log, 10, "it says that it can't write")
-        await stop_unkept(c)
+        await stop_without_persisting(c)
         # An empty read-only directory may be the wrong one.
-        for path in (c.folder / "n1").iterdir():
+        for path in (c.directory / "n1").iterdir():
             path.unlink()
         c[0].launch()
         assert await c[0].exit_code() == 2
         assert "Read-only file system" in c[0].log
 
 
-async def stop_unkept(c: Cluster) -> None:
+async def stop_without_persisting(c: Cluster) -> None:
     c[0].terminate()
     assert await c[0].exit_code() == 1
 
@@ -201,9 +201,9 @@ async def test_clients_resume_after_all_nodes_were_killed_at_once(sdk: str) -> N
     async def client(c: Cluster, of: str) -> object:
         return await connect(sdk, c[0], token=of)
 
-    [result] = await rounds(1, loaded_s=1.5, client=client, behind_s_max=math.inf)
+    [result] = await rounds(1, loaded_s=1.5, client=client, write_lag_s_max=math.inf)
     assert result.lost == 0
-    assert_timing(result.behind_s <= BEHIND_S_MAX, result)
+    assert_timing(result.write_lag_s <= WRITE_LAG_S_MAX, result)
 
 
 async def test_a_node_with_a_new_disk_is_not_mistaken_for_a_running_cluster() -> None:
@@ -214,7 +214,7 @@ async def test_a_node_with_a_new_disk_is_not_mistaken_for_a_running_cluster() ->
                 await server.publish(PublishRequest(channel=channel, data=1))
         for node in c:
             node.kill()
-        shutil.rmtree(c.folder / "n1")
+        shutil.rmtree(c.directory / "n1")
         c[0].launch()
         c[1].launch()
         await eventually(lambda: 'missing=["n3"]' in c[1].log, what="the second waits for the third alone")
@@ -232,9 +232,9 @@ async def test_a_node_finds_its_data_under_a_new_name() -> None:
         async with api(c[0]) as server:
             await server.publish(PublishRequest(channel="chat:a", data=1))
         await stop_all(c)
-        words = c[0].command()[1:]
-        words[words.index("--name") + 1] = "renamed"
-        c[0].words = words
+        args = c[0].command()[1:]
+        args[args.index("--name") + 1] = "renamed"
+        c[0].full_args = args
         await start_all(c)
         async with api(c[0]) as server:
             assert (await server.publish(PublishRequest(channel="chat:a", data=2))).offset == 2

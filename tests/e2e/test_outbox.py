@@ -18,9 +18,9 @@ CHANNELS = [f"long:{name}" for name in "abc"]
 def make_table(database: Postgres) -> str:
     """Creates the table with the manual's SQL, and returns that SQL."""
     blocks = re.findall(r"```sql\n(.*?)```", MANUAL, re.DOTALL)
-    words = next(block for block in blocks if "CREATE TABLE" in block)
-    database.sql(words)
-    return words
+    sql = next(block for block in blocks if "CREATE TABLE" in block)
+    database.sql(sql)
+    return sql
 
 
 def with_table(database: Postgres, url: str | None = None) -> tuple[str, ...]:
@@ -104,7 +104,9 @@ async def test_a_database_restart_and_an_invalid_row_do_not_block_other_rows() -
         write(database, range(1))
         await eventually(lambda: published(c[0], CHANNELS[0]), what="the right row is published")
         refused = "SELECT error FROM orbweb_outbox WHERE error IS NOT NULL"
-        both = eventually(lambda: "\n" in (told := database.sql(refused)) and told, what="the wrong rows have reasons")
+        both = eventually(
+            lambda: "\n" in (reported := database.sql(refused)) and reported, what="the wrong rows have reasons"
+        )
         assert sorted((await both).splitlines()) == [
             "bad request: `user` must be 1 to 254 bytes",
             "unknown channel: the namespace of `nowhere:x` is not configured",
@@ -137,22 +139,22 @@ async def test_a_row_that_the_database_cannot_encode_does_not_block_other_rows()
 async def test_an_orm_style_table_works_in_a_latin1_database_over_tls() -> None:
     """ORMs quote names and use `serial` ids. Test suites truncate tables and restart their sequences."""
     async with postgres() as database:
-        authority = database.certify()
+        ca_file = database.create_certificate()
         database.stop()
         await database.start()
         database.sql("CREATE DATABASE old ENCODING 'LATIN1' TEMPLATE template0", "postgres")
-        words = make_table(database).replace("bigserial", "serial").replace("jsonb", "json")
+        sql = make_table(database).replace("bigserial", "serial").replace("jsonb", "json")
         for place in ("CREATE TABLE", "INSERT ON"):
-            words = words.replace(f"{place} orbweb_outbox", f'{place} "ShopOutbox"')
-        database.sql(words, "old")
+            sql = sql.replace(f"{place} orbweb_outbox", f'{place} "ShopOutbox"')
+        database.sql(sql, "old")
         insert = """INSERT INTO "ShopOutbox" (method, payload) VALUES """
         message = """('publish', '{"channel": "long:a", "data": 1}')"""
-        unfit = r"""('drain', '{}'), ('publish', '{"channel": "nowhere\u20ac:x", "data": 1}')"""
-        url = f"postgres://orbweb@localhost:{database.port}/old?sslmode=verify-full&sslrootcert={authority}"
+        invalid_rows = r"""('drain', '{}'), ('publish', '{"channel": "nowhere\u20ac:x", "data": 1}')"""
+        url = f"postgres://orbweb@localhost:{database.port}/old?sslmode=verify-full&sslrootcert={ca_file}"
         args = ("--set", f"outbox.database={url}", "--set", "outbox.table=ShopOutbox")
         waiting = """SELECT count(*) FROM "ShopOutbox" WHERE error IS NULL"""
         async with cluster(1, args=args) as c:
-            for rows, left in ((f"{unfit}, {message}", 2), (message, 0)):
+            for rows, left in ((f"{invalid_rows}, {message}", 2), (message, 0)):
                 database.sql(insert + rows, "old")
                 await eventually(lambda: database.sql(waiting, "old") == "0", what="no row waits")
                 reasons = database.sql("""SELECT error FROM "ShopOutbox" ORDER BY id""", "old")

@@ -26,9 +26,9 @@ def serve(host: Host, port: int, node: Node) -> None:
 
 
 @contextlib.contextmanager
-def named(name: str, address: str, folder: pathlib.Path) -> Iterator[None]:
+def named(name: str, address: str, directory: pathlib.Path) -> Iterator[None]:
     """Maps a host name to an address. Only this test's processes see it: they have their own mount namespace."""
-    table = folder / "hosts"
+    table = directory / "hosts"
     table.write_text(f"{address} {name}\n")
     run("mount", "--bind", str(table), "/etc/hosts")
     try:
@@ -47,8 +47,8 @@ async def nodes_on(machines: list[Host]) -> AsyncIterator[Cluster]:
 
 
 async def reasons(node: Node) -> list[str]:
-    async with aiohttp.ClientSession() as session, session.get(f"{node.http}/readyz") as answer:
-        return (await answer.json())["reasons"]
+    async with aiohttp.ClientSession() as session, session.get(f"{node.http}/readyz") as response:
+        return (await response.json())["reasons"]
 
 
 async def test_a_seed_may_be_behind_nat(tmp_path: pathlib.Path) -> None:
@@ -72,18 +72,18 @@ async def test_a_node_reports_why_it_is_not_ready() -> None:
                 node.launch()
             address = c[1].mesh_address
 
-            async def told() -> bool:
-                said = (await reasons(c[0]))[-1]
-                return said.startswith(f"waits for another node: {address} answers by TCP, but not")
+            async def has_reported() -> bool:
+                output = (await reasons(c[0]))[-1]
+                return output.startswith(f"waits for another node: {address} answers by TCP, but not")
 
-            await eventually(told, 10, "the node says that UDP doesn't get through")
-            await c[0].says("dial.failed", address)
-            machines[1].mend_peers()
+            await eventually(has_reported, 10, "the node says that UDP doesn't get through")
+            await c[0].wait_for_log("dial.failed", address)
+            machines[1].heal_peers()
             await c[0].ready()
             await eventually(lambda: "dial.answered" in c[0].log, 5, "the log tells the end")
 
 
-def hush(host: Host) -> None:
+def drop_icmp(host: Host) -> None:
     """Drops the host's outgoing ICMP, so that it doesn't report closed UDP ports."""
     run(*host.prefix, "nft", "add table inet hush")
     run(*host.prefix, "nft", "add chain inet hush out { type filter hook output priority 0 ; }")
@@ -91,37 +91,39 @@ def hush(host: Host) -> None:
 
 
 @pytest.mark.parametrize(
-    ("told_of_ports", "why"),
+    ("reports_closed_ports", "why"),
     [(True, "has no process at this UDP port"), (False, "is up, but no node answers at this port")],
 )
-async def test_a_node_that_is_not_started_is_never_mistaken_for_a_firewall(told_of_ports: bool, why: str) -> None:
+async def test_a_node_that_is_not_started_is_never_mistaken_for_a_firewall(
+    reports_closed_ports: bool, why: str
+) -> None:
     with hosts(2) as machines:
-        if not told_of_ports:
-            hush(machines[1])
+        if not reports_closed_ports:
+            drop_icmp(machines[1])
         async with nodes_on(machines) as c:
             c[0].join = [c[1]]
             c[0].launch()
             missing = f"waits for another node: {c[1].mesh_address} {why}"
 
-            async def told() -> bool:
+            async def has_reported() -> bool:
                 return (await reasons(c[0]))[-1].startswith(missing)
 
-            await eventually(told, 10, "the node says that the other one isn't there")
+            await eventually(has_reported, 10, "the node says that the other one isn't there")
 
             # By then, the other host rate-limits its ICMP replies.
             async def tried() -> bool:
                 return await c[0].counter("orbweb_link_dials_total") >= 8
 
             await eventually(tried, 60, "the node tries again and again")
-            assert await told(), await reasons(c[0])
+            assert await has_reported(), await reasons(c[0])
 
 
-def narrow_ends(machines: list[Host]) -> None:
+def small_mtu_at_hosts(machines: list[Host]) -> None:
     for host in machines:
         run("ip", "-n", host.name, "link", "set", "eth0", "mtu", "1220")
 
 
-def narrow_between(machines: list[Host]) -> None:
+def small_mtu_at_router(machines: list[Host]) -> None:
     """Routes the first two hosts through the third, whose routes to both have a small MTU."""
     one, other, router = machines
     switches = {"ip_forward": 1, "conf/all/send_redirects": 0, "conf/eth0/send_redirects": 0}
@@ -133,12 +135,12 @@ def narrow_between(machines: list[Host]) -> None:
         run("ip", "-n", router.name, "route", "add", to, "dev", "eth0", "mtu", "lock", "1220")
 
 
-@pytest.mark.parametrize("narrow", [narrow_ends, narrow_between])
+@pytest.mark.parametrize("reduce_mtu", [small_mtu_at_hosts, small_mtu_at_router])
 async def test_nodes_connect_over_a_path_with_an_mtu_of_1220_bytes(
-    narrow: Callable[[list[Host]], None],
+    reduce_mtu: Callable[[list[Host]], None],
 ) -> None:
     with hosts(3) as machines:
-        narrow(machines)
+        reduce_mtu(machines)
         async with nodes_on(machines[:2]) as c:
             c[0].join = [c[1]]
             for node in c:

@@ -17,21 +17,21 @@ from harness.fleet import Fleet, fleet
 from harness.hosts import hosts
 from harness.listeners import running
 from harness.node import free_port
-from harness.openers import openers
+from harness.openers import handshake_clients
 from harness.proxies import HOST, PROXIES, Proxy, proxied
 
 # Clients of each proxy.
 CLIENTS = int(os.environ.get("ORBWEB_CLIENTS", "30"))
 # Clients of each proxy that only open a WebSocket.
-OPENERS = int(os.environ.get("ORBWEB_OPENERS", "100"))
+HANDSHAKE_CLIENTS = int(os.environ.get("ORBWEB_OPENERS", "100"))
 # The longest downtime of a client. The first 0.5 to 1 s are the SDK's own reconnect delay.
-AWAY_S_MAX = 2.0
-# The time for all clients to reconnect at once. At one client a second, it would take `OPENERS` seconds.
-BACK_S_MAX = 20.0
+DOWNTIME_S_MAX = 2.0
+# The time for all clients to reconnect at once. At one client a second, it would take `HANDSHAKE_CLIENTS` seconds.
+RECONNECT_S_MAX = 20.0
 PAUSE_S = 0.02
 
 
-class Front:
+class ProxyUnderLoad:
     """A proxy with its clients, and a backend that publishes through it continuously."""
 
     def __init__(self, proxy: Proxy, clients: Fleet) -> None:
@@ -53,22 +53,22 @@ class Front:
 
     def forget(self) -> None:
         self.failed.clear()
-        self.clients.absences.clear()
+        self.clients.downtimes.clear()
         self.clients.errors.clear()
 
     def __str__(self) -> str:
-        away = f"{len(self.clients.absences)} absences, longest {[*map(str, self.clients.longest())]}"
+        away = f"{len(self.clients.downtimes)} absences, longest {[*map(str, self.clients.longest())]}"
         calls = f"{self.published} calls done, {len(self.failed)} failed {self.failed[:3]}"
         return f"{self.proxy.name}: {away}; {calls}; errors of clients: {self.clients.errors[:3]}"
 
 
 @contextlib.asynccontextmanager
-async def front(name: str, nodes: Cluster) -> AsyncIterator[Front]:
+async def proxy_under_load(name: str, nodes: Cluster) -> AsyncIterator[ProxyUnderLoad]:
     async with (
         proxied(name, nodes) as proxy,
-        fleet(proxy.ws, CLIENTS, "news", proxy.authority) as clients,
+        fleet(proxy.ws, CLIENTS, "news", proxy.ca_file) as clients,
     ):
-        it = Front(proxy, clients)
+        it = ProxyUnderLoad(proxy, clients)
         async with running(it.publish()) if proxy.api_port else contextlib.nullcontext():
             yield it
 
@@ -77,20 +77,20 @@ async def front(name: str, nodes: Cluster) -> AsyncIterator[Front]:
 async def test_clients_and_backends_hardly_notice_that_nodes_die_and_restart() -> None:
     notice = ("--set", "drain_notice=3s")
     async with cluster(3, peers=True, args=notice) as c, contextlib.AsyncExitStack() as stack:
-        fronts = [await stack.enter_async_context(front(name, c)) for name in (*PROXIES, "balancer")]
+        fronts = [await stack.enter_async_context(proxy_under_load(name, c)) for name in (*PROXIES, "balancer")]
 
         tries = itertools.count()
 
-        async def all_hear() -> bool:
+        async def all_receive() -> bool:
             """Checks that every client receives a new publication."""
             data = f"try {next(tries)}"
             await c[0].call("publish", channel="news", data=data)
             for each in fronts:
-                await each.clients.all_heard(data, within=1.0)
+                await each.clients.all_received(data, within=1.0)
             return True
 
         c[1].kill()
-        await eventually(all_hear, 30, "all clients are back after a kill")
+        await eventually(all_receive, 30, "all clients are back after a kill")
         await c[1].start()
         # The load balancer may fail calls when a node dies. A draining node gives it time to notice.
         fronts[-1].forget()
@@ -99,13 +99,13 @@ async def test_clients_and_backends_hardly_notice_that_nodes_die_and_restart() -
             assert await node.exit_code(within=40) == 0
             await node.start()
             await asyncio.gather(*(each.ready() for each in c))
-            await eventually(all_hear, 30, f"all clients are back after the restart of {node.name}")
+            await eventually(all_receive, 30, f"all clients are back after the restart of {node.name}")
         for each in fronts:
             print(each)
         for each in fronts:
             assert each.failed == [], str(each)
-            assert each.clients.absences, "no client was disconnected: the nodes had no clients"
-            assert each.clients.longest()[0].seconds < AWAY_S_MAX, str(each)
+            assert each.clients.downtimes, "no client was disconnected: the nodes had no clients"
+            assert each.clients.longest()[0].seconds < DOWNTIME_S_MAX, str(each)
 
 
 @pytest.mark.has_timing
@@ -114,19 +114,19 @@ async def test_a_node_that_was_down_accepts_all_clients_at_once() -> None:
     async with cluster(0, mesh=False, more='client.auth_timeout = "5m"') as c, contextlib.AsyncExitStack() as stack:
         there, away = await c.add(), c.node()
         proxies = [await stack.enter_async_context(proxied(name, c)) for name in PROXIES]
-        fleets = [await stack.enter_async_context(openers(proxy, OPENERS)) for proxy in proxies]
+        fleets = [await stack.enter_async_context(handshake_clients(proxy, HANDSHAKE_CLIENTS)) for proxy in proxies]
         await away.start()
         there.kill()
-        seconds = await asyncio.gather(*(clients.all_come() for clients in fleets))
+        seconds = await asyncio.gather(*(clients.all_connected() for clients in fleets))
         print({name: round(it, 2) for name, it in zip(PROXIES, seconds, strict=True)})
-        assert_timing(max(seconds) < BACK_S_MAX, seconds)
+        assert_timing(max(seconds) < RECONNECT_S_MAX, seconds)
 
 
 @pytest.mark.parametrize("name", PROXIES)
 async def test_nodes_get_origin_and_client_address_and_only_client_paths_are_public(name: str) -> None:
     more = 'client.trusted_proxies = ["127.0.0.1"]\nper_address.connections_max = 1'
     async with cluster(1, more=more) as c, proxied(name, c) as proxy:
-        trust = ssl.create_default_context(cafile=proxy.authority)
+        tls_context = ssl.create_default_context(cafile=proxy.ca_file)
 
         async def dial(address: str, page: str) -> int:
             """Returns the status of a handshake from this address. An accepted client stays connected."""
@@ -134,7 +134,7 @@ async def test_nodes_get_origin_and_client_address_and_only_client_paths_are_pub
             try:
                 raw = await Raw.dial(
                     proxy.ws,
-                    ssl=trust,
+                    ssl=tls_context,
                     host=HOST,
                     local_addr=(address, 0),
                     origin=page,
@@ -154,22 +154,22 @@ async def test_nodes_get_origin_and_client_address_and_only_client_paths_are_pub
             raw.socket.transport.abort()
         async with aiohttp.ClientSession() as session:
             for path in ("/api/info", "/metrics", "/readyz", "/"):
-                async with session.get(own + path, ssl=trust) as answer:
-                    assert answer.status == 404, path
-            async with session.post(f"{own}/emulation", data="{}", ssl=trust) as answer:
-                assert answer.status == 400, "the request should reach the node"
+                async with session.get(own + path, ssl=tls_context) as response:
+                    assert response.status == 404, path
+            async with session.post(f"{own}/emulation", data="{}", ssl=tls_context) as response:
+                assert response.status == 400, "the request should reach the node"
 
 
 async def test_haproxy_runs_its_health_checks_on_the_admin_port() -> None:
     admin = free_port()
-    apart = ("--set", f"admin_listen=127.0.0.1:{admin}")
+    admin_port_args = ("--set", f"admin_listen=127.0.0.1:{admin}")
     checks = {"default-server check": f"default-server check port {admin}"}
-    async with cluster(1, start=False, args=apart) as c, proxied("haproxy", c, checks) as proxy:
+    async with cluster(1, start=False, args=admin_port_args) as c, proxied("haproxy", c, checks) as proxy:
         await eventually(lambda: "n1 is DOWN" in proxy.log_path.read_text(), what="HAProxy asks the node")
         c[0].launch()
         await eventually(lambda: "n1 is UP" in proxy.log_path.read_text(), what="HAProxy hears that it is ready")
-        trust = ssl.create_default_context(cafile=proxy.authority)
-        async with await Raw.dial(proxy.ws, ssl=trust, host=HOST) as raw:
+        tls_context = ssl.create_default_context(cafile=proxy.ca_file)
+        async with await Raw.dial(proxy.ws, ssl=tls_context, host=HOST) as raw:
             await raw.connect(token=token("alice"))
 
 
@@ -187,8 +187,8 @@ async def test_no_client_waits_for_an_unreachable_host() -> None:
             for name in PROXIES:
                 async with (
                     proxied(name, c) as proxy,
-                    fleet(proxy.ws, CLIENTS, "news", proxy.authority) as clients,
+                    fleet(proxy.ws, CLIENTS, "news", proxy.ca_file) as clients,
                 ):
                     slowest = max(clients.arrivals, key=lambda arrival: arrival.seconds)
                     print(name, slowest)
-                    assert slowest.seconds < AWAY_S_MAX, f"{name}: {slowest}; {clients.errors[:3]}"
+                    assert slowest.seconds < DOWNTIME_S_MAX, f"{name}: {slowest}; {clients.errors[:3]}"

@@ -21,7 +21,7 @@ from harness.node import Node, orbweb
 from harness.pusher import APP, CONFIG, Page, page, signed
 
 
-def service(node: Node) -> pusher.Pusher:
+def server_sdk(node: Node) -> pusher.Pusher:
     address = {"ssl": False, "host": node.host, "port": node.port}
     return pusher.Pusher(APP["id"], APP["key"], APP["secret"], timeout=int(DEADLINE_S), **address)
 
@@ -47,7 +47,7 @@ async def test_clients_on_three_nodes_share_presence_even_if_a_node_is_killed() 
         for client in (bo, other):
             assert (await client.events.next("event", name="client-said"))["data"] == {"n": 1}
         # Laravel's toOthers.
-        api = service(c[2])
+        api = server_sdk(c[2])
         event = "App\\Events\\Made"
         await asyncio.to_thread(api.trigger, "presence-room", event, {"n": 2}, other.socket)
         assert (await ann.events.next("event", name="Made"))["data"] == {"n": 2}
@@ -69,41 +69,41 @@ async def test_clients_on_three_nodes_share_presence_even_if_a_node_is_killed() 
 
 async def test_backends_use_the_pusher_library() -> None:
     async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann, page(c[1], "8") as bo:
-        api = service(c[1])
+        api = server_sdk(c[1])
 
-        async def ask(call: Callable[..., dict], *arguments: object) -> dict:
+        async def request(call: Callable[..., dict], *arguments: object) -> dict:
             return await asyncio.to_thread(call, *arguments)
 
         for channel in ("news", "private-a", "presence-a"):
             await joined(ann, channel)
         await joined(bo, "presence-a")
-        await ask(api.trigger, ["news", "private-a"], "hi", "bare text")
+        await request(api.trigger, ["news", "private-a"], "hi", "bare text")
         for channel in ("news", "private-a"):
             assert (await ann.events.next("event", channel=channel))["data"] == "bare text"
         batch = [{"channel": "news", "name": "n", "data": {"n": n}} for n in range(10)]
         with pytest.raises(pusher.errors.PusherBadRequest):
-            await ask(api.trigger_batch, [batch[0], {**batch[1], "name": "pusher:own"}])
-        await ask(api.trigger_batch, batch)
-        heard = await ann.events.count(10, "event", name="n")
-        assert [event["data"]["n"] for event in heard] == list(range(10))
-        assert set((await ask(api.channels_info))["channels"]) == {"news", "private-a", "presence-a"}
-        counted = await ask(api.channels_info, "presence-", ["user_count"])
+            await request(api.trigger_batch, [batch[0], {**batch[1], "name": "pusher:own"}])
+        await request(api.trigger_batch, batch)
+        received = await ann.events.count(10, "event", name="n")
+        assert [event["data"]["n"] for event in received] == list(range(10))
+        assert set((await request(api.channels_info))["channels"]) == {"news", "private-a", "presence-a"}
+        counted = await request(api.channels_info, "presence-", ["user_count"])
         assert counted == {"channels": {"presence-a": {"user_count": 2}}}
-        about = await ask(api.channel_info, "presence-a", ["user_count", "subscription_count"])
+        about = await request(api.channel_info, "presence-a", ["user_count", "subscription_count"])
         assert about == {"occupied": True, "user_count": 2, "subscription_count": 2}
-        assert not (await ask(api.channel_info, "empty"))["occupied"]
-        assert await ask(api.users_info, "presence-a") == {"users": [{"id": "7"}, {"id": "8"}]}
+        assert not (await request(api.channel_info, "empty"))["occupied"]
+        assert await request(api.users_info, "presence-a") == {"users": [{"id": "7"}, {"id": "8"}]}
         # In a cache channel, a new subscriber gets the last event.
         await joined(ann, "cache-a")
         await ann.events.next("cache miss")
-        await ask(api.trigger, "cache-a", "state", {"on": True})
+        await request(api.trigger, "cache-a", "state", {"on": True})
         await joined(bo, "cache-a")
         assert (await bo.events.next("event", name="state"))["data"] == {"on": True}
         await ann.sign_in()
         await asyncio.wait_for(signed_in(c[1], "7"), DEADLINE_S)
-        await ask(api.send_to_user, "7", "hello", {"n": 1})
+        await request(api.send_to_user, "7", "hello", {"n": 1})
         assert (await ann.events.next("event", channel="user"))["data"] == {"n": 1}
-        await ask(api.terminate_user_connections, "7")
+        await request(api.terminate_user_connections, "7")
         assert (await ann.events.next("refused"))["code"] == 4009
 
 
@@ -112,7 +112,7 @@ async def signed_in(node: Node, user: str) -> None:
         await asyncio.sleep(0.05)
 
 
-def told(backend: Backend, path: str = "webhooks") -> list[dict]:
+def webhook_events(backend: Backend, path: str = "webhooks") -> list[dict]:
     """Returns the webhook events received at a path. Pusher's library validates each request."""
     events = []
     for request, body in backend.requests:
@@ -153,8 +153,8 @@ async def test_a_backend_gets_every_webhook_despite_a_node_failure_and_its_own_o
 
         def names(*wanted: str) -> list[str]:
             """Returns the events in order, without duplicates: webhooks are delivered at least once."""
-            heard = [json.dumps(event) for event in told(backend) if event["name"] in wanted]
-            events = [json.loads(event) for event in dict.fromkeys(heard)]
+            received = [json.dumps(event) for event in webhook_events(backend) if event["name"] in wanted]
+            events = [json.loads(event) for event in dict.fromkeys(received)]
             return [f"{event['channel']} {event.get('user_id', '')}".strip() for event in events]
 
         everybody = ["presence-a ann", "presence-a bo"]
@@ -162,8 +162,8 @@ async def test_a_backend_gets_every_webhook_despite_a_node_failure_and_its_own_o
         await eventually(lambda: len(names("channel_occupied")) == 2, what="two channels are occupied")
         await eventually(lambda: names("cache_miss") == ["cache-a"], what="the cache is empty")
         await eventually(lambda: len(names("client_event")) == 1, what="a client's event")
-        said = next(event for event in told(backend) if event["name"] == "client_event")
-        assert said == {
+        event_sent = next(event for event in webhook_events(backend) if event["name"] == "client_event")
+        assert event_sent == {
             "name": "client_event",
             "channel": "presence-a",
             "event": "client-said",
@@ -173,12 +173,12 @@ async def test_a_backend_gets_every_webhook_despite_a_node_failure_and_its_own_o
         }
         assert not names("member_removed") and not names("channel_vacated")
         # The backend is unavailable while a node dies.
-        backend.answers["webhooks"] = lambda _: web.Response(status=503)
+        backend.responses["webhooks"] = lambda _: web.Response(status=503)
         c[1].kill()
         await bo.close()
         await eventually(lambda: names("member_removed") == ["presence-a bo"], what="a first try")
         backend.requests.clear()
-        backend.answers["webhooks"] = lambda _: web.Response(status=200)
+        backend.responses["webhooks"] = lambda _: web.Response(status=200)
         await eventually(lambda: names("member_removed") == ["presence-a bo"], what="it is told again")
         await ann.close()
         await eventually(lambda: len(names("channel_vacated")) == 2, what="both channels are empty")
@@ -191,7 +191,10 @@ async def test_webman_has_its_own_event_names_and_two_webhook_endpoints() -> Non
     async with application("channels", "users") as (backend, hooks), cluster(1, more=hooks + config) as c:
         async with page(c[0], "ann") as ann:
             await joined(ann, "presence-a")
-            await eventually(lambda: told(backend, "channels") and told(backend, "users"), what="somebody is there")
+            await eventually(
+                lambda: webhook_events(backend, "channels") and webhook_events(backend, "users"),
+                what="somebody is there",
+            )
         channel = {"channel": "presence-a"}
         user = channel | {"user_id": "ann"}
         expected = {
@@ -199,7 +202,9 @@ async def test_webman_has_its_own_event_names_and_two_webhook_endpoints() -> Non
             "users": [user | {"name": "user_added"}, user | {"name": "user_removed"}],
         }
         for path, events in expected.items():
-            await eventually(lambda path=path, events=events: told(backend, path) == events, what=f"all about {path}")
+            await eventually(
+                lambda path=path, events=events: webhook_events(backend, path) == events, what=f"all about {path}"
+            )
 
 
 async def test_pusher_and_centrifuge_clients_share_a_channel() -> None:
@@ -207,21 +212,21 @@ async def test_pusher_and_centrifuge_clients_share_a_channel() -> None:
     config = CONFIG.replace("history_size = 1", "history_size = 100\nrecovery = true")
     name, event = "shop:private-orders.1", "App\\Events\\OrderShipped"
     async with cluster(3, peers=True, more=config) as c:
-        home = c.named(await c[0].owner(name))
-        away = next(node for node in c if node is not home)
-        async with page(home, "ann") as old, await connect("js", away, token=token("bo")) as new:
+        owner = c.named(await c[0].owner(name))
+        away = next(node for node in c if node is not owner)
+        async with page(owner, "ann") as old, await connect("js", away, token=token("bo")) as new:
             await joined(old, "private-orders.1")
             await new.subscribe(name, token=token("bo", channel=name))
-            await asyncio.to_thread(service(away).trigger, "private-orders.1", event, {"n": 1})
-            heard = await new.events.next("publication")
-            assert (heard["data"], heard["tags"]) == ({"n": 1}, {"event": event})
+            await asyncio.to_thread(server_sdk(away).trigger, "private-orders.1", event, {"n": 1})
+            received = await new.events.next("publication")
+            assert (received["data"], received["tags"]) == ({"n": 1}, {"event": event})
             await old.publish("private-orders.1", {"typing": True})
             assert (await new.events.next("publication"))["data"] == {"typing": True}
             away.kill()
-            await home.publish_until_acknowledged(name, {"n": 2})
-            await asyncio.to_thread(service(home).trigger, "private-orders.1", event, {"n": 3})
-            heard = await old.events.count(3, "event")
-            assert [(it["name"], it["data"]["n"]) for it in heard] == [(event, 1), ("message", 2), (event, 3)]
+            await owner.publish_until_acknowledged(name, {"n": 2})
+            await asyncio.to_thread(server_sdk(owner).trigger, "private-orders.1", event, {"n": 3})
+            received = await old.events.count(3, "event")
+            assert [(it["name"], it["data"]["n"]) for it in received] == [(event, 1), ("message", 2), (event, 3)]
             await away.start()
             assert [(await new.events.next("publication"))["data"]["n"] for _ in range(2)] == [2, 3]
 
@@ -234,10 +239,10 @@ async def test_operators_see_pusher_clients_like_all_others() -> None:
             await joined(client, "presence-a")
         await ann.sign_in()
         await asyncio.wait_for(signed_in(c[1], "shop-7"), DEADLINE_S)
-        await asyncio.to_thread(service(c[1]).trigger, "presence-a", "made", {"n": 1})
+        await asyncio.to_thread(server_sdk(c[1]).trigger, "presence-a", "made", {"n": 1})
         await ann.events.next("event", name="made")
-        words = ("top", "--node", c[0].http, "--once", "--json")
-        top = json.loads((await asyncio.to_thread(orbweb, *words, env={"ORBWEB_API_KEY": API_KEY})).stdout)
+        args = ("top", "--node", c[0].http, "--once", "--json")
+        top = json.loads((await asyncio.to_thread(orbweb, *args, env={"ORBWEB_API_KEY": API_KEY})).stdout)
         assert top["top"]["rooms"] == [{"channel": "shop:presence-a", "clients": 2}]
         found = json.dumps(await c[0].call("find", name="shop:presence-a"))
         assert '"shop-7"' in found and '"shop-8"' in found, found
@@ -261,7 +266,7 @@ async def test_two_apps_share_nothing() -> None:
         await asyncio.to_thread(blog.trigger, "presence-a", "other", {})
         await asyncio.to_thread(blog.send_to_user, "7", "hello", {})
         await asyncio.to_thread(blog.terminate_user_connections, "7")
-        await asyncio.to_thread(service(c[0]).trigger, "presence-a", "own", {})
+        await asyncio.to_thread(server_sdk(c[0]).trigger, "presence-a", "own", {})
         assert (await ann.events.next("event"))["name"] == "own"
         assert not ann.events.seen("refused")
 
@@ -282,7 +287,7 @@ def test_reverb_and_soketi_configuration_files_are_imported(tmp_path: pathlib.Pa
         done = orbweb("config", "import", old, new, check=False)
         return tomllib.loads(new.read_text()), done.stdout + done.stderr
 
-    config, told = imported(
+    config, output = imported(
         ".env",
         'APP_NAME=shop\nPASSPORT_KEY="-----BEGIN\nab/c\n-----END"\nBROADCAST_CONNECTION=reverb\nPUSHER_APP_KEY=old\n'
         'REVERB_APP_ID=1 # the shop\nREVERB_APP_KEY="${APP_NAME}-key"\nREVERB_APP_SECRET=s\n'
@@ -292,26 +297,26 @@ def test_reverb_and_soketi_configuration_files_are_imported(tmp_path: pathlib.Pa
     app = {"id": "1", "key": "shop-key", "secret": "s", "namespace": "app"}
     assert config["pusher"]["apps"] == [app | {"client_events": False, "connections_max": 500}]
     assert (config["message_max"], config["client"]["ping_interval"]) == (100_000, "60s")
-    assert "REVERB_SERVER_PATH" in told and "REVERB_SCALING_ENABLED" not in told, told
+    assert "REVERB_SERVER_PATH" in output and "REVERB_SCALING_ENABLED" not in output, output
     apps = [
         {"id": 1, "key": "a", "secret": "s", "maxConnections": -1, "maxClientEventsPerSecond": 10},
         {"id": 2, "key": "b", "secret": "s", "maxConnections": 9},
         {"id": 3, "key": "c", "secret": "s", "enabled": False},
     ]
-    config, told = imported("soketi.json", json.dumps({"appManager.array.apps": apps}))
+    config, output = imported("soketi.json", json.dumps({"appManager.array.apps": apps}))
     assert [(app["id"], app.get("connections_max")) for app in config["pusher"]["apps"]] == [("1", None), ("2", 9)]
-    assert "maxClientEventsPerSecond" in told, told
+    assert "maxClientEventsPerSecond" in output, output
 
 
-async def ask(node: Node, method: str, path: str, body: object = None, **parameters: str) -> tuple[int, object]:
+async def request(node: Node, method: str, path: str, body: object = None, **parameters: str) -> tuple[int, object]:
     """Sends a request with the headers and body of the PHP library. Returns the status and the response."""
     sent = b"" if body is None else json.dumps(body, separators=(",", ":")).replace("/", "\\/").encode()
     headers = {"Content-Type": "application/json", "X-Pusher-Library": "pusher-http-php 7.2.7"}
     async with aiohttp.ClientSession(node.http) as session:
         url = yarl.URL(signed(method, path, sent, **parameters), encoded=True)
-        async with session.request(method, url, data=sent or None, headers=headers) as answer:
-            text = await answer.text()
-            return answer.status, json.loads(text) if text.startswith("{") else text
+        async with session.request(method, url, data=sent or None, headers=headers) as response:
+            text = await response.text()
+            return response.status, json.loads(text) if text.startswith("{") else text
 
 
 async def test_the_requests_of_laravel_are_served() -> None:
@@ -328,22 +333,22 @@ async def test_the_requests_of_laravel_are_served() -> None:
             "socket_id": ann.socket,
         }
         version = {"auth_version": "1.0"}
-        assert await ask(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
-        heard = await bo.events.next("event", channel="private-orders.1")
-        assert (heard["name"], heard["data"]) == ("App\\Events\\OrderShipped", data)
-        status, answer = await ask(c[1], "GET", "/apps/1/channels", filter_by_prefix="private-", **version)
-        assert (status, answer) == (200, {"channels": {"private-orders.1": {}}})
-        assert (await ask(c[1], "GET", "/apps/2/channels", **version))[0] == 404
+        assert await request(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
+        received = await bo.events.next("event", channel="private-orders.1")
+        assert (received["name"], received["data"]) == ("App\\Events\\OrderShipped", data)
+        status, response = await request(c[1], "GET", "/apps/1/channels", filter_by_prefix="private-", **version)
+        assert (status, response) == (200, {"channels": {"private-orders.1": {}}})
+        assert (await request(c[1], "GET", "/apps/2/channels", **version))[0] == 404
         path, right = signed("GET", "/apps/1/channels", **version).split("&auth_signature=")
         async with aiohttp.request("GET", f"{c[1].http}{path}&auth_signature=00") as refused:
             assert refused.status == 401 and right not in await refused.text()
         # Laravel puts the response into a BroadcastException.
-        status, answer = await ask(c[1], "POST", "/apps/1/events", event | {"data": "x" * 70_000}, **version)
-        assert status == 413 and "65536" in str(answer), answer
+        status, response = await request(c[1], "POST", "/apps/1/events", event | {"data": "x" * 70_000}, **version)
+        assert status == 413 and "65536" in str(response), response
         # A notification to many users, and an event whose request had no X-Socket-ID.
         users = [f"private-App.Models.User.{number}" for number in range(99)]
         event |= {"name": "again", "channels": [*users, "private-orders.1"], "socket_id": None}
-        assert await ask(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
+        assert await request(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
         assert (await ann.events.next("event"))["name"] == "again", "the first event should have excluded its sender"
 
 
@@ -351,24 +356,24 @@ async def test_the_webman_push_plugin_needs_only_a_new_address() -> None:
     """Its client sends no query and parses all data as JSON. Its server library knows no version and no app id."""
     async with cluster(1, more=CONFIG) as c, await Raw.dial(f"ws://{c[0].host}:{c[0].port}/app/{APP['key']}") as page:
 
-        async def hear(name: str) -> object:
+        async def receive(name: str) -> object:
             event = await page.receive()
             assert event["event"] == name
             return json.loads(event["data"])
 
-        socket = (await hear("pusher:connection_established"))["socket_id"]
+        socket = (await receive("pusher:connection_established"))["socket_id"]
         await page.send({"event": "pusher:ping", "data": {}})
-        assert await hear("pusher:pong") == {}
+        assert await receive("pusher:pong") == {}
         text = f"{socket}:private-a"
         auth = f"{APP['key']}:{hmac.new(APP['secret'].encode(), text.encode(), 'sha256').hexdigest()}"
         await page.send({"event": "pusher:subscribe", "data": {"channel": "private-a", "auth": auth}})
-        assert await hear("pusher_internal:subscription_succeeded") == {}
+        assert await receive("pusher_internal:subscription_succeeded") == {}
         message = {"name": "message", "data": json.dumps({"from": 2}), "channels": ["private-a"]}
-        assert await ask(c[0], "POST", "/apps/1024/events", message) == (200, {})
-        assert await hear("message") == {"from": 2}
+        assert await request(c[0], "POST", "/apps/1024/events", message) == (200, {})
+        assert await receive("message") == {"from": 2}
         info = {"info": "subscription_count"}
         expected = {"occupied": True, "subscription_count": 1}
-        assert await ask(c[0], "GET", "/apps/1024/channels/private-a", **info) == (200, expected)
+        assert await request(c[0], "GET", "/apps/1024/channels/private-a", **info) == (200, expected)
 
 
 async def test_the_python_client_library_connects() -> None:
@@ -387,7 +392,7 @@ async def test_the_python_client_library_connects() -> None:
             channel.bind("pusher_internal:subscription_succeeded", record("subscribed"))
             channel.bind("made", record("made"))
             await events.next("subscribed")
-            await asyncio.to_thread(service(c[0]).trigger, "private-a", "made", {"n": 1})
+            await asyncio.to_thread(server_sdk(c[0]).trigger, "private-a", "made", {"n": 1})
             assert json.loads((await events.next("made"))["data"]) == {"n": 1}
         finally:
             # Without a timeout, `disconnect` blocks until the library's next poll.

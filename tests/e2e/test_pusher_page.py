@@ -90,8 +90,8 @@ async def test_pages_with_echo_whisper_and_see_presence() -> None:
         await whisper(ann, "Ann")
         await expect(bo.locator("#said")).to_have_text("Ann is typing")
         await expect(ann.locator("#said")).to_have_text("")
-        service = pusher.Pusher(APP["id"], APP["key"], APP["secret"], ssl=False, host=c[1].host, port=c[1].port)
-        service.trigger("presence-room", "App\\Events\\Made", {"text": "<i>new</i>"})
+        server_sdk = pusher.Pusher(APP["id"], APP["key"], APP["secret"], ssl=False, host=c[1].host, port=c[1].port)
+        server_sdk.trigger("presence-room", "App\\Events\\Made", {"text": "<i>new</i>"})
         for page in (ann, bo):
             await expect(page.locator("#made")).to_have_text("<i>new</i>")
         admin = await bo.context.new_page()

@@ -10,7 +10,7 @@ import time
 import pytest
 from harness import API_KEY, DEADLINE_S, Node, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
-from harness.redis_judge import Twins, ValueCommands
+from harness.redis_judge import ConnectionPair, ValueCommands
 
 # Commands that scan all keys query each slot.
 FEW_SLOTS = "slots = 256\n"
@@ -21,18 +21,18 @@ async def connect(node: Node) -> RedisClient:
     return await RedisClient.connect(node.redis_port)
 
 
-def is_error(answer: object, *words: str) -> bool:
-    return isinstance(answer, RedisError) and all(word in answer.text for word in words)
+def is_error(response: object, *fragments: str) -> bool:
+    return isinstance(response, RedisError) and all(fragment in response.text for fragment in fragments)
 
 
 @pytest.mark.parametrize("version", [2, 3])
 async def test_commands_on_values_get_the_same_replies_as_from_redis(version: int):
-    async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as judge:
-        twins = [await Twins.connect(judge.port, node.redis_port, version) for node in c]
+    async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as reference:
+        pair = [await ConnectionPair.connect(reference.port, node.redis_port, version) for node in c]
         commands, ends = ValueCommands(seed=version), set()
         for _ in range(500):
             batch = commands.batch()
-            last = (await commands.random.choice(twins).agree(batch))[-1]
+            last = (await commands.random.choice(pair).assert_same_replies(batch))[-1]
             if batch[0] == ["MULTI"]:
                 ends.add(type(last.value))
         # Transactions have committed, aborted on a watched key, been refused, and been discarded.
@@ -41,53 +41,57 @@ async def test_commands_on_values_get_the_same_replies_as_from_redis(version: in
 
 @pytest.mark.parametrize("version", [2, 3])
 async def test_subscribers_get_the_same_messages_as_from_redis(version: int):
-    async with redis_cluster(2) as c, redis_server() as judge:
+    async with redis_cluster(2) as c, redis_server() as reference:
         *subscribers, publisher = [
-            await Twins.connect(judge.port, node.redis_port, version) for node in (c[0], c[1], c[0])
+            await ConnectionPair.connect(reference.port, node.redis_port, version) for node in (c[0], c[1], c[0])
         ]
-        pick, heard = random.Random(version).choice, 0
+        pick, received = random.Random(version).choice, 0
         names = ["a", "b", "ab", "a#1", "", b"\xff\r\n"]
         patterns = ["*", "a*", "?", "[ab]b", "[^a]*", "a\\#?", "[a-"]
         for _ in range(250):
-            letter, topics = pick([("", names), ("P", patterns), ("S", names)])
+            prefix, topics = pick([("", names), ("P", patterns), ("S", names)])
             change = pick(
-                [[f"{letter}SUBSCRIBE", pick(topics), pick(topics)]] * 4
-                + [[f"{letter}UNSUBSCRIBE", pick(topics), pick(topics)]] * 4
+                [[f"{prefix}SUBSCRIBE", pick(topics), pick(topics)]] * 4
+                + [[f"{prefix}UNSUBSCRIBE", pick(topics), pick(topics)]] * 4
                 + [["GET", "k"], ["PING"], ["SUBSCRIBE"]]
             )
             subscriber = pick(subscribers)
-            for client in (subscriber.judge, subscriber.node):
+            for client in (subscriber.reference, subscriber.node):
                 client.send([change])
-            await subscriber.hear_the_same()
-            question = pick(
+            await subscriber.assert_same_messages()
+            query = pick(
                 [["NUMPAT"], ["CHANNELS"], ["CHANNELS", "a*"], ["SHARDCHANNELS"], ["CHANNELS", 1, 2]]
                 + [["NUMSUB", *names], ["SHARDNUMSUB", *names]]
             )
-            await publisher.agree([[pick(["PUBLISH", "SPUBLISH"]), pick(names), pick(names)], ["PUBSUB", *question]])
-            heard += sum([await subscriber.hear_the_same() for subscriber in subscribers])
-        assert heard > 100
-        for subscriber, letter in itertools.product(subscribers, ["", "P", "S"]):
-            await subscriber.agree([["RESET"], [f"{letter}SUBSCRIBE", "a"], *[[f"{letter}UNSUBSCRIBE"]] * 2])
+            await publisher.assert_same_replies(
+                [[pick(["PUBLISH", "SPUBLISH"]), pick(names), pick(names)], ["PUBSUB", *query]]
+            )
+            received += sum([await subscriber.assert_same_messages() for subscriber in subscribers])
+        assert received > 100
+        for subscriber, prefix in itertools.product(subscribers, ["", "P", "S"]):
+            await subscriber.assert_same_replies(
+                [["RESET"], [f"{prefix}SUBSCRIBE", "a"], *[[f"{prefix}UNSUBSCRIBE"]] * 2]
+            )
 
 
 async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
-    async with redis_cluster(1, more=FEW_SLOTS) as c, redis_server() as judge:
-        twins = await Twins.connect(judge.port, c[0].redis_port)
+    async with redis_cluster(1, more=FEW_SLOTS) as c, redis_server() as reference:
+        pair = await ConnectionPair.connect(reference.port, c[0].redis_port)
         lines = """HELLO 4; HELLO x; HELLO 3 what; AUTH x; AUTH default x; AUTH alice x; AUTH a b c; CLIENT GETNAME
             CLIENT SETNAME web-1; client getname; CLIENT SETNAME é; CLIENT; CLIENT what; CLIENT ID 1; CLIENT NO-EVICT on
             CLIENT MAINT_NOTIFICATIONS on; CLUSTER NODES; CONFIG GET databases; CONFIG GET what; CONFIG GET; PING a b
             ROLE; WAIT 0 0; WAIT x 0; WAIT 0 -1; SCAN x; SCAN 0; SCAN 0 COUNT 0; SCAN 0 MATCH; FLUSHDB x; MULTI; EXEC x
             EXEC; SET k 1 EXAT 1; GET k; SET k 0.1; INCRBYFLOAT k 0.2; DECRBY k -9223372036854775808; SCAN 0 TYPE list
             SCAN 0 MATCH k* TYPE string; SELECT 3; SET k 3; FLUSHDB ASYNC; RESET; GET k; FLUSHALL; DBSIZE; PUBSUB"""
-        await twins.agree([command.split() for line in lines.splitlines() for command in line.split(";")])
-        await twins.agree([["what" * 50, "a\r\nb", "c" * 100, "d" * 100, "e"]])
-        hello = await twins.node("HELLO", 3, "SETNAME", "web-2")
-        assert hello[::2] == (await twins.judge("HELLO", 3))[::2]
-        assert b"name=web-2 " in await twins.node("CLIENT", "LIST")
-        assert b"loading:0\r\n" in await twins.node("INFO")
-        assert b"cmdstat_client|setname:calls=2\r\n" in await twins.node("INFO", "commandstats")
-        served = {row[0]: row for row in await twins.node("COMMAND")}
-        for name, arity, _, *keys in (row[:6] for row in await twins.judge("COMMAND") if row[0] in served):
+        await pair.assert_same_replies([command.split() for line in lines.splitlines() for command in line.split(";")])
+        await pair.assert_same_replies([["what" * 50, "a\r\nb", "c" * 100, "d" * 100, "e"]])
+        hello = await pair.node("HELLO", 3, "SETNAME", "web-2")
+        assert hello[::2] == (await pair.reference("HELLO", 3))[::2]
+        assert b"name=web-2 " in await pair.node("CLIENT", "LIST")
+        assert b"loading:0\r\n" in await pair.node("INFO")
+        assert b"cmdstat_client|setname:calls=2\r\n" in await pair.node("INFO", "commandstats")
+        served = {row[0]: row for row in await pair.node("COMMAND")}
+        for name, arity, _, *keys in (row[:6] for row in await pair.reference("COMMAND") if row[0] in served):
             assert served[name][1] == arity, name
             assert served[name][3:6] == keys or name in (b"spublish", b"ssubscribe", b"sunsubscribe"), name
 
@@ -100,18 +104,18 @@ async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
             b'ECHO "a\r\n',
             b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k 1\r\n",
         ]:
-            rude = await Twins.connect(judge.port, c[0].redis_port)
-            rude.judge.writer.write(sent)
-            rude.node.writer.write(sent)
-            assert await rude.node.rest() == await rude.judge.rest(), sent
-        await twins.agree([["GET", "k"]])
+            misbehaving = await ConnectionPair.connect(reference.port, c[0].redis_port)
+            misbehaving.reference.writer.write(sent)
+            misbehaving.node.writer.write(sent)
+            assert await misbehaving.node.read_to_end() == await misbehaving.reference.read_to_end(), sent
+        await pair.assert_same_replies([["GET", "k"]])
 
 
 async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_stays_open():
     async with redis_cluster(1) as c:
         client, largest = await connect(c[0]), b"v" * (10 * MIB)
         assert await client("SET", "large", largest) == "OK"
-        for words, said in [
+        for args, expected in [
             (["SET", "k" * 20_000, "v"], "the key has 20000 bytes; at most 16384"),
             (["MSET", "a", 1, "b", largest + b"v"], "at most 10485760"),
             (["APPEND", "large", "v"], "10485760"),
@@ -121,18 +125,18 @@ async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_stays_o
             (["PSUBSCRIBE", "*" * 2000], "the pattern has 2000 bytes"),
             (["MGET", *["large"] * 4], "bytes"),
         ]:
-            assert is_error(await client(*words), said), words[0]
+            assert is_error(await client(*args), expected), args[0]
         queued = await client.pipeline([["MULTI"], *[["SET", "a", largest]] * 7, ["EXEC"]])
         assert is_error(queued[-2], "of a transaction may have") and is_error(queued[-1], "EXECABORT")
-        *_, answers = await client.pipeline([["MULTI"], *[["ECHO", largest]] * 4, ["INCR", "n"], ["EXEC"]])
-        assert answers[0] == largest and is_error(answers[3], "request less data") and answers[4] == 1
-        *_, answers = await client.pipeline([["MULTI"], *[["SETRANGE", "a", 10 * MIB - 1, "v"]] * 60, ["EXEC"]])
-        assert all(is_error(answer, "copy more than") for answer in answers)
+        *_, responses = await client.pipeline([["MULTI"], *[["ECHO", largest]] * 4, ["INCR", "n"], ["EXEC"]])
+        assert responses[0] == largest and is_error(responses[3], "request less data") and responses[4] == 1
+        *_, responses = await client.pipeline([["MULTI"], *[["SETRANGE", "a", 10 * MIB - 1, "v"]] * 60, ["EXEC"]])
+        assert all(is_error(response, "copy more than") for response in responses)
         assert await client("EXISTS", "a", "b") == 0
         assert await client.pipeline([["GET", "large"]] * 5) == [largest] * 5
         client.writer.write(b'GET large\r\nECHO "a\r\nPING\r\n')
         assert await client.next() == largest
-        assert await client.rest() == b"-ERR Protocol error: unbalanced quotes in request\r\n"
+        assert await client.read_to_end() == b"-ERR Protocol error: unbalanced quotes in request\r\n"
 
 
 async def test_a_client_may_write_a_long_pipeline_before_it_reads():
@@ -144,35 +148,35 @@ async def test_a_client_may_write_a_long_pipeline_before_it_reads():
         await asyncio.wait_for(client.writer.drain(), DEADLINE_S)
         client.writer.write_eof()
         client.writer.transport.resume_reading()
-        assert await client.rest() == b"+OK\r\n$20000\r\n%s\r\n" % value * count
+        assert await client.read_to_end() == b"+OK\r\n$20000\r\n%s\r\n" % value * count
 
 
 async def test_an_unknown_command_is_logged_once_counted_and_throttled():
     async with redis_cluster(1) as c:
         client = await connect(c[0])
         await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
-        began = time.monotonic()
+        started = time.monotonic()
         await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [[f"other{n}"] for n in range(100)])
         # The rate limit allows a burst of 200 refusals, and then 100 a second.
-        assert time.monotonic() - began > 0.7
+        assert time.monotonic() - started > 0.7
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="lpush") == 180
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100 - 63
-        await c[0].says("other62")
+        await c[0].wait_for_log("other62")
         (line,) = [line for line in c[0].log.splitlines() if "lpush" in line]
-        assert all(word in line for word in ("redis.unknown_command", "worker-1", "queues"))
+        assert all(arg in line for arg in ("redis.unknown_command", "worker-1", "queues"))
 
 
 async def test_a_password_or_an_api_key_authenticates_a_client():
     password = "p-e2e-5d1c9a7f3b"
     more = f'[redis]\npassword = "{password}"\napi_keys = true\n'
-    async with redis_cluster(1, more=more) as c, redis_server("--requirepass", password) as judge:
-        twins = await Twins.connect(judge.port, c[0].redis_port)
-        assert is_error(await twins.node("HELLO", 3), "NOAUTH HELLO must be called")
-        assert is_error(await twins.node("AUTH", "x" * 20_000), "NOAUTH")
+    async with redis_cluster(1, more=more) as c, redis_server("--requirepass", password) as reference:
+        pair = await ConnectionPair.connect(reference.port, c[0].redis_port)
+        assert is_error(await pair.node("HELLO", 3), "NOAUTH HELLO must be called")
+        assert is_error(await pair.node("AUTH", "x" * 20_000), "NOAUTH")
         wrong = [["GET", "k"], ["SUBSCRIBE", "a"], ["MULTI"], ["AUTH", "x"], ["HELLO", 3, "AUTH", "default", "x"]]
-        await twins.agree([*wrong, ["AUTH", password], ["SET", "k", 1], ["RESET"], ["GET", "k"]])
-        assert isinstance(await twins.node("HELLO", 3, "AUTH", "default", API_KEY), list)
-        assert await twins.node("GET", "k") == b"1"
+        await pair.assert_same_replies([*wrong, ["AUTH", password], ["SET", "k", 1], ["RESET"], ["GET", "k"]])
+        assert isinstance(await pair.node("HELLO", 3, "AUTH", "default", API_KEY), list)
+        assert await pair.node("GET", "k") == b"1"
 
 
 async def test_an_api_key_grants_only_its_permissions():
@@ -189,7 +193,7 @@ async def test_an_api_key_grants_only_its_permissions():
         for held, needed in itertools.product(commands, repeat=2):
             client = await connect(c[0])
             assert await client("AUTH", API_KEY + held) == "OK"
-            refused = {is_error(answer, "NOPERM") for answer in await client.pipeline(commands[needed])}
+            refused = {is_error(response, "NOPERM") for response in await client.pipeline(commands[needed])}
             assert refused == {held != needed}, (held, needed)
 
 
@@ -197,7 +201,7 @@ async def test_messages_of_one_sender_keep_their_order_and_follow_its_writes():
     async with redis_cluster(2) as c:
         sender, subscriber, reader = await connect(c[0]), await connect(c[1]), await connect(c[1])
         await subscriber("PSUBSCRIBE", "room*")
-        sender.send(words for n in range(300) for words in (["SET", n, n], ["PUBLISH", f"room{n % 7}", n]))
+        sender.send(args for n in range(300) for args in (["SET", n, n], ["PUBLISH", f"room{n % 7}", n]))
         for n in range(300):
             assert (await subscriber.next())[2:] == [b"room%d" % (n % 7), b"%d" % n]
             assert await reader("GET", n) == b"%d" % n
@@ -225,7 +229,7 @@ async def test_scan_returns_each_key_once_and_values_expire():
     async with redis_cluster(2, more=FEW_SLOTS) as c:
         one, other = await connect(c[0]), await connect(c[1])
         keys = [b"k%d" % n for n in range(1000)] + [b"{k}%d" % n for n in range(1000)]
-        assert await one("MSET", *(word for key in keys for word in (key, key))) == "OK"
+        assert await one("MSET", *(arg for key in keys for arg in (key, key))) == "OK"
         assert await other("MGET", *keys) == keys
         found, cursor = [], None
         while cursor != b"0":
@@ -283,7 +287,7 @@ async def test_without_a_quorum_the_outcome_is_unknown_and_a_write_applies_at_mo
         c[1].pause()
         assert is_error(await client("INCR", "n"), "ERR the outcome is unknown")
         c[1].resume()
-        await c.whole()
+        await c.wait_healthy()
         assert await client("GET", "n") in (b"1", b"2")
 
 
@@ -335,10 +339,10 @@ async def test_a_full_node_refuses_writes_and_evicts_nothing():
     async with redis_cluster(1, more='memory_max = "128MiB"\n') as c:
         client, value = await connect(c[0]), b"v" * 200_000
         for stored in itertools.count():
-            if (answer := await client("SET", stored, value, "EX", 1000)) != "OK":
+            if (response := await client("SET", stored, value, "EX", 1000)) != "OK":
                 break
             assert stored < 1000
-        assert answer == RedisError("OOM command not allowed when used memory > 'maxmemory'.")
+        assert response == RedisError("OOM command not allowed when used memory > 'maxmemory'.")
         assert stored > 50
         assert await client.pipeline([["STRLEN", n] for n in range(stored + 1)]) == [len(value)] * stored + [0]
         assert await client("DEL", *range(stored)) == stored

@@ -17,7 +17,7 @@ async def test_the_check_reports_unsupported_commands() -> None:
         client = redis.Redis("127.0.0.1", server.port, client_name="shop")
         client.config_set("requirepass", "top/secret")
         url = f"redis://:top%2Fsecret@{address}/0"
-        for wrong, words in [
+        for wrong, args in [
             (url, "has recorded no application commands"),
             (f"redis://{address}", "requires a password"),
             (f"redis://default:wrong-secret@{address}", "WRONGPASS"),
@@ -25,23 +25,23 @@ async def test_the_check_reports_unsupported_commands() -> None:
             (f"redis://:secret@127.0.0.1:{free_port()}", "can't connect to 127.0.0.1"),
         ]:
             done = check(wrong)
-            assert done.returncode == 1 and words in done.stderr and "secret" not in done.stderr, done
+            assert done.returncode == 1 and args in done.stderr and "secret" not in done.stderr, done
 
         client.set("k", 1)
         client.eval("return redis.call('incr', 'k')", 0)
         client.slowlog_get()
-        said = orbweb("redis-check", env={"REDIS_URL": url}).stdout
-        assert "clients  shop\nserved   eval incr set\n" in said and "Orbweb supports all" in said, said
+        output = orbweb("redis-check", env={"REDIS_URL": url}).stdout
+        assert "clients  shop\nserved   eval incr set\n" in output and "Orbweb supports all" in output, output
 
         client.eval("return redis.call('zadd', 'delayed', 1, 'job')", 0)
         client.rpush("jobs", "job")
         client.blpop("jobs")
         done = check(url)
         assert done.returncode == 3, done
-        for words in [
+        for args in [
             "MISSING  lists: blpop (1), rpush (1)\n",
             "Sidekiq",
             "sorted sets: zadd (1)",
             "doesn't support 3 of",
         ]:
-            assert words in done.stdout, done.stdout
+            assert args in done.stdout, done.stdout

@@ -63,9 +63,9 @@ async def started(*command: object) -> AsyncIterator[asyncio.subprocess.Process]
 
 
 async def output(process: asyncio.subprocess.Process, line: bytes = b"") -> str:
-    said, _ = await process.communicate(line)
-    assert process.returncode == 0, said
-    return said.decode()
+    output, _ = await process.communicate(line)
+    assert process.returncode == 0, output
+    return output.decode()
 
 
 async def run(*command: object) -> str:
@@ -109,13 +109,13 @@ async def test_laravel(ports: list[int]) -> None:
 
 @pytest.mark.originals
 async def test_the_workerman_client(ports: list[int], tmp_path: pathlib.Path) -> None:
-    said = await run("php", pathlib.Path(PHP[1]).with_name("workerman_redis.php"), "start", tmp_path, *ports)
-    assert '@["workerman:news","42"]' in said
+    output = await run("php", pathlib.Path(PHP[1]).with_name("workerman_redis.php"), "start", tmp_path, *ports)
+    assert '@["workerman:news","42"]' in output
 
 
 async def test_action_cable(ports: list[int]) -> None:
-    said = await run("ruby", pathlib.Path(__file__).parent / "ruby" / "action_cable.rb", *ports[:2])
-    assert said.split() == ["subscribed", '{"text":"hi"}']
+    output = await run("ruby", pathlib.Path(__file__).parent / "ruby" / "action_cable.rb", *ports[:2])
+    assert output.split() == ["subscribed", '{"text":"hi"}']
 
 
 def test_action_cable_commands_in_resp3(ports: list[int]) -> None:
@@ -159,19 +159,19 @@ def test_a_redis_py_lock_is_mutually_exclusive(ports: list[int], protocol: int) 
 
 async def test_python_socketio(ports: list[int]) -> None:
     server = socketio.AsyncServer(client_manager=socketio.AsyncRedisManager(url(ports[0])))
-    app, port, heard = web.Application(), free_port(), asyncio.Queue()
+    app, port, received = web.Application(), free_port(), asyncio.Queue()
     server.attach(app)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, HOST, port).start()
     client = socketio.AsyncClient()
-    client.on("n", heard.put_nowait)
+    client.on("n", received.put_nowait)
     await client.connect(f"http://{HOST}:{port}", transports=["websocket"], wait_timeout=DEADLINE_S)
     await subscribed(ports[1], "socketio", 1)
     emitter = socketio.RedisManager(url(ports[1]), write_only=True)
     for n in range(20):
         emitter.emit("n", n, room=client.get_sid())
-    assert [await heard.get() for _ in range(20)] == list(range(20))
+    assert [await received.get() for _ in range(20)] == list(range(20))
     await client.disconnect()
     await runner.cleanup()
 
@@ -188,9 +188,9 @@ def test_flask_session(ports: list[int]) -> None:
         site.add_url_rule("/", view_func=visit)
     cookie = ""
     for n in range(6):
-        answer = sites[n % 3].test_client(use_cookies=False).get("/", headers={"Cookie": cookie})
-        cookie = answer.headers["Set-Cookie"].split(";")[0]
-        assert answer.text == str(n + 1)
+        response = sites[n % 3].test_client(use_cookies=False).get("/", headers={"Cookie": cookie})
+        cookie = response.headers["Set-Cookie"].split(";")[0]
+        assert response.text == str(n + 1)
 
 
 def test_the_django_cache(ports: list[int]) -> None:

@@ -115,10 +115,10 @@ async def replies(port: int, protocol: int) -> list[bytes]:
 
 
 async def test_scripts_get_the_same_replies_as_from_redis() -> None:
-    async with redis_cluster(1) as c, redis_server() as judge:
+    async with redis_cluster(1) as c, redis_server() as reference:
         for protocol in (2, 3):
             both = zip(
-                COMMANDS, await replies(c[0].redis_port, protocol), await replies(judge.port, protocol), strict=True
+                COMMANDS, await replies(c[0].redis_port, protocol), await replies(reference.port, protocol), strict=True
             )
             assert [each for each in both if each[1] != each[2]] == []
 

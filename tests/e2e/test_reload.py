@@ -11,10 +11,10 @@ async def test_a_running_node_applies_reloadable_settings_and_survives_an_invali
         node, text = c[0], c[0].config_path.read_text()
 
         async def reload(changed: str, event: str) -> None:
-            said = node.log.count(event)
+            log_count = node.log.count(event)
             node.config_path.write_text(changed)
             node.process.send_signal(signal.SIGHUP)
-            await eventually(lambda: node.log.count(event) > said, what=event)
+            await eventually(lambda: node.log.count(event) > log_count, what=event)
 
         async def status(key: str) -> int:
             return await node.get_status_code("/api/status", **{"X-API-Key": key})

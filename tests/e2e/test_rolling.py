@@ -8,7 +8,7 @@ import pytest
 from harness import assert_timing, cluster
 from harness.node import BINARY
 from harness.recorder import REFUSED, UNANSWERED, Recorder
-from harness.redis import RedisClient, answers, redis_cluster
+from harness.redis import RedisClient, redis_cluster, wait_until_serving
 from harness.traffic import Traffic
 
 CHANNELS = [f"long:{number}" for number in range(8)]
@@ -24,9 +24,9 @@ async def test_a_rolling_restart_causes_no_error_loss_or_duplicate(nodes):
 
 @pytest.mark.upgrade
 @pytest.mark.has_timing
-@pytest.mark.parametrize("way", ["up", "down"])
-async def test_a_rolling_upgrade_from_a_release_and_a_rolling_downgrade_to_it(way, released):
-    before, after = (released, BINARY) if way == "up" else (BINARY, released)
+@pytest.mark.parametrize("mode", ["up", "down"])
+async def test_a_rolling_upgrade_from_a_release_and_a_rolling_downgrade_to_it(mode, released):
+    before, after = (released, BINARY) if mode == "up" else (BINARY, released)
     await roll(3, before, after)
 
 
@@ -45,7 +45,7 @@ async def test_values_survive_an_upgrade_and_a_downgrade(released):
 
 async def count(node):
     """Increments a value through a node."""
-    await answers(node.redis_port)
+    await wait_until_serving(node.redis_port)
     with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
         return await client("INCR", "n")
 
@@ -54,26 +54,26 @@ async def roll(nodes, before, after):
     """Starts a cluster with the binary `before`, and restarts each node with `after`, under load."""
     recorder = Recorder()
     async with cluster(nodes, peers=True, binary=before) as c:
-        async with Traffic(c, recorder, CHANNELS, rate=300, keepers=4, sdks=SDKS) as traffic:
+        async with Traffic(c, recorder, CHANNELS, rate=300, recovering_clients=4, sdks=SDKS) as traffic:
             for node in c:
                 await recorder.reaches(recorder.acknowledged + BETWEEN)
                 node.binary = after
                 await restart(c, node)
             await recorder.reaches(recorder.acknowledged + BETWEEN)
             await traffic.stop()
-            lacking = await traffic.arrived()
+            missing = await traffic.arrived()
     assert recorder.count(REFUSED) + recorder.count(UNANSWERED) == 0, traffic.failures
-    taken = recorder.taken_unanswered(under_way_s=math.inf)
+    taken = recorder.accepted_without_response(in_flight_s=math.inf)
     assert not taken, {recorder.name(item): how for item, how in taken.items()}
     # A long wait before the close also shows that the node had read the publish.
-    waited = recorder.taken_unanswered()
+    waited = recorder.accepted_without_response()
     assert_timing(not waited, {recorder.name(item): how for item, how in waited.items()})
-    assert not any(lacking.values()), lacking
-    for account in recorder.accounts:
-        assert account.gaps == [], account
-        assert account.foreign == [], account
-        assert account.again == [], account
-        assert account.out_of_order() == [], account
+    assert not any(missing.values()), missing
+    for subscriber_log in recorder.subscriber_logs:
+        assert subscriber_log.gaps == [], subscriber_log
+        assert subscriber_log.never_sent == [], subscriber_log
+        assert subscriber_log.duplicates == [], subscriber_log
+        assert subscriber_log.out_of_order() == [], subscriber_log
 
 
 async def restart(c, node):

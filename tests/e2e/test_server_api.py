@@ -28,18 +28,18 @@ async def test_publish_broadcast_and_history():
             got = await alice.events.next("publication", channel="chat:a")
             assert (got["data"], got["tags"], got["user"]) == ({"n": 1}, {"t": "x"}, None)
             many = await server.broadcast(BroadcastRequest(channels=["chat:a", "chat:b"], data={"n": 2}))
-            assert [answer.result.offset for answer in many.responses] == [2, 1]
-            assert all(answer.error is None for answer in many.responses)
+            assert [response.result.offset for response in many.responses] == [2, 1]
+            assert all(response.error is None for response in many.responses)
             for channel in ("chat:a", "chat:b"):
                 await alice.events.next("publication", channel=channel, data={"n": 2})
-            past = await server.history(HistoryRequest(channel="chat:a", limit=10))
-            assert [pub.data for pub in past.publications] == [{"n": 1}, {"n": 2}]
-            assert (past.offset, past.epoch) == (2, one.epoch)
+            history = await server.history(HistoryRequest(channel="chat:a", limit=10))
+            assert [pub.data for pub in history.publications] == [{"n": 1}, {"n": 2}]
+            assert (history.offset, history.epoch) == (2, one.epoch)
             since = StreamPosition(offset=1, epoch=one.epoch)
-            past = await server.history(HistoryRequest(channel="chat:a", limit=10, since=since))
-            assert [pub.offset for pub in past.publications] == [2]
-            past = await server.history(HistoryRequest(channel="chat:a", limit=1, reverse=True))
-            assert [pub.offset for pub in past.publications] == [2]
+            history = await server.history(HistoryRequest(channel="chat:a", limit=10, since=since))
+            assert [pub.offset for pub in history.publications] == [2]
+            history = await server.history(HistoryRequest(channel="chat:a", limit=1, reverse=True))
+            assert [pub.offset for pub in history.publications] == [2]
 
 
 async def test_broadcast_returns_a_result_for_each_channel():
@@ -90,8 +90,8 @@ async def test_health_readiness_and_metrics():
 async def test_a_request_with_invalid_json_is_refused():
     async with cluster(1) as c, aiohttp.ClientSession() as session:
         headers = {"X-API-Key": "k-e2e-7f3a9c52d1"}
-        async with session.post(c[0].http + "/api/publish", data=b"{", headers=headers) as answer:
-            assert answer.status == 400 or (await answer.json())["error"]["code"] == 107
+        async with session.post(c[0].http + "/api/publish", data=b"{", headers=headers) as response:
+            assert response.status == 400 or (await response.json())["error"]["code"] == 107
         assert await c[0].get_status_code("/healthz") == 200
 
 
@@ -122,11 +122,11 @@ async def test_an_api_key_has_only_its_permissions_and_is_rotated_without_a_rest
         node, text = c[0], c[0].config_path.read_text()
 
         async def reload(*secrets: str) -> None:
-            said = node.log.count("config.reloaded")
+            log_count = node.log.count("config.reloaded")
             tables = "".join(f", {table(secret)}" for secret in secrets)
             node.config_path.write_text(text.replace(f'"{API_KEY}"', f'"{API_KEY}"{tables}'))
             node.process.send_signal(signal.SIGHUP)
-            await eventually(lambda: node.log.count("config.reloaded") > said, what="a reload")
+            await eventually(lambda: node.log.count("config.reloaded") > log_count, what="a reload")
 
         await reload(old)
         async with api(node, old) as server:

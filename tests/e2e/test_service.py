@@ -26,7 +26,7 @@ class Manager:
         self.socket.bind(address)
         self.socket.setblocking(False)
 
-    async def hears(self, pattern: str, within: float = DEADLINE_S) -> re.Match[str]:
+    async def receive(self, pattern: str, within: float = DEADLINE_S) -> re.Match[str]:
         """Returns the next message that matches, and skips the others."""
         async with asyncio.timeout(within):
             while True:
@@ -50,15 +50,15 @@ async def test_a_node_notifies_systemd_of_its_lifecycle(
 ) -> None:
     with manager(monkeypatch, str(tmp_path / "notify"), WATCHDOG_USEC="1000000") as systemd:
         async with cluster(1, mesh=False) as c:
-            await systemd.hears(r"READY=1\nSTATUS=1 node, 0 clients")
-            await systemd.hears("WATCHDOG=1")
+            await systemd.receive(r"READY=1\nSTATUS=1 node, 0 clients")
+            await systemd.receive("WATCHDOG=1")
             async with await connect("python", c[0], token=token("alice")):
-                await systemd.hears("STATUS=1 node, 1 client")
+                await systemd.receive("STATUS=1 node, 1 client")
             c[0].process.send_signal(signal.SIGHUP)
-            await systemd.hears(r"RELOADING=1\nMONOTONIC_USEC=\d+")
-            await systemd.hears("READY=1")
+            await systemd.receive(r"RELOADING=1\nMONOTONIC_USEC=\d+")
+            await systemd.receive("READY=1")
             c[0].terminate()
-            await systemd.hears("STOPPING=1")
+            await systemd.receive("STOPPING=1")
             assert await c[0].exit_code() == 0
 
 
@@ -68,15 +68,15 @@ async def test_a_starting_node_reports_what_it_waits_for(
     with manager(monkeypatch, f"@orbweb-{tmp_path.name}-{id(tmp_path)}") as systemd:
         async with cluster(2, start=False) as c:
             c[1].launch()
-            await systemd.hears(r"STATUS=isn't ready: .*sees too few nodes to serve.*")
+            await systemd.receive(r"STATUS=isn't ready: .*sees too few nodes to serve.*")
             c[0].launch()
-            await systemd.hears(r"READY=1\nSTATUS=2 nodes, 0 clients")
+            await systemd.receive(r"READY=1\nSTATUS=2 nodes, 0 clients")
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason=NO_SYSTEMD)
 def test_systemd_accepts_the_unit(tmp_path: pathlib.Path) -> None:
     unit = tmp_path / UNIT.name
     unit.write_text(UNIT.read_text().replace("/usr/local/bin/orbweb", str(BINARY)))
-    for words in (["verify", "--man=no"], ["security", "--offline=true", "--threshold=20", "--no-pager"]):
-        checked = subprocess.run(["systemd-analyze", *words, str(unit)], capture_output=True, text=True, check=False)
+    for args in (["verify", "--man=no"], ["security", "--offline=true", "--threshold=20", "--no-pager"]):
+        checked = subprocess.run(["systemd-analyze", *args, str(unit)], capture_output=True, text=True, check=False)
         assert (checked.returncode, checked.stderr) == (0, ""), checked

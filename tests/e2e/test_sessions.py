@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from cent import PublishRequest, SubscribeRequest, UnsubscribeRequest
-from harness import Cable, SdkError, api, call, cluster, connect, eventually, token
+from harness import SdkError, TcpRelay, api, call, cluster, connect, eventually, token
 from harness.feed import Feed, resumed
 
 # Allows clients to store their own attributes.
@@ -34,30 +34,30 @@ async def test_a_subscription_made_while_connected_reaches_every_device(sdk):
 
 
 async def test_a_subscription_is_positioned_and_recovers_on_another_node(sdk):
-    async with cluster(2) as c, Cable(c[0]) as cable, api(c[1]) as server:
-        async with await connect(sdk, cable, token=token("alice")) as alice:
+    async with cluster(2) as c, TcpRelay(c[0]) as relay, api(c[1]) as server:
+        async with await connect(sdk, relay, token=token("alice")) as alice:
             await server.subscribe(SubscribeRequest(user="alice", channel="chat:news"))
             begun = await alice.events.next("subscribed", channel="chat:news")
             assert (begun["recoverable"], begun["positioned"], begun["server"]) == (True, True, True)
             feed = Feed(server, "chat:news")
             await feed.publish()
             await feed.reached(alice)
-            await cable.cut()
+            await relay.cut()
             await feed.publish()
-            cable.to(c[1])
-            await cable.mend()
+            relay.to(c[1])
+            await relay.restore()
             await resumed(alice, "chat:news")
             await feed.reached_exactly(alice)
 
 
 async def test_a_subscription_removed_while_a_client_is_offline_is_gone_when_it_reconnects(sdk):
-    async with cluster(2) as c, Cable(c[0]) as cable, api(c[1]) as server:
+    async with cluster(2) as c, TcpRelay(c[0]) as relay, api(c[1]) as server:
         await server.subscribe(SubscribeRequest(user="alice", channel="chat:news"))
-        async with await connect(sdk, cable, token=token("alice")) as alice:
+        async with await connect(sdk, relay, token=token("alice")) as alice:
             await alice.events.next("subscribed", channel="chat:news")
-            await cable.cut()
+            await relay.cut()
             await server.unsubscribe(UnsubscribeRequest(user="alice", channel="chat:news"))
-            await cable.mend()
+            await relay.restore()
             await alice.events.next("unsubscribed", channel="chat:news")
 
 
@@ -111,7 +111,7 @@ async def test_attributes_and_subscriptions_have_limits():
 async def test_a_users_record_survives_node_failures(sdk, victim):
     async with (
         cluster(3, args=ALLOWED) as c,
-        Cable(c[0], c[1]) as cable,
+        TcpRelay(c[0], c[1]) as relay,
         api(c[1]) as server,
     ):
         owner = c[0] if victim == "gateway and owner" else c[2]
@@ -119,7 +119,7 @@ async def test_a_users_record_survives_node_failures(sdk, victim):
         user, before = await c.key(owner, "user-"), await c.key(owner)
         while_there = await c.key(c[1])
         await server.subscribe(SubscribeRequest(user=user, channel=before))
-        async with await connect(sdk, cable, token=token(user)) as alice:
+        async with await connect(sdk, relay, token=token(user)) as alice:
             await alice.events.next("subscribed", channel=before, server=True)
             await server.subscribe(SubscribeRequest(user=user, channel=while_there))
             await alice.events.next("subscribed", channel=while_there, server=True)
@@ -129,11 +129,11 @@ async def test_a_users_record_survives_node_failures(sdk, victim):
             feed = Feed(server, *channels)
             await feed.publish()
             await feed.reached(alice)
-            await cable.cut()
+            await relay.cut()
             await feed.publish()
             killed.kill()
             await feed.publish()
-            await cable.mend()
+            await relay.restore()
             await resumed(alice, *channels)
             await feed.reached_exactly(alice)
             kept = {"attributes": {"given": [2], "own": 1}}

@@ -30,8 +30,8 @@ while kill -STOP "$1" && sleep "$2" && kill -CONT "$1" && sleep "$3"; do :; done
 @contextlib.asynccontextmanager
 async def slowed(node, runs_s, of_s):
     """Lets a node run for only `runs_s` of every `of_s` seconds."""
-    words = (str(node.pid), str(of_s - runs_s), str(runs_s))
-    duty = await asyncio.create_subprocess_exec("bash", "-c", DUTY, "duty", *words)
+    args = (str(node.pid), str(of_s - runs_s), str(runs_s))
+    duty = await asyncio.create_subprocess_exec("bash", "-c", DUTY, "duty", *args)
     try:
         yield
     finally:
@@ -64,30 +64,30 @@ async def test_a_follower_with_a_twentieth_of_a_core_fails_no_commit(runs_s, of_
         slow, others = c[3], c.nodes[:3]
         async with Bulk(others) as bulk:
             await bulk.broadcast([f"long:{n}" for n in range(STREAMS)], data="kept")
-        await c.whole()
+        await c.wait_healthy()
         channels = await followed_by(c, slow, CHANNELS)
-        traffic = Traffic(others, recorder, channels, RATE, keepers=6, sdks=("js", "python"))
+        traffic = Traffic(others, recorder, channels, RATE, recovering_clients=6, sdks=("js", "python"))
         async with traffic:
             await recorder.reaches(RATE, 15)
             before, cpu = await copied(c), slow.cpu_seconds()
-            began, acknowledged = time.monotonic(), recorder.acknowledged
+            started, acknowledged = time.monotonic(), recorder.acknowledged
             async with slowed(slow, runs_s, of_s):
                 await asyncio.sleep(SLOW_S)
             ended, acknowledged = time.monotonic(), recorder.acknowledged - acknowledged
-            assert slow.cpu_seconds() - cpu < SHARE_MAX * (ended - began)
-            await c.whole()
+            assert slow.cpu_seconds() - cpu < SHARE_MAX * (ended - started)
+            await c.wait_healthy()
             again = await copied(c) - before
             await traffic.stop()
-            lacking = await traffic.arrived(15)
-    waited = max(wait for wait, _ in recorder.waits(began, ended))
+            missing = await traffic.arrived(15)
+    waited = max(wait for wait, _ in recorder.latencies(started, ended))
     print(f"{acknowledged} acknowledged, {again:.0f} copies made, longest wait {waited:.3f} s")
     assert recorder.count(REFUSED) + recorder.count(UNANSWERED) == 0, traffic.failures
     assert acknowledged > RATE * SLOW_S * 0.8
     assert waited < WAIT_S_MAX
-    assert not any(lacking.values()), lacking
-    for account in recorder.accounts:
-        assert account.gaps == [], account
-        assert account.foreign == [], account
+    assert not any(missing.values()), missing
+    for subscriber_log in recorder.subscriber_logs:
+        assert subscriber_log.gaps == [], subscriber_log
+        assert subscriber_log.never_sent == [], subscriber_log
     # The slow node is one of the two replicas of about half of all streams. Each of these may be transferred once to
     # another node, and a few may be transferred back, however long the node is slow. A snapshot storm would repeat the
     # transfers at each pause, and there is at least one pause a second.

@@ -34,8 +34,8 @@ slow_reader = "drop_oldest"
 async def reader(stack: contextlib.AsyncExitStack, node: Node, user: str, channel: str) -> Raw:
     raw = await stack.enter_async_context(await Raw.dial(node.ws, max_queue=1))
     await raw.connect(token=token(user))
-    answer = await raw.call(subscribe={"channel": channel})
-    assert "error" not in answer, answer
+    response = await raw.call(subscribe={"channel": channel})
+    assert "error" not in response, response
     return raw
 
 
@@ -47,8 +47,8 @@ async def test_unread_replies_take_little_memory() -> None:
             for _ in range(PUBLICATIONS):
                 await bulk.broadcast(channels, data=DATA)
         silent = [await reader(stack, c[0], f"u{n}", channel) for n, channel in enumerate(channels)]
-        witness = await stack.enter_async_context(await connect("python", c[0], token=token("witness")))
-        await witness.subscribe("chat:witness")
+        probe = await stack.enter_async_context(await connect("python", c[0], token=token("witness")))
+        await probe.subscribe("chat:witness")
         before, commands = c[0].memory_bytes(), await c[0].counter("orbweb_gateway_commands_total")
         for raw, channel in zip(silent, channels, strict=True):
             raw.socket.transport.pause_reading()
@@ -60,14 +60,14 @@ async def test_unread_replies_take_little_memory() -> None:
             return now >= commands + SILENT * REQUESTS
 
         await eventually(taken, what="the node has taken all requests")
-        most = 0
+        peak = 0
         for n in range(20):
             await c[0].publish_until_acknowledged("chat:witness", n)
-            await witness.events.next("publication", channel="chat:witness", data=n)
-            most = max(most, c[0].memory_bytes())
+            await probe.events.next("publication", channel="chat:witness", data=n)
+            peak = max(peak, c[0].memory_bytes())
             assert await c[0].counter("orbweb_memory_unsent") <= KEPT_MAX
-        print(f"grew by {(most - before) / MIB:.0f} MiB")
-        assert most - before < GROWTH_MAX + AREA
+        print(f"grew by {(peak - before) / MIB:.0f} MiB")
+        assert peak - before < GROWTH_MAX + AREA
         with time_limit(1):
             await eventually(lambda: c[0].memory_bytes() - before < GROWTH_MAX, what="what is free has gone back")
         assert await c[0].counter("orbweb_gateway_reads_delayed_total") > 0
@@ -75,10 +75,10 @@ async def test_unread_replies_take_little_memory() -> None:
         # A client that resumes reading gets all its replies, in the order of its requests.
         silent[0].socket.transport.resume_reading()
         for n in range(REQUESTS):
-            while "id" not in (answer := await silent[0].receive()):
+            while "id" not in (response := await silent[0].receive()):
                 pass
-            assert answer["id"] == 1000 + n
-            assert len(answer["history"]["publications"]) == PUBLICATIONS
+            assert response["id"] == 1000 + n
+            assert len(response["history"]["publications"]) == PUBLICATIONS
 
 
 async def test_slow_consumers_miss_publications_in_channels_that_allow_dropping() -> None:

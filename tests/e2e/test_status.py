@@ -5,7 +5,7 @@ import time
 
 import pytest
 from cent import SubscribeRequest
-from harness import Cable, SdkError, api, assert_timing, call, cluster, connect, eventually, time_limit, token
+from harness import SdkError, TcpRelay, api, assert_timing, call, cluster, connect, eventually, time_limit, token
 
 # Short, so that tests needn't wait.
 OFFLINE_AFTER_S = 3
@@ -19,7 +19,7 @@ async def watch(client, user):
     return (await client.subscribe(f"@{user}"))["data"]
 
 
-async def heard(client, user):
+async def next_status(client, user):
     """Returns the next change of a user's status that a watching client receives."""
     return (await client.events.next("publication", channel=f"@{user}"))["data"]
 
@@ -30,7 +30,7 @@ async def test_a_watcher_is_notified_of_the_first_connect_and_the_last_disconnec
         async with await connect(sdk, c[0], token=token("bob")) as bob:
             assert await watch(bob, "alice") == {"online": False}
             one = await connect(sdk, c[1], token=token("alice"))
-            assert await heard(bob, "alice") == {"online": True}
+            assert await next_status(bob, "alice") == {"online": True}
             other = await connect(sdk, c[2], token=token("alice"))
             for node in c:
                 assert await call(node, "user_status", user="alice") == {"online": True}
@@ -40,14 +40,14 @@ async def test_a_watcher_is_notified_of_the_first_connect_and_the_last_disconnec
             gone = time.monotonic()
             await other.close()
             with time_limit(OFFLINE_AFTER_S + 5):
-                told = await heard(bob, "alice")
+                reported = await next_status(bob, "alice")
             took = time.monotonic() - gone
             assert took >= OFFLINE_AFTER_S - 0.1
-            assert told["online"] is False
-            assert OFFLINE_AFTER_S * 1000 - 200 <= told["last_seen_ms_ago"] <= took * 1000 + 200
+            assert reported["online"] is False
+            assert OFFLINE_AFTER_S * 1000 - 200 <= reported["last_seen_ms_ago"] <= took * 1000 + 200
             for node in c:
                 status = await call(node, "user_status", user="alice")
-                assert (status["online"], status["last_seen_ms_ago"] >= told["last_seen_ms_ago"]) == (False, True)
+                assert (status["online"], status["last_seen_ms_ago"] >= reported["last_seen_ms_ago"]) == (False, True)
             assert len(bob.events.seen("publication", channel="@alice")) == 2
             # The status survives the failure of the owner that recorded the disconnect.
             c.named(await c[0].owner("alice")).kill()
@@ -61,17 +61,17 @@ async def test_a_watcher_is_notified_of_the_first_connect_and_the_last_disconnec
 @pytest.mark.parametrize("victim", ["owner", "gateway", "gateway and owner"])
 @pytest.mark.has_timing
 async def test_after_a_node_failure_only_users_who_do_not_reconnect_go_offline(sdk, victim):
-    async with cluster(3, args=ALLOWED) as c, Cable(c[0], c[1]) as cable:
+    async with cluster(3, args=ALLOWED) as c, TcpRelay(c[0], c[1]) as relay:
         owner = c[0] if victim == "gateway and owner" else c[2]
         killed = c[2] if victim == "owner" else c[0]
         back, away = await c.key(owner, "back-"), await c.key(owner, "away-", avoid=())
         async with await connect(sdk, c[1], token=token("bob")) as bob:
             lost = await connect(sdk, c[0], token=token(away))
-            async with await connect(sdk, cable, token=token(back)) as stays:
+            async with await connect(sdk, relay, token=token(back)) as stays:
                 users = (back, away)
                 for user in users:
                     if await watch(bob, user) != {"online": True}:
-                        assert await heard(bob, user) == {"online": True}
+                        assert await next_status(bob, user) == {"online": True}
                 if victim == "owner":
                     await lost.close()
                 killed.kill()
@@ -79,11 +79,11 @@ async def test_after_a_node_failure_only_users_who_do_not_reconnect_go_offline(s
                     await stays.events.count(2, "connected")
                     await lost.close()
                 with time_limit(20):
-                    told = await heard(bob, away)
-                assert told["online"] is False
+                    reported = await next_status(bob, away)
+                assert reported["online"] is False
                 assert await call(c[1], "user_status", user=back) == {"online": True}
                 assert not [e for e in bob.events.seen("publication", channel=f"@{back}") if not e["data"]["online"]]
-                assert len(bob.events.seen("publication", channel=f"@{away}", data=told)) == 1
+                assert len(bob.events.seen("publication", channel=f"@{away}", data=reported)) == 1
 
 
 async def test_a_status_can_be_watched_through_a_server_side_subscription(sdk):
@@ -97,7 +97,7 @@ async def test_a_status_can_be_watched_through_a_server_side_subscription(sdk):
             begun = await bob.events.next("subscribed", channel="@alice")
             assert (begun["server"], begun["data"]) == (True, {"online": False})
             async with await connect(sdk, c[1], token=token("alice")):
-                assert await heard(bob, "alice") == {"online": True}
+                assert await next_status(bob, "alice") == {"online": True}
 
 
 async def test_only_the_cluster_can_publish_a_status():
@@ -107,9 +107,9 @@ async def test_only_the_cluster_can_publish_a_status():
         assert refused.value.code == 107
         async with await connect("python", c[0], token=token("bob")) as bob:
             await watch(bob, "alice")
-            for ask in (bob.publish("@alice", {"online": True}), bob.presence("@alice"), bob.history("@alice")):
+            for request in (bob.publish("@alice", {"online": True}), bob.presence("@alice"), bob.history("@alice")):
                 with pytest.raises(SdkError):
-                    await ask
+                    await request
             assert not bob.events.seen("publication")
 
 

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import aiohttp
 import pytest
-from harness import DEADLINE_S, Cable, Load, Node, SdkError, cluster, connect, eventually, token
+from harness import DEADLINE_S, Load, Node, SdkError, TcpRelay, cluster, connect, eventually, token
 from harness.proxies import PROXIES, proxied
 
 # The prefix and suffix of each message.
@@ -20,24 +20,24 @@ KINDS = {"http_stream": (b"", b"\n"), "sse": (b"data: ", b"\n\n"), "uni_sse": (b
 class Feed:
     """A client without an SDK. It receives from one node and sends its commands to any node."""
 
-    def __init__(self, kind: str, answer: aiohttp.ClientResponse, session: aiohttp.ClientSession) -> None:
+    def __init__(self, kind: str, response: aiohttp.ClientResponse, session: aiohttp.ClientSession) -> None:
         self._before, self._behind = KINDS[kind]
-        self._answer = answer
+        self._response = response
         self._session = session
         self._address: dict[str, str] = {}
         self._id = 1
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def open(cls, kind: str, to: str, trust: ssl.SSLContext | bool = True) -> AsyncIterator[Self]:
+    async def open(cls, kind: str, to: str, tls_context: ssl.SSLContext | bool = True) -> AsyncIterator[Self]:
         request = json.dumps({"id": 1, "connect": {"token": token("alice")}})
-        connector = aiohttp.TCPConnector(ssl=trust)
+        connector = aiohttp.TCPConnector(ssl=tls_context)
         async with (
             aiohttp.ClientSession(connector=connector) as session,
-            session.post(f"{to}/connection/{kind}", data=request) as answer,
+            session.post(f"{to}/connection/{kind}", data=request) as response,
         ):
-            assert answer.status == 200, await answer.text()
-            feed = cls(kind, answer, session)
+            assert response.status == 200, await response.text()
+            feed = cls(kind, response, session)
             reply = (await feed.next())["connect"]
             feed._address = {name: reply[name] for name in ("node", "session")}
             yield feed
@@ -46,7 +46,7 @@ class Feed:
         """Returns the next message. Raises `EOFError` when the stream is closed."""
         async with asyncio.timeout(within):
             try:
-                frame = await self._answer.content.readuntil(self._behind)
+                frame = await self._response.content.readuntil(self._behind)
             except aiohttp.ClientPayloadError:
                 frame = b""
         if not frame:
@@ -57,8 +57,8 @@ class Feed:
         """Sends commands in a separate request. Returns its status."""
         data = "\n".join(json.dumps(command) for command in commands)
         body = json.dumps({**self._address, "data": data})
-        async with self._session.post(f"{to}/emulation", data=body) as answer:
-            return answer.status
+        async with self._session.post(f"{to}/emulation", data=body) as response:
+            return response.status
 
     async def call(self, to: str, **command: dict[str, Any]) -> dict[str, Any]:
         """Sends a command and returns its reply, which must be the next message."""
@@ -79,9 +79,9 @@ async def test_any_node_accepts_the_commands_and_a_client_recovers_on_another_no
             positions[kind] = {"recover": True, "epoch": reply["subscribe"]["epoch"], "offset": 1}
             publish = {"id": 9, "publish": {"channel": channel, "data": 1}}
             assert await feed.send(c[2].http, publish) == 204
-            answers = [await feed.next(), await feed.next()]
-            assert {"id": 9, "publish": {}} in answers
-            assert [it["push"]["pub"]["data"] for it in answers if "push" in it] == [1]
+            responses = [await feed.next(), await feed.next()]
+            assert {"id": 9, "publish": {}} in responses
+            assert [it["push"]["pub"]["data"] for it in responses if "push" in it] == [1]
         c[0].kill()
         for feed in feeds.values():
             with pytest.raises(EOFError):
@@ -112,22 +112,22 @@ async def test_a_draining_node_sends_a_disconnect_to_its_http_streams() -> None:
 
 
 async def test_the_sdk_misses_nothing_when_the_node_of_its_stream_drains() -> None:
-    async with cluster(3) as c, Cable(*c) as cable, contextlib.AsyncExitStack() as stack:
+    async with cluster(3) as c, TcpRelay(*c) as relay, contextlib.AsyncExitStack() as stack:
         load = await stack.enter_async_context(Load([await c.key(c[1], "long:")], pause=0.02))
         for transport in ("http_stream", "sse"):
-            cable.to(c[0])
-            client = await connect("js", cable, token=token("alice"), transport=transport)
+            relay.to(c[0])
+            client = await connect("js", relay, token=token("alice"), transport=transport)
             load.listeners[transport] = await stack.enter_async_context(client)
             # The SDK's commands reach other nodes from now on.
-            cable.to(c[1], c[2])
+            relay.to(c[1], c[2])
             await client.subscribe(load.channels[0])
         await load.publish_on(c[1])
-        await load.flows()
+        await load.wait_for_progress()
         c[0].terminate()
         for client in load.listeners.values():
             assert (await client.events.next("connecting", code=3001))["reason"] == "shutdown"
             await client.events.next("connected")
-        await load.flows()
+        await load.wait_for_progress()
         await load.stop()
         await load.check()
         assert await c[0].exit_code() == 0
@@ -149,9 +149,9 @@ async def test_a_large_publication_full_of_quotes_arrives_by_http_post() -> None
 
 
 async def test_proxies_forward_each_message_without_buffering() -> None:
-    async def answers(kind: str, to: str, trust: ssl.SSLContext) -> bool:
+    async def is_served(kind: str, to: str, tls_context: ssl.SSLContext) -> bool:
         try:
-            async with Feed.open(kind, to, trust) as feed:
+            async with Feed.open(kind, to, tls_context) as feed:
                 for _ in range(5):
                     await feed.call(to, rpc={"method": "orbweb.node"})
         except EOFError:
@@ -164,12 +164,12 @@ async def test_proxies_forward_each_message_without_buffering() -> None:
         for name in PROXIES:
             async with proxied(name, c) as proxy:
                 to = f"https://localhost:{proxy.port}"
-                trust = ssl.create_default_context(cafile=proxy.authority)
+                tls_context = ssl.create_default_context(cafile=proxy.ca_file)
                 for kind in ("http_stream", "sse"):
                     if name == "caddy":
-                        await eventually(functools.partial(answers, kind, to, trust))
+                        await eventually(functools.partial(is_served, kind, to, tls_context))
                     else:
-                        assert await answers(kind, to, trust), f"{kind} through {name}"
+                        assert await is_served(kind, to, tls_context), f"{kind} through {name}"
 
 
 class Curl:
@@ -180,10 +180,10 @@ class Curl:
 
     @classmethod
     async def start(cls, node: Node, request: dict[str, Any]) -> Self:
-        words = ["curl", "-sSN", "--noproxy", "*", "--get", f"{node.http}/connection/uni_sse"]
-        words += ["--data-urlencode", f"cf_connect={json.dumps(request)}"]
+        args = ["curl", "-sSN", "--noproxy", "*", "--get", f"{node.http}/connection/uni_sse"]
+        args += ["--data-urlencode", f"cf_connect={json.dumps(request)}"]
         pipe = asyncio.subprocess.PIPE
-        return cls(await asyncio.create_subprocess_exec(*words, stdout=pipe, stderr=pipe))
+        return cls(await asyncio.create_subprocess_exec(*args, stdout=pipe, stderr=pipe))
 
     async def event(self) -> dict[str, Any]:
         assert self._process.stdout

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 from cent import InfoRequest, PublishRequest
-from harness import Cable, Load, api, cluster, connect, eventually, time_limit, token
+from harness import Load, TcpRelay, api, cluster, connect, eventually, time_limit, token
 from harness.node import orbweb
 from harness.settings import API_KEY
 
@@ -56,21 +56,21 @@ async def test_presence_counts_all_nodes(sdk):
 
 
 async def test_a_client_recovers_on_another_node(sdk):
-    async with cluster(3) as c, Cable(c[0]) as cable:
+    async with cluster(3) as c, TcpRelay(c[0]) as relay:
         channel = await c.key(c[2])
         async with (
-            await connect(sdk, cable, token=token("alice")) as alice,
+            await connect(sdk, relay, token=token("alice")) as alice,
             await connect(sdk, c[1], token=token("bob")) as bob,
         ):
             await alice.subscribe(channel)
             await bob.subscribe(channel)
             await bob.publish(channel, 0)
             await alice.events.next("publication", channel=channel)
-            await cable.cut()
+            await relay.cut()
             for number in range(1, 6):
                 await bob.publish(channel, number)
-            cable.to(c[1])
-            await cable.mend()
+            relay.to(c[1])
+            await relay.restore()
             await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
             got = await alice.events.count(6, "publication", channel=channel)
             assert [event["data"] for event in got] == list(range(6))
@@ -91,13 +91,13 @@ async def test_order_holds_for_each_sender_across_nodes():
                     await client.publish(channel, [name, number])
 
             await asyncio.gather(*(publish(x, n.name) for x, n in zip(clients, c, strict=True)))
-            heard = []
+            received = []
             for client in clients:
                 got = await client.events.count(300, "publication", channel=channel)
-                heard.append([tuple(event["data"]) for event in got])
-            assert heard[0] == heard[1] == heard[2]
+                received.append([tuple(event["data"]) for event in got])
+            assert received[0] == received[1] == received[2]
             for node in c:
-                mine = [number for name, number in heard[0] if name == node.name]
+                mine = [number for name, number in received[0] if name == node.name]
                 assert mine == list(range(100))
 
 
@@ -133,7 +133,7 @@ async def test_a_fourth_node_joins_under_load_and_takes_its_share():
                 await load.listen(node.name, node)
             await load.listen("js", c[0], sdk="js")
             await load.publish_on(*c.nodes[:3])
-            await load.flows()
+            await load.wait_for_progress()
             here = await presence(rooms, c)
             late = await c.add("n4", join=[c[1]])
             await c.settled()
@@ -144,25 +144,25 @@ async def test_a_fourth_node_joins_under_load_and_takes_its_share():
             assert moved, "no channel of the load moved to the new node"
             assert "n4" in [await c[0].owner(room) for room in rooms]
             assert await presence(rooms, c) == here
-            await load.flows()
+            await load.wait_for_progress()
             # A client of the new node can read publications from before the node joined.
             async with await connect("python", late, token=token("newcomer")) as newcomer:
                 await newcomer.subscribe(moved[0])
-                past = await newcomer.history(moved[0], limit=300)
-                assert past["publications"][0]["offset"] == 1
+                history = await newcomer.history(moved[0], limit=300)
+                assert history["publications"][0]["offset"] == 1
             await load.stop()
             await load.check()
 
 
 async def test_a_node_that_leaves_under_load_loses_nothing():
-    async with cluster(3) as c, Cable(c[2], c[0], c[1]) as cable:
+    async with cluster(3) as c, TcpRelay(c[2], c[0], c[1]) as relay:
         rooms = [await c.key(c[2], "chat:")]
         load = Load([f"long:{number}" for number in range(24)], pause=0.05)
         async with present(rooms, c[0], c[1]), load:
             await load.listen("stays", c[0])
-            moves = await load.listen("moves", cable)
+            moves = await load.listen("moves", relay)
             await load.publish_on(c[0], c[1])
-            await load.flows()
+            await load.wait_for_progress()
             here = await presence(rooms, c)
             c[2].terminate()
             assert await c[2].exit_code() == 0
@@ -170,7 +170,7 @@ async def test_a_node_that_leaves_under_load_loses_nothing():
             await moves.events.next("connected")
             assert moves.events.seen("connecting", code=3001), moves.events.seen("connecting")
             await c.settled()
-            await load.flows()
+            await load.wait_for_progress()
             await load.stop()
             await load.check()
 
@@ -189,10 +189,10 @@ async def present(channels, *nodes):
 
 async def presence(channels, nodes):
     """Returns the presence of these channels. Checks that each has two clients, and that all nodes agree."""
-    told = [[(await node.call("presence", channel=channel))["presence"] for channel in channels] for node in nodes]
-    assert all(each == told[0] for each in told), told
-    assert all(len(clients) == 2 for clients in told[0]), told[0]
-    return told[0]
+    reported = [[(await node.call("presence", channel=channel))["presence"] for channel in channels] for node in nodes]
+    assert all(each == reported[0] for each in reported), reported
+    assert all(len(clients) == 2 for clients in reported[0]), reported[0]
+    return reported[0]
 
 
 @pytest.mark.has_timing
@@ -242,5 +242,5 @@ async def test_a_drain_waits_for_a_node_that_has_just_died():
         await eventually(lambda: "node.leaving" in c[1].log, what="the drain began")
         await c[0].start()
         assert await c[1].exit_code() == 0
-        past = await c[0].call("history", channel="long:kept", limit=10)
-        assert [pub["data"] for pub in past["publications"]] == ["kept"]
+        history = await c[0].call("history", channel="long:kept", limit=10)
+        assert [pub["data"] for pub in history["publications"]] == ["kept"]

@@ -38,11 +38,11 @@ def published(key: str) -> dict[str, str]:
 async def key_server(keys: list[dict[str, str]]) -> AsyncIterator[str]:
     """Serves the current contents of the list as a JWKS."""
 
-    async def answer(_: web.Request) -> web.Response:
+    async def respond(_: web.Request) -> web.Response:
         return web.json_response({"keys": keys})
 
     app = web.Application()
-    app.router.add_get("/jwks.json", answer)
+    app.router.add_get("/jwks.json", respond)
     runner = web.AppRunner(app)
     await runner.setup()
     port = free_port()
@@ -54,8 +54,8 @@ async def key_server(keys: list[dict[str, str]]) -> AsyncIterator[str]:
 
 
 async def test_a_private_channel_needs_a_token_that_the_sdk_refreshes() -> None:
-    def tokens(*lives: float) -> dict[str, Any]:
-        return {"tokens": [token("alice", life, channel="$chat:room") for life in lives]}
+    def tokens(*ttl: float) -> dict[str, Any]:
+        return {"tokens": [token("alice", seconds, channel="$chat:room") for seconds in ttl]}
 
     async with (
         cluster(1, args=PREFIX) as c,
@@ -75,15 +75,15 @@ async def test_a_private_channel_needs_a_token_that_the_sdk_refreshes() -> None:
 
 
 async def test_presence_shows_the_info_of_the_latest_token() -> None:
-    tokens = [token("alice", lives, info={"lives": lives}) for lives in (2, 3600)]
+    tokens = [token("alice", ttl, info={"lives": ttl}) for ttl in (2, 3600)]
     async with cluster(2) as c, await connect("js", c[0], tokens=tokens) as alice:
         channels = [await c.key(node, "chat:") for node in c]
         for channel in channels:
             await alice.subscribe(channel)
 
         async def shown() -> bool:
-            answers = [await c[1].call("presence", channel=channel) for channel in channels]
-            clients = [client for answer in answers for client in answer["presence"].values()]
+            responses = [await c[1].call("presence", channel=channel) for channel in channels]
+            clients = [client for response in responses for client in response["presence"].values()]
             return [client["conn_info"] for client in clients] == [{"lives": 3600}] * 2
 
         await eventually(shown)
@@ -122,8 +122,8 @@ async def test_a_new_node_gets_the_keys_from_a_peer_while_the_jwks_server_is_dow
 async def test_the_command_line_explains_why_a_token_is_refused() -> None:
     secret = {"ORBWEB_TOKEN_HMAC_SECRET": "0123456789abcdef0123456789abcdef"}
     made = orbweb("token", "--user", "alice", "--subscribe", "$room", env=secret).stdout.strip()
-    told = orbweb("token", "check", made, env=secret).stdout
-    assert "subscription token" in told and "$room" in told, told
+    reported = orbweb("token", "check", made, env=secret).stdout
+    assert "subscription token" in reported and "$room" in reported, reported
     other = {"ORBWEB_TOKEN_HMAC_SECRET": "f" * 32}
     refused = orbweb("token", "check", made, env=other, check=False)
     assert refused.returncode == 1 and "another secret or key" in refused.stderr, refused

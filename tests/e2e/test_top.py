@@ -14,14 +14,14 @@ async def test_top_shows_the_same_data_as_json_and_as_text() -> None:
     async with cluster(2) as c, await Raw.dial(c[1].ws) as client:
         await client.connect(token=token("alice", channels=["chat:lobby"]))
         await c[0].call("publish", channel="chat:lobby", data="x" * 100)
-        words = ("top", "--node", c[0].http, "--once")
-        done = await asyncio.to_thread(orbweb, *words, "--json", env={"ORBWEB_API_KEY": API_KEY})
+        args = ("top", "--node", c[0].http, "--once")
+        done = await asyncio.to_thread(orbweb, *args, "--json", env={"ORBWEB_API_KEY": API_KEY})
         whole = json.loads(done.stdout)
         assert {node["name"] for node in whole["nodes"]} == {"n1", "n2"}
         assert whole["top"]["rooms"] == [{"channel": "chat:lobby", "clients": 1}]
         assert whole["top"]["histories"][0]["publications"] == 1
         assert any("n2 is up." in event["text"] for event in whole["events"])
-        text = (await asyncio.to_thread(orbweb, *words, env={"ORBWEB_API_KEY": API_KEY})).stdout
+        text = (await asyncio.to_thread(orbweb, *args, env={"ORBWEB_API_KEY": API_KEY})).stdout
         assert "chat:lobby" in text and "\x1b" not in text, text
         assert text.startswith("healthy: ") and "n2 is up." in text, text
 

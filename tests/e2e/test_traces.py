@@ -67,9 +67,9 @@ async def test_the_spans_of_a_publication_form_one_trace_under_the_callers_span(
             headers = {"X-API-Key": API_KEY, "traceparent": f"00-{TRACE}-{CALLER}-01"}
             async with (
                 aiohttp.ClientSession(headers=headers) as session,
-                session.post(f"{other.http}{path}", json=body) as answer,
+                session.post(f"{other.http}{path}", json=body) as response,
             ):
-                assert "result" in await answer.json()
+                assert "result" in await response.json()
             await other.call("publish", channel="chat:a", data="nobody asked to follow this")
 
             def complete() -> bool:
@@ -92,7 +92,7 @@ async def test_the_spans_of_a_publication_form_one_trace_under_the_callers_span(
 
 async def test_a_publish_hook_receives_the_trace_context():
     backend = Backend()
-    backend.answers["publish"] = {"result": {}}
+    backend.responses["publish"] = {"result": {}}
     await backend.start()
     more = backend.hooks() + '\n[namespaces.asked]\npublish_hook = "publish"\nallow_subscribe = true\n'
     try:
@@ -103,7 +103,7 @@ async def test_a_publish_hook_receives_the_trace_context():
         ):
             await alice.subscribe("asked:a")
             await alice.publish("asked:a", 1)
-            request, _ = await heard(backend)
+            request, _ = await hook_request(backend)
             _, trace, span, _ = request.headers["traceparent"].split("-")
             await eventually(lambda: any(it["spanId"] == span for it in it.of(trace)))
             assert {span["name"] for span in it.of(trace)} >= {"publish", "deliver"}
@@ -114,7 +114,7 @@ async def test_a_publish_hook_receives_the_trace_context():
 async def test_a_publication_continues_the_trace_that_a_hook_returns():
     backend = Backend()
     traceparent = {"traceparent": f"00-{TRACE}-{CALLER}-01"}
-    backend.answers["publish"] = lambda _: web.json_response({"result": {}}, headers=traceparent)
+    backend.responses["publish"] = lambda _: web.json_response({"result": {}}, headers=traceparent)
     await backend.start()
     more = backend.hooks() + '\n[namespaces.asked]\npublish_hook = "publish"\nallow_subscribe = true\n'
     try:
@@ -132,6 +132,6 @@ async def test_a_publication_continues_the_trace_that_a_hook_returns():
         await backend.stop()
 
 
-async def heard(backend: Backend) -> tuple[web.Request, bytes]:
+async def hook_request(backend: Backend) -> tuple[web.Request, bytes]:
     """Waits for the request to the publish hook, and returns it."""
     return await eventually(lambda: next(it for it in backend.requests if it[0].path == "/publish"))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness import API_KEY, cluster, eventually
 from harness.node import orbweb
-from harness.workerman import PORTS, App, Thrown, apps, frames, serialized
+from harness.workerman import PORTS, App, PhpError, apps, frames, serialized
 
 # Values whose encoding depends on their position in a frame, and other edge cases.
 VALUES = r"""
@@ -40,8 +40,8 @@ async def listen(app: App, *channels: str) -> None:
     for channel in channels:
         await app.run(f"Client::on('{channel}', fn ($data) => tell($data));")
     await app.run("Client::on($own = 'own' . getmypid(), fn () => tell('listens')); Client::publish($own, 1);")
-    await until(lambda: app.told == ["listens"], "the own event")
-    app.told.clear()
+    await until(lambda: app.emitted == ["listens"], "the own event")
+    app.emitted.clear()
 
 
 def delivery(kind: str, channel: str | int, data: str | int) -> bytes:
@@ -90,7 +90,7 @@ async def test_variables_behave_as_in_php():
 async def test_bad_frames_close_at_most_their_own_connection():
     async with cluster(1, args=PORTS) as c:
         get = {"cmd": "get", "key": "n"}
-        for bad, answer in [
+        for bad, response in [
             (b"", serialized("bad request")),
             ({"cmd": "get"}, serialized("bad request")),
             ({"cmd": "increment", "key": "n", "step": "x"}, serialized("bad request")),
@@ -99,7 +99,7 @@ async def test_bad_frames_close_at_most_their_own_connection():
         ]:
             async with frames(c[0], "global_data") as client:
                 client.send(b"ping", {"cmd": "set", "key": "n", "value": 5}, b"ping", get, bad, get)
-                assert [await client.next() for _ in range(4)] == [b"b:1;", b"i:5;", answer, None]
+                assert [await client.next() for _ in range(4)] == [b"b:1;", b"i:5;", response, None]
         async with frames(c[0], "channel") as client:
             publish = {"type": "publish", "channels": ["7"]}
             client.send(*({"type": "subscribe", "channels": [name]} for name in ("7", 7, "gone")))
@@ -111,13 +111,13 @@ async def test_bad_frames_close_at_most_their_own_connection():
             assert [await client.next(), await client.next()] == [delivery("event", "7", 1), delivery("event", 7, 2)]
             client.writer.write(struct.pack(">I", (10 << 20) + 1))
             assert await client.next() is None
-        await c[0].says("GlobalData has no command `expire`", "at most 16384", "10485761 bytes")
+        await c[0].wait_for_log("GlobalData has no command `expire`", "at most 16384", "10485761 bytes")
         assert await c[0].counter("orbweb_port_refusals_total", protocol="channel", reason="bad_request") == 4
 
 
 async def test_values_and_jobs_survive_a_node_failure():
     async with cluster(3, args=PORTS) as c, apps(*(c[n % 3] for n in range(8))) as all_apps:
-        await c.whole()
+        await c.wait_healthy()
         adds = '$won = []; for ($n = 0; $n < 30; $n++) if ($g->add("lock$n", getmypid())) $won[] = $n; return $won;'
         won = await asyncio.gather(*(app.run(adds) for app in all_apps))
         assert sorted(n for own in won for n in own) == list(range(30)), "each lock has one winner"
@@ -135,26 +135,26 @@ async def test_values_and_jobs_survive_a_node_failure():
             sender.send(*({"type": "enqueue", "channels": queues, "data": n} for n in range(10)))
             sender.writer.write_eof()
             assert await sender.next() is None
-        await c.whole()
+        await c.wait_healthy()
 
         # Eight processes on the other two nodes increment counters while the third node dies.
         async with apps(c[0], c[1]) as more:
             counters = [app for n, app in enumerate(all_apps) if n % 3 != 2] + more
             count = 'for ($n = 0; $n < 60; $n++) tell([$n % 6, $g->increment("count" . $n % 6)]);'
             counting = asyncio.gather(*(app.run(count) for app in counters))
-            await until(lambda: len(first.told) >= 6, "the counting has begun")
+            await until(lambda: len(first.emitted) >= 6, "the counting has begun")
             c[2].kill()
             await counting
-            sums = sorted(told for app in counters for told in app.told)
+            sums = sorted(emitted for app in counters for emitted in app.emitted)
             assert sums == [[key, total] for key in range(6) for total in range(1, 81)]
 
         kept = 'for ($n = 0; $n < 30; $n++) if (!$g->{"lock$n"}) return $n; return [$g->float, count($g->list)];'
         assert await all_apps[1].run(kept) == [40.5, 40]
-        first.told.clear()
+        first.emitted.clear()
         for queue in queues:
             await first.run(f"Client::watch('{queue}', fn ($job) => tell(['{queue}', $job]));")
-        await until(lambda: len(first.told) >= 60, "all jobs")
-        assert sorted(first.told, key=lambda job: job[0]) == [[queue, n] for queue in queues for n in range(10)]
+        await until(lambda: len(first.emitted) >= 60, "all jobs")
+        assert sorted(first.emitted, key=lambda job: job[0]) == [[queue, n] for queue in queues for n in range(10)]
 
 
 async def test_events_and_jobs_reach_processes_on_all_nodes():
@@ -163,29 +163,29 @@ async def test_events_and_jobs_reach_processes_on_all_nodes():
             await listen(app, "a", "b")
         sender = all_apps[0]
         await sender.run("for ($n = 0; $n < 500; $n++) Client::publish($n % 3 ? 'a' : 'b', $n);")
-        await until(lambda: all(len(app.told) >= 500 for app in all_apps), "all events")
-        assert [app.told for app in all_apps] == [list(range(500))] * 3
+        await until(lambda: all(len(app.emitted) >= 500 for app in all_apps), "all events")
+        assert [app.emitted for app in all_apps] == [list(range(500))] * 3
 
-        def told() -> list[int]:
-            return sorted(it for app in all_apps for it in app.told)
+        def emitted() -> list[int]:
+            return sorted(it for app in all_apps for it in app.emitted)
 
         def forget():
             for app in all_apps:
-                app.told.clear()
+                app.emitted.clear()
 
         forget()
         async with frames(c[1], "channel") as client:
             client.send(*({"type": "publishLoop", "channels": ["a"], "data": n} for n in range(30)))
-        await until(lambda: told() == list(range(30)), "each event at one process")
-        assert [len(app.told) for app in all_apps] == [10] * 3
+        await until(lambda: emitted() == list(range(30)), "each event at one process")
+        assert [len(app.emitted) for app in all_apps] == [10] * 3
 
         forget()
         await all_apps[2].run(VALUES + "Client::on('v', fn ($value) => tell(md5(serialize($value))));")
         await listen(all_apps[2])
         publish = "foreach ($values as $it) { Client::publish(['x', 'y', 'v'], $it); $sums[] = md5(serialize($it)); }"
         sums = await sender.run(VALUES + publish + "return $sums;")
-        await until(lambda: len(all_apps[2].told) >= len(sums), "all values")
-        assert all_apps[2].told == sums
+        await until(lambda: len(all_apps[2].emitted) >= len(sums), "all values")
+        assert all_apps[2].emitted == sums
 
         # A script sends jobs and exits at once.
         forget()
@@ -193,16 +193,16 @@ async def test_events_and_jobs_reach_processes_on_all_nodes():
             await app.run("Client::watch('jobs', fn ($job) => tell($job));")
         async with apps(c[1], is_script=True) as [script]:
             await script.run("for ($n = 0; $n < 60; $n++) Client::enqueue('jobs', $n);")
-        await until(lambda: len(told()) >= 60, "all jobs")
-        assert told() == list(range(60)) and all(app.told == sorted(app.told) for app in all_apps)
+        await until(lambda: len(emitted()) >= 60, "all jobs")
+        assert emitted() == list(range(60)) and all(app.emitted == sorted(app.emitted) for app in all_apps)
 
         forget()
         c[2].kill()
         await c.settled()
         await all_apps[1].run("Client::unwatch('jobs'); Client::publish('a', -1);")
-        await until(lambda: told() == [-1, -1], "the event at both other nodes")
+        await until(lambda: emitted() == [-1, -1], "the event at both other nodes")
         await sender.run("for ($n = 0; $n < 10; $n++) Client::enqueue('jobs', $n);")
-        await until(lambda: sender.told == [-1, *range(10)], "all jobs at the last worker")
+        await until(lambda: sender.emitted == [-1, *range(10)], "all jobs at the last worker")
 
 
 async def test_a_worker_gets_one_job_for_each_reserve_and_none_is_lost_when_it_disconnects():
@@ -239,7 +239,7 @@ async def test_the_largest_frames_are_accepted_and_a_slow_subscriber_is_disconne
             for _ in range(10):
                 client.send({"type": "publish", "channels": ["a"], "data": longest})
                 assert await client.next() == delivery("event", "a", longest)
-            await c[0].says("reason=events_lost")
+            await c[0].wait_for_log("reason=events_lost")
 
 
 async def test_without_a_quorum_a_command_times_out_and_a_job_waits():
@@ -247,28 +247,28 @@ async def test_without_a_quorum_a_command_times_out_and_a_job_waits():
         await app.run("$g->a = 'a'; $g->b = 'b';")
         c[1].pause()
         await app.run("Client::enqueue('q', 'patient');")
-        with pytest.raises(Thrown, match="readFromRemote fail"):
+        with pytest.raises(PhpError, match="readFromRemote fail"):
             await app.run("$g->c = 'c';")
-        await c[0].says("reason=no_answer")
+        await c[0].wait_for_log("reason=no_answer")
         c[1].resume()
-        await c.whole()
+        await c.wait_healthy()
         assert await app.run("return [$g->a, $g->b];") == ["a", "b"]
         await app.run("Client::watch('q', fn ($job) => tell($job));")
-        await until(lambda: "patient" in app.told, "the job")
+        await until(lambda: "patient" in app.emitted, "the job")
 
 
 async def test_operators_see_the_processes_and_a_draining_node_keeps_their_last_jobs(tmp_path: Path):
     sockets = [f"workerman.{name}_listen=unix:{tmp_path}/{name}" for name in ("channel", "global_data")]
     async with cluster(2, args=PORTS) as c:
         local = await c.add(args=("--set", sockets[0], "--set", sockets[1], "--set", "drain_notice=0s"))
-        await c.whole()
+        await c.wait_healthy()
         async with apps(local, c[0]) as [app, worker]:
             assert await app.run("$g->n = 1; return $g->increment('n');") == 2
             assert (await c[0].members())[local.name]["ports"] == {"channel": 1, "global_data": 1}
             assert await local.counter("orbweb_port_commands_total", protocol="global_data") == 2
 
-            async def command(*words: str) -> str:
-                done = await asyncio.to_thread(orbweb, *words, "--node", c[0].http, env={"ORBWEB_API_KEY": API_KEY})
+            async def command(*args: str) -> str:
+                done = await asyncio.to_thread(orbweb, *args, "--node", c[0].http, env={"ORBWEB_API_KEY": API_KEY})
                 return done.stdout
 
             busiest = json.loads(await command("top", "--once", "--json"))["top"]["processes"][0]
@@ -289,9 +289,9 @@ async def test_operators_see_the_processes_and_a_draining_node_keeps_their_last_
             local.resume()
             assert await local.exit_code() == 0
             assert list(tmp_path.iterdir()) == [] and "drain.connections_left" not in local.log
-            await until(lambda: worker.told == [-1], "the event")
+            await until(lambda: worker.emitted == [-1], "the event")
             await worker.run("Client::watch('q', fn ($job) => tell($job));")
-            await until(lambda: worker.told == list(range(-1, 20)), "all jobs")
+            await until(lambda: worker.emitted == list(range(-1, 20)), "all jobs")
 
 
 async def test_a_reload_changes_the_connection_limit():
@@ -301,10 +301,10 @@ async def test_a_reload_changes_the_connection_limit():
         assert await first.next() == b"N;"
         c[0].config_path.write_text("workerman.connections_max = 1\n" + c[0].config_path.read_text())
         c[0].process.send_signal(signal.SIGHUP)
-        await c[0].says("config.reloaded")
+        await c[0].wait_for_log("config.reloaded")
         async with frames(c[0], "global_data") as second:
             second.send(get)
             assert await second.next() is None
         first.send(get)
         assert await first.next() == b"N;"
-        await c[0].says("reason=too_many")
+        await c[0].wait_for_log("reason=too_many")

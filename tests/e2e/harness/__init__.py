@@ -1,8 +1,8 @@
 """The harness of the end-to-end tests, which use real processes: nodes, clusters, clients and TCP relays."""
 
-from .cable import Cable
+from .cable import TcpRelay
 from .clients import SDKS, SdkError, connect, start_client
-from .cluster import SILENCE_S, Cluster, cluster
+from .cluster import FAILURE_DETECTION_S, Cluster, cluster
 from .events import Events
 from .load import Load
 from .node import Node
@@ -11,23 +11,23 @@ from .reads import Reads
 from .server_api import api, call
 from .settings import API_KEY, RARE_PINGS, token
 from .timing import assert_timing, time_limit
-from .waiting import DEADLINE_S, Ended, eventually
+from .waiting import DEADLINE_S, ProcessExited, eventually
 
 __all__ = [
     "API_KEY",
     "DEADLINE_S",
+    "FAILURE_DETECTION_S",
     "RARE_PINGS",
     "SDKS",
-    "SILENCE_S",
-    "Cable",
     "Cluster",
-    "Ended",
     "Events",
     "Load",
     "Node",
+    "ProcessExited",
     "Raw",
     "Reads",
     "SdkError",
+    "TcpRelay",
     "api",
     "assert_timing",
     "call",

@@ -14,22 +14,22 @@ from .node import free_port
 EVENTS = ("connect", "refresh", "subscribe", "sub_refresh", "publish", "rpc", "send")
 ALLOW: dict[str, Any] = {"result": {}}
 
-Answer = dict[str, Any] | Callable[[dict[str, Any]], Any]
+Response = dict[str, Any] | Callable[[dict[str, Any]], Any]
 
 
 class Backend:
     """The mock backend, with a URL for each event. It records every request."""
 
     def __init__(self) -> None:
-        self.answers: dict[str, Answer] = {"connect": {"result": {"user": "56"}}}
-        self.asked: list[tuple[str, dict[str, Any]]] = []
+        self.responses: dict[str, Response] = {"connect": {"result": {"user": "56"}}}
+        self.calls: list[tuple[str, dict[str, Any]]] = []
         self.requests: list[tuple[web.Request, bytes]] = []
         self.port = free_port()
         self._runner: web.AppRunner | None = None
 
     async def start(self, tls: ssl.SSLContext | None = None) -> None:
         app = web.Application()
-        app.router.add_post("/{event}", self._answer)
+        app.router.add_post("/{event}", self._respond)
         self._runner = web.AppRunner(app)
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", self.port, ssl_context=tls).start()
@@ -39,21 +39,21 @@ class Backend:
             await self._runner.cleanup()
             self._runner = None
 
-    async def _answer(self, request: web.Request) -> web.StreamResponse:
+    async def _respond(self, request: web.Request) -> web.StreamResponse:
         event, body = request.match_info["event"], await request.read()
-        asked = json.loads(body)
-        self.asked.append((event, asked))
+        requested = json.loads(body)
+        self.calls.append((event, requested))
         self.requests.append((request, body))
-        answer = self.answers.get(event, ALLOW)
-        if callable(answer):
-            answer = answer(asked)
-            if asyncio.iscoroutine(answer):
-                answer = await answer
-        return answer if isinstance(answer, web.StreamResponse) else web.json_response(answer)
+        response = self.responses.get(event, ALLOW)
+        if callable(response):
+            response = response(requested)
+            if asyncio.iscoroutine(response):
+                response = await response
+        return response if isinstance(response, web.StreamResponse) else web.json_response(response)
 
-    def heard(self, event: str) -> list[dict[str, Any]]:
+    def received(self, event: str) -> list[dict[str, Any]]:
         """All requests received for an event."""
-        return [body for name, body in self.asked if name == event]
+        return [body for name, body in self.calls if name == event]
 
     def hooks(self, **options: dict[str, Any]) -> str:
         """The hook configuration for all events. `options` are the settings of individual hooks."""

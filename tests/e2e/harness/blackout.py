@@ -27,14 +27,14 @@ from .waiting import eventually
 CHANNELS = [f"long:{number}" for number in range(20)]
 # The maximum age of each disk's last write when all nodes are killed: `data_sync`, plus the duration of a write on a
 # busy machine.
-BEHIND_S_MAX = 1.0
+WRITE_LAG_S_MAX = 1.0
 # The minimum number of acknowledged publications per round, however long that takes.
 ACKNOWLEDGED_MIN = 50
-GONE = (cent.CentError, aiohttp.ClientError, TimeoutError)
+CONNECTION_ERRORS = (cent.CentError, aiohttp.ClientError, TimeoutError)
 
 
 @dataclasses.dataclass
-class Blackout:
+class CrashResult:
     """The result of one round."""
 
     acknowledged: int = 0
@@ -42,8 +42,8 @@ class Blackout:
     lost: int = 0
     lost_late: int = 0
     # The largest age of any disk's last write.
-    behind_s: float = 0.0
-    back_s: float = 0.0
+    write_lag_s: float = 0.0
+    restart_s: float = 0.0
 
 
 class Load:
@@ -55,7 +55,7 @@ class Load:
 
     async def publish(self, node: Node) -> None:
         async with api(node) as server:
-            with contextlib.suppress(*GONE):
+            with contextlib.suppress(*CONNECTION_ERRORS):
                 while True:
                     data = next(self._numbers)
                     channel = CHANNELS[data % len(CHANNELS)]
@@ -63,7 +63,7 @@ class Load:
                     self.acknowledged.append((time.monotonic(), channel, data))
 
 
-async def held(node: Node) -> dict[str, set[int]]:
+async def stored(node: Node) -> dict[str, set[int]]:
     """All publications that the cluster stores, by channel."""
     found: dict[str, set[int]] = {}
     async with api(node) as server:
@@ -79,51 +79,53 @@ async def held(node: Node) -> dict[str, set[int]]:
     return found
 
 
-async def born(node: Node) -> float:
+async def cluster_start_time(node: Node) -> float:
     """The cluster's start time on our clock, computed from the age that a node reports. The true time may be
     slightly later."""
-    asked = time.monotonic()
+    request = time.monotonic()
     [report] = [it for it in (await node.status())["nodes"] if it["name"] == node.name]
-    return asked - float(report["lived_ms"]) / 1000
+    return request - float(report["lived_ms"]) / 1000
 
 
-def written(c: Cluster, node: Node) -> float:
+def age_at_last_write(c: Cluster, node: Node) -> float:
     """The cluster's age in seconds at the last write to a node's disk."""
-    lines = orbweb("data", "inspect", str(c.folder / node.name)).stdout.splitlines()
+    lines = orbweb("data", "inspect", str(c.directory / node.name)).stdout.splitlines()
     [lived] = [line.split()[1:] for line in lines if line.startswith("lived ")]
     units = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
     parts = [re.fullmatch(r"(\d+)([a-z]+)", part) for part in lived]
     return sum(int(part[1]) * units[part[2]] for part in parts if part)
 
 
-async def blackout(c: Cluster, load: Load, loaded_s: float) -> tuple[float, float]:
+async def kill_all(c: Cluster, load: Load, loaded_s: float) -> tuple[float, float]:
     """Kills all nodes under load. Returns the time of the kill, and the earliest of the disks' last write times."""
     publishing = [asyncio.ensure_future(load.publish(node)) for node in c for _ in range(3)]
     goal = len(load.acknowledged) + ACKNOWLEDGED_MIN
     await eventually(lambda: len(load.acknowledged) > goal, what="the load flows")
     await asyncio.sleep(loaded_s)
-    begins = [await born(node) for node in c]
-    ended = time.monotonic()
+    start_times = [await cluster_start_time(node) for node in c]
+    killed_at = time.monotonic()
     for node in c:
         os.kill(node.pid, signal.SIGKILL)
     for node in c:
         node.kill()
     await asyncio.gather(*publishing)
-    return ended, min(begin + written(c, node) for begin, node in zip(begins, c, strict=True))
+    return killed_at, min(
+        start_time + age_at_last_write(c, node) for start_time, node in zip(start_times, c, strict=True)
+    )
 
 
-async def back(c: Cluster, load: Load, safe: float) -> Blackout:
-    """Restarts all nodes and counts the lost publications. Those acknowledged before `safe` must survive."""
-    began = time.monotonic()
+async def restart_all(c: Cluster, load: Load, durable_before: float) -> CrashResult:
+    """Restarts all nodes and counts the lost publications. Those acknowledged before `durable_before` must survive."""
+    started = time.monotonic()
     for node in c:
         node.launch()
     await asyncio.gather(*(node.ready() for node in c))
-    result = Blackout(acknowledged=len(load.acknowledged), back_s=time.monotonic() - began)
-    found = await held(c[0])
+    result = CrashResult(acknowledged=len(load.acknowledged), restart_s=time.monotonic() - started)
+    found = await stored(c[0])
     for at, channel, data in load.acknowledged:
         if data not in found[channel]:
-            result.lost += at < safe
-            result.lost_late += at >= safe
+            result.lost += at < durable_before
+            result.lost_late += at >= durable_before
     # Later rounds don't count it again.
     load.acknowledged = [it for it in load.acknowledged if it[2] in found[it[1]]]
     return result
@@ -134,7 +136,7 @@ async def with_disks(nodes: int, *args: str) -> AsyncIterator[Cluster]:
     """A cluster in which each node has a disk."""
     async with cluster(nodes, start=False, peers=True) as c:
         for node in c:
-            node.args += ["--set", f"data_dir={c.folder}/{node.name}", *args]
+            node.args += ["--set", f"data_dir={c.directory}/{node.name}", *args]
             node.launch()
         await asyncio.gather(*(node.ready() for node in c))
         yield c
@@ -147,13 +149,13 @@ async def rounds(
     sync: str = "100ms",
     lose_disk: bool = False,
     client: Callable[[Cluster, str], Awaitable[Any]] | None = None,
-    say: Callable[[str], Any] = print,
-    behind_s_max: float = BEHIND_S_MAX,
-) -> list[Blackout]:
+    log: Callable[[str], Any] = print,
+    write_lag_s_max: float = WRITE_LAG_S_MAX,
+) -> list[CrashResult]:
     """Runs several full-cluster crashes in sequence.
 
     `client(c, token)` connects an SDK client, which must resume each time. With `sync="0s"`, every acknowledged
-    publication must survive. Otherwise, those older than the last write or than `behind_s_max` must survive.
+    publication must survive. Otherwise, those older than the last write or than `write_lag_s_max` must survive.
     """
     results = []
     args = ("--set", f"copies={copies}", "--set", f"data_sync={sync}")
@@ -168,15 +170,15 @@ async def rounds(
             if client:
                 await feed.publish()
                 await feed.reached(alice)
-            ended, safe = await blackout(c, load, loaded_s)
-            safe = math.inf if sync == "0s" else safe
+            killed_at, durable_before = await kill_all(c, load, loaded_s)
+            durable_before = math.inf if sync == "0s" else durable_before
             if lose_disk:
-                shutil.rmtree(c.folder / c[at % len(c)].name)
-            results.append(await back(c, load, max(safe, ended - behind_s_max)))
-            results[-1].behind_s = max(ended - safe, 0.0)
+                shutil.rmtree(c.directory / c[at % len(c)].name)
+            results.append(await restart_all(c, load, max(durable_before, killed_at - write_lag_s_max)))
+            results[-1].write_lag_s = max(killed_at - durable_before, 0.0)
             if client:
                 await resumed(alice, "#alice")
-            say(f"round {at + 1}: {results[-1]}")
+            log(f"round {at + 1}: {results[-1]}")
         if client:
             await feed.publish(1)
             await feed.reached(alice)

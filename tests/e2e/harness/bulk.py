@@ -34,9 +34,9 @@ class Bulk:
     async def call(self, method, **body):
         """Returns a node's response to one call. Fails if the call is rejected."""
         url = f"{next(self._nodes).http}/api/{method}"
-        async with self._session.post(url, data=json.dumps(body)) as answer:
-            assert answer.status == 200, f"{url}: {answer.status} {await answer.text()}"
-            return await answer.json()
+        async with self._session.post(url, data=json.dumps(body)) as response:
+            assert response.status == 200, f"{url}: {response.status} {await response.text()}"
+            return await response.json()
 
     async def commands(self, commands):
         """Executes commands, each an object with one field, in any order. Fails on any error."""
@@ -83,7 +83,7 @@ def batches(commands):
         yield batch
 
 
-def check(answers, number):
-    failed = [answer for answer in answers if "error" in answer]
-    assert not failed, f"{len(failed)} of {len(answers)} calls failed: {failed[:3]}"
-    assert len(answers) == number, f"{len(answers)} answers to {number} calls"
+def check(responses, number):
+    failed = [response for response in responses if "error" in response]
+    assert not failed, f"{len(failed)} of {len(responses)} calls failed: {failed[:3]}"
+    assert len(responses) == number, f"{len(responses)} answers to {number} calls"

@@ -10,7 +10,7 @@ import contextlib
 from .node import free_port
 
 
-class Cable:
+class TcpRelay:
     """Relays each new connection to the first of its nodes that accepts it, round-robin."""
 
     def __init__(self, *nodes):
@@ -24,7 +24,7 @@ class Cable:
         self._writers = set()
 
     async def __aenter__(self):
-        await self.mend()
+        await self.restore()
         return self
 
     async def __aexit__(self, *_):
@@ -45,7 +45,7 @@ class Cable:
             self._server = None
         self.drop()
 
-    async def mend(self):
+    async def restore(self):
         """Accepts connections again, on the same port."""
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", self._port)
 

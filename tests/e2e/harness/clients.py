@@ -10,7 +10,7 @@ __all__ = ["SDKS", "SdkError", "connect", "start_client"]
 
 
 async def start_client(sdk, to, **options):
-    """Returns an SDK client that has started to connect. `to` is a node, a `Cable` or a URL.
+    """Returns an SDK client that has started to connect. `to` is a node, a `TcpRelay` or a URL.
 
     Options: `user` (development mode), `token`, `tokens` (what getToken returns, in order), `data`, `protobuf`, and
     those of the client's class.

@@ -12,14 +12,14 @@ from .waiting import DEADLINE_S, POLL_S, eventually
 
 SLOTS = 16384
 # The minimum time in seconds in which nodes detect a failure by missing heartbeats alone.
-SILENCE_S = 0.4
+FAILURE_DETECTION_S = 0.4
 
 
 class Cluster:
     """The nodes of one cluster. `c[0]` is the seed of the others."""
 
-    def __init__(self, folder, **options):
-        self.folder = pathlib.Path(folder)
+    def __init__(self, directory, **options):
+        self.directory = pathlib.Path(directory)
         self.options = options
         self.nodes = []
         self.secret = self.new_secret("secret")
@@ -35,7 +35,7 @@ class Cluster:
 
     def new_secret(self, name):
         """Creates a file with a new secret."""
-        path = self.folder / name
+        path = self.directory / name
         path.write_text(orbweb("secret").stdout)
         path.chmod(0o600)
         return path
@@ -47,11 +47,11 @@ class Cluster:
         options.setdefault("one_thread", len(self.nodes) % 2 == 1)
         join = self.nodes[:1] if join is None else join
         options = {"secret": self.secret, **self.options, **options}
-        node = Node(name, self.folder, join=join, **options)
+        node = Node(name, self.directory, join=join, **options)
         self.nodes.append(node)
         return node
 
-    def introduce(self):
+    def seed_with_all_peers(self):
         """Gives every node all others as seeds, for its next start."""
         for node in self.nodes:
             node.join = [other for other in self.nodes if other is not node]
@@ -89,7 +89,7 @@ class Cluster:
         await eventually(agreed, within, "the cluster settled")
         return self
 
-    async def whole(self, within=2 * DEADLINE_S):
+    async def wait_healthy(self, within=2 * DEADLINE_S):
         """Waits until the cluster is healthy: all nodes are running and ready, agree on ownership, and have all
         their slots fully replicated.
 
@@ -105,9 +105,9 @@ class Cluster:
         members = await self.running[0].members()
         serving = {name: member["serving"] for name, member in members.items()}
         assert set(serving.values()) == {"full"}, serving
-        for said in ("slots_under_replicated", "slots_astray"):
-            slots = {name: member[said] for name, member in members.items()}
-            assert not any(slots.values()), f"{said}: {slots}"
+        for output in ("slots_under_replicated", "slots_astray"):
+            slots = {name: member[output] for name, member in members.items()}
+            assert not any(slots.values()), f"{output}: {slots}"
         return True
 
     async def slots(self):
@@ -123,20 +123,20 @@ class Cluster:
                 return key
             assert number < 2000, f"{owner} owns none of 2000 keys"
 
-    async def lined(self):
+    async def wait_for_liveness_connections(self):
         """Waits until every pair of running nodes has a liveness connection."""
 
-        async def all_lined():
+        async def all_connected():
             up = [await node.counter("orbweb_lifeline_up") for node in self.running]
             assert up == [len(up) - 1] * len(up), f"lifelines: {up}"
             return True
 
-        await eventually(all_lined, what="lifelines between all")
+        await eventually(all_connected, what="lifelines between all")
 
     async def gone(self, node, key, within=DEADLINE_S, poll=POLL_S):
         """Waits until no other running node has `node` in its view, so that none considers it the owner of a key.
         Returns the seconds that this took. (`/api/status` would query the dead node.)"""
-        began = time.monotonic()
+        started = time.monotonic()
 
         async def unanimous():
             others = [other for other in self.running if other is not node]
@@ -144,11 +144,11 @@ class Cluster:
             return node.name not in owners
 
         await eventually(unanimous, within, f"{node.name} gone from every view", poll)
-        return time.monotonic() - began
+        return time.monotonic() - started
 
     def panics(self):
         """The log lines of all nodes that report a panic."""
-        logs = self.folder.glob("*.log")
+        logs = self.directory.glob("*.log")
         return [
             f"{log.name}: {line}"
             for log in logs
@@ -160,7 +160,7 @@ class Cluster:
         """The last lines of all logs, for a failed test."""
         return "\n".join(
             f"--- {log.name}\n" + "\n".join(log.read_text(errors="replace").splitlines()[-lines:])
-            for log in sorted(self.folder.glob("*.log"))
+            for log in sorted(self.directory.glob("*.log"))
         )
 
 
@@ -172,13 +172,13 @@ async def cluster(size, start=True, peers=False, **options):
     With `peers`, each node has all others as seeds, so any node can be restarted. A panic in any node fails the
     test.
     """
-    with tempfile.TemporaryDirectory(prefix="orbweb-e2e-") as folder:
-        web = Cluster(folder, **options)
+    with tempfile.TemporaryDirectory(prefix="orbweb-e2e-") as directory:
+        web = Cluster(directory, **options)
         try:
             for _ in range(size):
                 web.node()
             if peers:
-                web.introduce()
+                web.seed_with_all_peers()
             if start:
                 for node in web.nodes:
                     node.launch()

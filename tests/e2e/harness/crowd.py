@@ -23,7 +23,7 @@ from .settings import token
 READ_BYTES = 1 << 18
 # The length of a response's prefix, which identifies its type.
 KEPT_BYTES = 200
-ANSWER_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 # The size limit of the one response that is reported in full.
 LINE_BYTES = 64 << 20
 
@@ -32,15 +32,15 @@ class Member:
     """A minimal WebSocket client that is subscribed to the channel."""
 
     def __init__(self, url: str, channel: str, user: str) -> None:
-        place = urllib.parse.urlsplit(url)
-        self.socket = socket.create_connection((place.hostname, place.port), timeout=ANSWER_S)
+        address = urllib.parse.urlsplit(url)
+        self.socket = socket.create_connection((address.hostname, address.port), timeout=RESPONSE_TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.message = bytearray()
         self.kept_bytes = KEPT_BYTES
         self.bytes = 0
         self._header = bytearray()
         self._left = 0
-        self._upgrade(place)
+        self._upgrade(address)
         self._call({"id": 1, "connect": {"token": token(user)}})
         self._call({"id": 2, "subscribe": {"channel": channel}})
         self.socket.setblocking(False)
@@ -82,20 +82,20 @@ class Member:
             if header[0] & 0x0F:
                 self.message.clear()
 
-    def _upgrade(self, place: urllib.parse.SplitResult) -> None:
+    def _upgrade(self, address: urllib.parse.SplitResult) -> None:
         lines = (
-            f"GET {place.path} HTTP/1.1",
-            f"Host: {place.netloc}",
+            f"GET {address.path} HTTP/1.1",
+            f"Host: {address.netloc}",
             "Connection: Upgrade",
             "Upgrade: websocket",
             "Sec-WebSocket-Version: 13",
             "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
         )
         self.socket.sendall("\r\n".join([*lines, "", ""]).encode())
-        answer = b""
-        while not answer.endswith(b"\r\n\r\n"):
-            answer += self.socket.recv(1)
-        assert answer.startswith(b"HTTP/1.1 101"), answer
+        response = b""
+        while not response.endswith(b"\r\n\r\n"):
+            response += self.socket.recv(1)
+        assert response.startswith(b"HTTP/1.1 101"), response
 
     def _call(self, command: dict[str, Any]) -> None:
         self.send(command)
@@ -104,12 +104,12 @@ class Member:
         assert b'"error"' not in self.message, bytes(self.message)
 
 
-def ask(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
+def request_all(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
     """Sends the command from all subscribers at once, and reads until each has its response."""
     sample = members[0]
     sample.kept_bytes = 1 << 30
     before = sum(member.bytes for member in members)
-    began = time.monotonic()
+    started = time.monotonic()
     poll, buffer = select.epoll(), memoryview(bytearray(READ_BYTES))
     waiting, errors = {}, []
     for member in members:
@@ -120,7 +120,7 @@ def ask(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
             continue
         waiting[member.socket.fileno()] = member
         poll.register(member.socket, select.EPOLLIN)
-    while waiting and time.monotonic() < began + ANSWER_S:
+    while waiting and time.monotonic() < started + RESPONSE_TIMEOUT_S:
         for number, _ in poll.poll(1.0):
             member = waiting[number]
             try:
@@ -140,28 +140,28 @@ def ask(members: list[Member], command: dict[str, Any]) -> dict[str, Any]:
         "failed": len(errors) + len(waiting),
         "errors": errors[:3],
         "megabytes": round((sum(member.bytes for member in members) - before) / 1e6, 1),
-        "seconds": round(time.monotonic() - began, 3),
+        "seconds": round(time.monotonic() - started, 3),
         "sample": json.loads(sample.message) if not waiting and not errors else None,
     }
 
 
-class Crowd:
+class SubscriberPool:
     """A handle to the subscribers' process."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
 
-    async def ask(self, command: dict[str, Any]) -> dict[str, Any]:
-        """The result of `ask` in the subscribers' process."""
+    async def request_all(self, command: dict[str, Any]) -> dict[str, Any]:
+        """The result of `request_all` in the subscribers' process."""
         assert self._process.stdin and self._process.stdout
         self._process.stdin.write(json.dumps(command).encode() + b"\n")
         line = await self._process.stdout.readline()
-        assert line, "the crowd is gone"
+        assert line, "the subscribers' process has exited"
         return json.loads(line)
 
 
 @contextlib.asynccontextmanager
-async def crowd(nodes: Sequence[Node], channel: str, members: int) -> AsyncIterator[Crowd]:
+async def subscriber_pool(nodes: Sequence[Node], channel: str, members: int) -> AsyncIterator[SubscriberPool]:
     """Subscribers of one channel, spread over the nodes."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -173,14 +173,14 @@ async def crowd(nodes: Sequence[Node], channel: str, members: int) -> AsyncItera
     )
     try:
         assert process.stdout and await process.stdout.readline() == b"ready\n", "not all got in"
-        yield Crowd(process)
+        yield SubscriberPool(process)
     finally:
         if process.returncode is None:
             process.kill()
         await process.wait()
 
 
-def stand_back() -> None:
+def lower_priority() -> None:
     """Lowers this process's CPU priority. In production, clients don't compete with the nodes for CPU."""
     os.nice(19)
     # If Linux has this file (autogroup scheduling), it divides CPU time among sessions first.
@@ -191,11 +191,11 @@ def stand_back() -> None:
 
 def main() -> None:
     channel, number, *urls = sys.argv[1:]
-    stand_back()
+    lower_priority()
     members = [Member(urls[n % len(urls)], channel, f"member-{n}") for n in range(int(number))]
     print("ready", flush=True)
     for line in sys.stdin:
-        print(json.dumps(ask(members, json.loads(line))), flush=True)
+        print(json.dumps(request_all(members, json.loads(line))), flush=True)
 
 
 if __name__ == "__main__":

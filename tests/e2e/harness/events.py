@@ -10,7 +10,7 @@ class Events:
 
     def __init__(self):
         self.log = []
-        self._taken = set()
+        self._consumed = set()
         self._more = asyncio.Event()
         self._watcher = None
 
@@ -26,7 +26,7 @@ class Events:
 
     def seen(self, kind, **match):
         """All events of a kind so far, consumed or not."""
-        return [event for event in self.log if self._fits(event, kind, match)]
+        return [event for event in self.log if self._matches(event, kind, match)]
 
     async def next(self, kind, within=DEADLINE_S, **match):
         """Consumes the first unconsumed matching event of a kind, waiting for it if necessary."""
@@ -34,8 +34,8 @@ class Events:
             async with asyncio.timeout(within):
                 while True:
                     for number, event in enumerate(self.log):
-                        if number not in self._taken and self._fits(event, kind, match):
-                            self._taken.add(number)
+                        if number not in self._consumed and self._matches(event, kind, match):
+                            self._consumed.add(number)
                             return event
                     self._more.clear()
                     await self._more.wait()
@@ -58,5 +58,5 @@ class Events:
             raise AssertionError(f"{found} of {number} events {kind} {match or ''} within {within} s") from None
 
     @staticmethod
-    def _fits(event, kind, match):
+    def _matches(event, kind, match):
         return event["kind"] == kind and all(key in event and event[key] == value for key, value in match.items())

@@ -48,7 +48,7 @@ class Plan:
     gossip_only: bool = False
     # Seconds without faults before each fault. A two-node cluster needs 10 to establish its stable membership; without
     # that, the survivor doesn't serve alone.
-    rest: int = 0
+    idle: int = 0
     sdks: tuple = ("js", "python", "js", "python")
 
     @classmethod
@@ -80,28 +80,30 @@ class Report:
     seconds: float
     faults: list
     recorder: Recorder
-    # Subscriber's `Account` → acknowledged publications that it never received.
-    lacking: dict
+    # Subscriber's `SubscriberLog` → acknowledged publications that it never received.
+    missing: dict
 
     @property
     def lost(self):
         """Publications that some subscriber is missing."""
-        return set().union(*self.lacking.values())
+        return set().union(*self.missing.values())
 
     @property
     def gaps(self):
-        return [(x.name, *gap) for x in self.recorder.accounts for gap in x.gaps]
+        return [(x.name, *gap) for x in self.recorder.subscriber_logs for gap in x.gaps]
 
     @property
-    def foreign(self):
-        return [(x.name, *item) for x in self.recorder.accounts for item in x.foreign]
+    def never_sent(self):
+        return [(x.name, *item) for x in self.recorder.subscriber_logs for item in x.never_sent]
 
     @property
     def out_of_order(self):
-        return self._named(lambda account: account.out_of_order())
+        return self._named(lambda subscriber_log: subscriber_log.out_of_order())
 
     def duplicates(self, kind=None):
-        return self._named(lambda account: account.again if kind in (None, account.kind) else [])
+        return self._named(
+            lambda subscriber_log: subscriber_log.duplicates if kind in (None, subscriber_log.kind) else []
+        )
 
     @property
     def refused(self):
@@ -122,7 +124,7 @@ class Report:
         promised = {
             "acknowledged and lost": sorted(map(self.recorder.name, self.lost)),
             "positions lost": self.gaps,
-            "never sent, yet received": self.foreign,
+            "never sent, yet received": self.never_sent,
         }
         if self.plan.pauses == 0:
             promised["out of order"] = self.out_of_order
@@ -147,14 +149,14 @@ class Report:
     def figures(self):
         """The report as numbers, for JSON."""
         kills = self._kills
-        kinds = sorted({account.kind for account in self.recorder.accounts})
+        kinds = sorted({subscriber_log.kind for subscriber_log in self.recorder.subscriber_logs})
         return {
             **dataclasses.asdict(self.plan),
             "seconds": round(self.seconds, 1),
             "acknowledged": self.recorder.acknowledged,
             "lost": len(self.lost),
             "positions_lost": len(self.gaps),
-            "never_sent": len(self.foreign),
+            "never_sent": len(self.never_sent),
             "out_of_order": len(self.out_of_order),
             "duplicates": {kind: len(self.duplicates(kind)) for kind in kinds},
             "unknown": {"refused": self.refused, "cut": self.cut},
@@ -172,18 +174,18 @@ class Report:
             ("positions lost", found["positions_lost"]),
             ("never sent, yet received", found["never_sent"]),
             ("out of order", found["out_of_order"]),
-            ("duplicates", words(found["duplicates"])),
-            ("unknown", words(found["unknown"])),
-            ("kills", words(found["kills_by_role"])),
-            ("pauses of a process", words(found["pauses_by_role"])),
+            ("duplicates", format_pairs(found["duplicates"])),
+            ("unknown", format_pairs(found["unknown"])),
+            ("kills", format_pairs(found["kills_by_role"])),
+            ("pauses of a process", format_pairs(found["pauses_by_role"])),
         ]
         for role, pause in found["failover_pause_s"].items():
-            rows.append((f"failover pause, {role} killed", f"{words(pause)} s"))
+            rows.append((f"failover pause, {role} killed", f"{format_pairs(pause)} s"))
         return table(rows)
 
     def _named(self, found):
         name = self.recorder.name
-        return [(x.name, name(item)) for x in self.recorder.accounts for item in found(x)]
+        return [(x.name, name(item)) for x in self.recorder.subscriber_logs for item in found(x)]
 
 
 def by_role(faults, figure):
@@ -196,14 +198,14 @@ def spread(kills):
     return {"n": len(kills), **pauses}
 
 
-def words(figures):
+def format_pairs(figures):
     return ", ".join(f"{name} {value}" for name, value in figures.items()) or "none"
 
 
-async def failover(plan, say=print):
+async def failover(plan, log=print):
     """Executes a plan and returns its report."""
-    say(f"failover, replayed by {plan}")
-    began = time.monotonic()
+    log(f"failover, replayed by {plan}")
+    started = time.monotonic()
     recorder = Recorder()
     faults = schedule(plan.seed, plan.kills, plan.pauses, plan.pause_max)
     options = {"more": f"copies = {plan.copies}\n", "lifelines": not plan.gossip_only}
@@ -221,11 +223,11 @@ async def failover(plan, say=print):
             sdk_pause_s=1 / (plan.channel_rate * SDK_SHARE),
         )
         async with traffic:
-            await Faults(c, traffic, say, plan.rest).carry_out(faults)
+            await Faults(c, traffic, log, plan.idle).execute(faults)
             await recorder.reaches(plan.publications, DEADLINE_S + plan.publications / plan.rate * 10)
             await traffic.stop()
-            lacking = await traffic.arrived()
-    seconds = time.monotonic() - began
-    report = Report(plan, seconds, faults, recorder, lacking)
-    say(report.table())
+            missing = await traffic.arrived()
+    seconds = time.monotonic() - started
+    report = Report(plan, seconds, faults, recorder, missing)
+    log(report.table())
     return report

@@ -5,7 +5,7 @@ import contextlib
 import dataclasses
 import random
 
-from .keeper import Keeper
+from .keeper import RecoveringClient
 from .recorder import Resumption
 from .waiting import DEADLINE_S
 
@@ -34,8 +34,8 @@ class Fault:
         how = f"{self.seconds:.1f} s" if self.kind == "pause" else ""
         how = "started at once" if self.at_once else how
         resumed = "" if self.resumed_s is None else f"resumed after {self.resumed_s:.2f} s"
-        words = [self.kind, self.role, self.victim, self.channel, how, resumed]
-        return " ".join(filter(None, words))
+        parts = [self.kind, self.role, self.victim, self.channel, how, resumed]
+        return " ".join(filter(None, parts))
 
 
 def schedule(seed, kills, pauses, pause_s_max):
@@ -78,46 +78,46 @@ class Probe:
         """Waits until every subscriber has received a publication of the probe."""
         await self._stack.__aenter__()
         for node in self._nodes:
-            account = self._recorder.visitor(f"probe-{node.name}", "probe", [self.channel])
-            keeper = Keeper(account.name, [node], account)
-            self.listeners.append(account)
-            await self._stack.enter_async_context(keeper)
-            self._publisher = keeper
-        line = self._recorder.line(self.channel, "probe")
-        flows = Resumption(self.listeners, [self.channel])
-        task = asyncio.ensure_future(self._publish(line))
+            subscriber_log = self._recorder.late_subscriber_log(f"probe-{node.name}", "probe", [self.channel])
+            client = RecoveringClient(subscriber_log.name, [node], subscriber_log)
+            self.listeners.append(subscriber_log)
+            await self._stack.enter_async_context(client)
+            self._publisher = client
+        publisher_log = self._recorder.publisher_log(self.channel, "probe")
+        resumption = Resumption(self.listeners, [self.channel])
+        task = asyncio.ensure_future(self._publish(publisher_log))
         self._stack.push_async_callback(self._stop, task)
-        await flows.worst(DEADLINE_S)
+        await resumption.worst(DEADLINE_S)
         return self
 
     async def __aexit__(self, *_):
         await self._stack.aclose()
 
-    async def _publish(self, line):
+    async def _publish(self, publisher_log):
         while True:
-            await self._publisher.publish([line])
+            await self._publisher.publish([publisher_log])
             await asyncio.sleep(PROBE_S)
 
     async def _stop(self, task):
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
-        await self._publisher.all_answered(DEADLINE_S)
+        await self._publisher.wait_for_responses(DEADLINE_S)
 
 
 class Faults:
     """Executes a fault schedule on a cluster under traffic."""
 
-    def __init__(self, c, traffic, say=print, rest=0):
-        self._cluster, self._traffic, self._say, self._rest = c, traffic, say, rest
+    def __init__(self, c, traffic, log=print, idle_s=0):
+        self._cluster, self._traffic, self._log, self._idle_s = c, traffic, log, idle_s
 
-    async def carry_out(self, faults):
+    async def execute(self, faults):
         for number, fault in enumerate(faults, 1):
-            await self._cluster.whole()
-            await asyncio.sleep(self._rest)
+            await self._cluster.wait_healthy()
+            await asyncio.sleep(self._idle_s)
             await getattr(self, f"_{fault.kind}")(fault)
-            self._say(f"{number}/{len(faults)} {fault}")
-        await self._cluster.whole()
+            self._log(f"{number}/{len(faults)} {fault}")
+        await self._cluster.wait_healthy()
 
     async def _kill(self, fault):
         victim = await self._victim(fault)
@@ -126,7 +126,7 @@ class Faults:
         if fault.role == "gateway":
             channels.update(await self._channels_not_owned_by(victim))
         async with Probe(self._traffic.recorder, fault.channel, survivors) as probe:
-            cut_off = self._accounts_on(victim, channels)
+            cut_off = self._subscriber_logs_on(victim, channels)
             listeners = cut_off if fault.role == "gateway" else probe.listeners
             resumption = Resumption(listeners, channels)
             victim.kill()
@@ -136,10 +136,10 @@ class Faults:
         if not fault.at_once:
             victim.launch()
 
-    def _accounts_on(self, node, channels):
-        """The `Account`s of the clients that are connected to this node and subscribed to any of these channels."""
-        accounts = [client.account for client in self._traffic.clients if client.node is node]
-        return [account for account in accounts if account.channels & channels]
+    def _subscriber_logs_on(self, node, channels):
+        """The logs of the clients that are connected to this node and subscribed to any of these channels."""
+        subscriber_logs = [client.subscriber_log for client in self._traffic.clients if client.node is node]
+        return [subscriber_log for subscriber_log in subscriber_logs if subscriber_log.channels & channels]
 
     async def _pause(self, fault):
         victim = await self._victim(fault)
@@ -166,7 +166,7 @@ class Faults:
         one, so that the fault affects only the client's connection."""
         clients = [client for client in self._traffic.clients if client.node is not None]
         client = clients[fault.pick % len(clients)]
-        own = sorted(client.account.channels)
+        own = sorted(client.subscriber_log.channels)
         others = [name for name in await self._channels_not_owned_by(client.node) if name in own]
         fault.channel = (others or own)[fault.pick % len(others or own)]
         return client.node

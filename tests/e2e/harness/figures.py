@@ -10,16 +10,16 @@ import platform
 
 def parser(doc, command=""):
     """A parser with the arguments that every benchmark has."""
-    words = argparse.ArgumentParser(prog=f"tests/bench/measure {command}".strip(), description=doc)
-    words.add_argument("--json", type=pathlib.Path, help="also write the figures to this file")
-    return words
+    arguments = argparse.ArgumentParser(prog=f"tests/bench/measure {command}".strip(), description=doc)
+    arguments.add_argument("--json", type=pathlib.Path, help="also write the figures to this file")
+    return arguments
 
 
-def add_numbers(words, numbers):
+def add_int_options(arguments, numbers):
     """Adds integer options: name → default and help text."""
     for name, (default, text) in numbers.items():
-        words.add_argument(f"--{name.replace('_', '-')}", type=int, default=default, help=f"{text} [{default}]")
-    return words
+        arguments.add_argument(f"--{name.replace('_', '-')}", type=int, default=default, help=f"{text} [{default}]")
+    return arguments
 
 
 def machine():
@@ -31,7 +31,7 @@ def machine():
     }
 
 
-def stolen():
+def steal_seconds():
     """CPU steal time so far, in core-seconds: the time for which this virtual machine waited for the host's cores."""
     return int(pathlib.Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
 
@@ -48,7 +48,7 @@ def table(rows):
     return "\n".join(f"{name:<{width}}  {value}" for name, value in rows)
 
 
-def tell(found, rows, file=None):
+def print_results(found, rows, file=None):
     """Prints a table, and writes the results to a file if one is given."""
     if file:
         file.write_text(json.dumps(found, indent=2) + "\n")
@@ -56,6 +56,6 @@ def tell(found, rows, file=None):
     print(table([*rows, ("machine", f"{where['cores']} cores, load {where['load']} before")]))
 
 
-def millis(micros):
+def format_latencies(micros):
     """Formats latencies in milliseconds."""
     return f"p50 {micros['p50'] / 1000:.2f} ms, p99 {micros['p99'] / 1000:.2f} ms, max {micros['max'] / 1000:.1f} ms"

@@ -18,7 +18,7 @@ TEXT = "x" * 65_000
 AT_ONCE = 8
 # Commands per second. This is below the connection's rate limit, so that the node doesn't close it.
 RATE = 900
-LOOK_S = 0.1
+SAMPLE_S = 0.1
 # Commands per publication.
 COMMANDS = 3
 
@@ -44,10 +44,10 @@ class Filler:
 
     async def fill(self, *, until_refused: bool = True, publications: int = 10_000) -> None:
         """Publishes at most `publications` times, or until a command is rejected."""
-        began = time.monotonic()
+        started = time.monotonic()
         for number in range(0, publications, AT_ONCE):
             await self._publish(list(itertools.islice(self.channels, AT_ONCE)))
-            await asyncio.sleep(began + COMMANDS * (number + AT_ONCE) / RATE - time.monotonic())
+            await asyncio.sleep(started + COMMANDS * (number + AT_ONCE) / RATE - time.monotonic())
             if until_refused and self.refused:
                 return
         assert not until_refused, f"{publications} publications were taken"
@@ -65,37 +65,37 @@ class Filler:
             await self._raw.send({"id": number, method: request})
         done: list[dict] = []
         while len(done) < len(channels):
-            answer = await self._raw.receive()
+            response = await self._raw.receive()
             # The client also receives its own publications.
-            if "id" in answer:
-                done.append(answer)
-        for answer in done:
+            if "id" in response:
+                done.append(response)
+        for response in done:
             # A stalled node returns error 100: the outcome of the publication is unknown.
-            if answer.get("error", {}).get("code") not in (None, UNKNOWN):
-                self.refusals.add(answer["error"]["code"])
-                self.refused = channels[answer["id"] - 1000]
-        return [channels[answer["id"] - 1000] for answer in done if "error" not in answer]
+            if response.get("error", {}).get("code") not in (None, UNKNOWN):
+                self.refusals.add(response["error"]["code"])
+                self.refused = channels[response["id"] - 1000]
+        return [channels[response["id"] - 1000] for response in done if "error" not in response]
 
 
-class Gauge:
+class MemoryMonitor:
     """Samples the nodes' memory continuously."""
 
     def __init__(self, nodes: Iterable[Node], bytes_of: Callable[[Node], int] = Node.memory_bytes) -> None:
         self.nodes = list(nodes)
         self.bytes_of = bytes_of
-        self.most = dict.fromkeys((node.name for node in self.nodes), 0)
+        self.peak = dict.fromkeys((node.name for node in self.nodes), 0)
         self._task: asyncio.Task
 
     async def __aenter__(self) -> Self:
-        self._task = asyncio.create_task(self._look())
+        self._task = asyncio.create_task(self._sample())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._task.cancel()
 
-    async def _look(self) -> None:
+    async def _sample(self) -> None:
         while True:
             for node in self.nodes:
                 if node.running:
-                    self.most[node.name] = max(self.most[node.name], self.bytes_of(node))
-            await asyncio.sleep(LOOK_S)
+                    self.peak[node.name] = max(self.peak[node.name], self.bytes_of(node))
+            await asyncio.sleep(SAMPLE_S)

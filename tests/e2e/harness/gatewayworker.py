@@ -79,8 +79,8 @@ class Browser:
     async def dial(cls, port: int) -> Self:
         browser = cls(*await asyncio.open_connection("127.0.0.1", port, limit=4096))
         browser.writer.write(HANDSHAKE.encode())
-        answer = await browser.reader.readuntil(b"\r\n\r\n")
-        assert answer.startswith(b"HTTP/1.1 101 "), answer
+        response = await browser.reader.readuntil(b"\r\n\r\n")
+        assert response.startswith(b"HTTP/1.1 101 "), response
         return browser
 
     def send(self, text: str) -> None:
@@ -95,7 +95,7 @@ class Browser:
         assert kind == 0x81 and length < 126, (kind, length)
         return (await self.reader.readexactly(length)).decode()
 
-    def leave(self) -> None:
+    def close(self) -> None:
         self.writer.transport.abort()
 
 
@@ -111,22 +111,22 @@ class Worker:
 
     @classmethod
     @contextlib.asynccontextmanager
-    async def meet(cls, register: int, gateways: int, beside: list[int] | None = None) -> AsyncIterator[Self]:
-        """Connects to all gateways once the Register lists `gateways` of them. `beside`: in single-address mode,
+    async def connect(cls, register: int, gateways: int, local_ports: list[int] | None = None) -> AsyncIterator[Self]:
+        """Connects to all gateways once the Register lists `gateways` of them. `local_ports`: in single-address mode,
         each node's port for its local worker."""
-        worker = cls(bool(beside))
+        worker = cls(bool(local_ports))
         reader, writer = await asyncio.open_connection("127.0.0.1", register)
         hello = {"event": "worker_connect", "secret_key": SECRET}
         writer.write(json.dumps(hello).encode() + b"\n")
         try:
             async with asyncio.timeout(DEADLINE_S):
                 addresses: list[str] = []
-                while len(addresses) < (1 if beside else gateways):
+                while len(addresses) < (1 if local_ports else gateways):
                     addresses = json.loads(await reader.readline())["addresses"]
-            if beside:
-                addresses = [f"127.0.0.1:{port}" for port in beside]
+            if local_ports:
+                addresses = [f"127.0.0.1:{port}" for port in local_ports]
             for number, address in enumerate(sorted(addresses)):
-                await worker.greet(number, address)
+                await worker.connect_gateway(number, address)
             yield worker
         finally:
             for task in worker.readers:
@@ -134,14 +134,14 @@ class Worker:
             for each in (writer, *worker.gateways):
                 each.transport.abort()
 
-    async def greet(self, number: int, address: str) -> None:
+    async def connect_gateway(self, number: int, address: str) -> None:
         host, port = address.split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         hello = {"worker_key": "Measure:0", "secret_key": SECRET}
         # A gateway that responds has read the earlier frames, so it and the others at its address know this worker.
         writer.write(frame(WORKER, body=json.dumps(hello)) + frame(COUNT))
-        answer = int.from_bytes(await reader.readexactly(4))
-        await reader.readexactly(answer)
+        response = int.from_bytes(await reader.readexactly(4))
+        await reader.readexactly(response)
         self.gateways.append(writer)
         self.readers.append(asyncio.create_task(self.read(number, reader)))
 
@@ -155,21 +155,21 @@ class Worker:
             elif command == ON_MESSAGE:
                 self.gateways[number].write(frame(SEND_TO_ONE, client, body=rest[ext:].decode()))
 
-    async def knows(self, group: str, members: int) -> None:
+    async def wait_for_group_size(self, group: str, members: int) -> None:
         """In single-address mode: waits until the other nodes have reported a group's client count to the first
         node."""
         if not self.one_address:
             return
         reader, writer = await asyncio.open_connection(*self.gateways[0].get_extra_info("peername"))
         writer.write(frame(CALLER, body=json.dumps({"secret_key": SECRET})))
-        answer = b""
+        response = b""
         async with asyncio.timeout(DEADLINE_S):
-            while answer != b"i:%d;" % members:
+            while response != b"i:%d;" % members:
                 writer.write(frame(COUNT, ext=group))
-                answer = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+                response = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
         writer.transport.abort()
 
-    def tell(self, number: int, command: int, client: int, ext: str) -> None:
+    def send_command(self, number: int, command: int, client: int, ext: str) -> None:
         """Sends a command about a client to its gateway."""
         self.gateways[number].write(frame(command, client, ext))
 

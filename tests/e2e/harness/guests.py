@@ -18,7 +18,7 @@ HANDSHAKE = (
 
 
 @dataclasses.dataclass
-class Answer:
+class Response:
     """A node's response to a handshake."""
 
     status: int
@@ -26,13 +26,13 @@ class Answer:
     text: str = ""
 
 
-class Guest:
+class LightClient:
     """One client. It doesn't respond to pings, so a node that must keep it connected needs a long ping interval."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        self.answer = Answer(0, {})
+        self.response = Response(0, {})
 
     @classmethod
     async def dial(
@@ -42,26 +42,26 @@ class Guest:
         host: str | None = None,
         headers: tuple[str, ...] = ("Connection: Upgrade",),
     ) -> Self:
-        """Performs a handshake with these header lines. `answer` has the response."""
-        guest = cls(*await asyncio.open_connection(node.host, node.port))
+        """Performs a handshake with these header lines. `response` has the response."""
+        client = cls(*await asyncio.open_connection(node.host, node.port))
         lines = "".join(f"{line}\r\n" for line in headers)
         host = host or f"{node.host}:{node.port}"
         try:
-            guest._writer.write(HANDSHAKE.format(query=query, host=host, headers=lines).encode())
-            guest.answer = await guest._head()
+            client._writer.write(HANDSHAKE.format(query=query, host=host, headers=lines).encode())
+            client.response = await client._head()
         except BaseException:
-            guest.leave()
+            client.close()
             raise
-        return guest
+        return client
 
-    async def _head(self) -> Answer:
+    async def _head(self) -> Response:
         first, *lines = (await self._reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
         pairs = (line.partition(":") for line in lines if line)
         headers = {name.lower(): value.strip() for name, _, value in pairs}
-        answer = Answer(int(first.split()[1]), headers)
+        response = Response(int(first.split()[1]), headers)
         if length := int(headers.get("content-length", 0)):
-            answer.text = (await self._reader.readexactly(length)).decode()
-        return answer
+            response.text = (await self._reader.readexactly(length)).decode()
+        return response
 
     async def call(self, command: dict) -> dict:
         """Sends a command. Returns the next message, or the close code and reason as `close` and `reason`."""
@@ -85,59 +85,59 @@ class Guest:
             return {"ping": payload}
         return json.loads(payload.split(b"\n")[0])
 
-    def leave(self) -> None:
+    def close(self) -> None:
         self._writer.transport.abort()
 
 
-class Guests:
+class LightClients:
     """A set of clients that stay connected until the set is closed."""
 
     def __init__(self) -> None:
-        self.present: list[Guest] = []
+        self.connected: list[LightClient] = []
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for guest in self.present:
-            guest.leave()
+        for client in self.connected:
+            client.close()
 
-    async def come(
+    async def connect(
         self,
         node: Node,
         token: str,
         within: float = DEADLINE_S,
         headers: tuple[str, ...] = ("Connection: Upgrade",),
-    ) -> Answer | None:
+    ) -> Response | None:
         """Connects one more client as the token's user. Returns the handshake response, or `None` on a timeout.
         Status 101 means that it has connected."""
-        guest = None
+        client = None
         with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
             async with asyncio.timeout(within):
-                guest = await Guest.dial(node, headers=headers)
-                if guest.answer.status == 101:
-                    reply = await guest.call({"id": 1, "connect": {"token": token}})
+                client = await LightClient.dial(node, headers=headers)
+                if client.response.status == 101:
+                    reply = await client.call({"id": 1, "connect": {"token": token}})
                     assert "connect" in reply, reply
-                    self.present.append(guest)
-                    return guest.answer
-                guest.leave()
-                return guest.answer
-        if guest:
-            guest.leave()
+                    self.connected.append(client)
+                    return client.response
+                client.close()
+                return client.response
+        if client:
+            client.close()
         return None
 
-    async def flock(
+    async def connect_many(
         self, node: Node, tokens: list[str], at_once: int = 50, within: float = DEADLINE_S
-    ) -> list[Answer | None]:
+    ) -> list[Response | None]:
         """Connects a client for each token, `at_once` at a time. Returns the handshake responses."""
-        answers: list[Answer | None] = []
+        responses: list[Response | None] = []
         turns = iter(tokens)
 
         async def work() -> None:
             for token in turns:
-                answers.append(await self.come(node, token, within))
+                responses.append(await self.connect(node, token, within))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(at_once):
                 group.create_task(work())
-        return answers
+        return responses

@@ -24,7 +24,7 @@ allow_subscribe = true
 allow_history = true
 """
 
-Found = dict[str, Any]
+Results = dict[str, Any]
 
 
 def views_changed(c: Cluster) -> int:
@@ -33,7 +33,7 @@ def views_changed(c: Cluster) -> int:
 
 
 @contextlib.asynccontextmanager
-async def watched(c: Cluster, found: Found) -> AsyncIterator[None]:
+async def watched(c: Cluster, found: Results) -> AsyncIterator[None]:
     """Records the peak memory growth of any node while the block ran, and whether views changed."""
     before, views = [node.memory_bytes() for node in c], views_changed(c)
     grown = 0
@@ -51,7 +51,7 @@ async def watched(c: Cluster, found: Found) -> AsyncIterator[None]:
     found["views_changed"] = views_changed(c) - views
 
 
-async def fill(c: Cluster, channel: str, publications: int) -> Found:
+async def fill(c: Cluster, channel: str, publications: int) -> Results:
     """Publishes `publications` short messages to one channel. Returns the position of the second to last."""
     commands = [{"publish": {"channel": channel, "data": {"n": n}}} for n in range(publications)]
     async with Bulk(c.nodes[:1]) as bulk:

@@ -12,9 +12,9 @@ SUBNET = "10.77.0"
 MARK = "ORBWEB_OWN_NETWORK"
 
 
-def run(*words):
-    done = subprocess.run(words, capture_output=True, text=True)
-    assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
+def run(*args):
+    done = subprocess.run(args, capture_output=True, text=True)
+    assert done.returncode == 0, f"{' '.join(args)}: {done.stderr}"
     return done.stdout
 
 
@@ -52,11 +52,12 @@ class Host:
     def plug(self):
         run("ip", "link", "set", self.port, "up")
 
-    def cut_peers(self, *others, deaf=True, mute=True):
-        """Drops UDP from (`deaf`) and to (`mute`) the given hosts, or all hosts if none is given. TCP is unaffected."""
+    def cut_peers(self, *others, inbound=True, outbound=True):
+        """Drops UDP from (`inbound`) and to (`outbound`) the given hosts, or all hosts if none is given.
+        TCP is unaffected."""
         run(*self.prefix, "nft", "add table inet cut")
-        ways = [("input", "saddr")] * deaf + [("output", "daddr")] * mute
-        for chain, side in ways:
+        modes = [("input", "saddr")] * inbound + [("output", "daddr")] * outbound
+        for chain, side in modes:
             hook = f"{{ type filter hook {chain} priority 0 ; }}"
             run(*self.prefix, "nft", f"add chain inet cut {chain} {hook}")
             for address in [other.address for other in others] or [f"{SUBNET}.0/24"]:
@@ -66,7 +67,7 @@ class Host:
                     f"add rule inet cut {chain} ip {side} {address} meta l4proto udp drop",
                 )
 
-    def take_only_answers(self):
+    def block_unsolicited_udp(self):
         """Drops unsolicited inbound UDP, like a stateful firewall. Replies still arrive."""
         run(*self.prefix, "nft", "add table inet answers")
         hook = "{ type filter hook input priority 0 ; }"
@@ -82,7 +83,7 @@ class Host:
         for side in ("dport", "sport"):
             run(*self.prefix, "nft", f"add rule inet block input tcp {side} {{ {listed} }} drop")
 
-    def mend_peers(self):
+    def heal_peers(self):
         run(*self.prefix, "nft", "delete table inet cut")
 
     def remove(self):

@@ -20,7 +20,7 @@ WAITING_MAX = 250
 
 
 @contextlib.asynccontextmanager
-async def insist(node: Node, method: str, channel: str, **more: object) -> AsyncIterator[Counter[str]]:
+async def repeat_request(node: Node, method: str, channel: str, **more: object) -> AsyncIterator[Counter[str]]:
     """Repeats a request about a channel while the block runs. Counts the responses, and the errors by code."""
     command = {method: {"channel": channel, **more}}
     found: Counter[str] = Counter()
@@ -29,26 +29,26 @@ async def insist(node: Node, method: str, channel: str, **more: object) -> Async
         await client.connect(token=token("insistent"))
         # Clients may read only channels to which they are subscribed.
         await client.call(subscribe={"channel": channel})
-        began = loop.time()
-        room = asyncio.Semaphore(WAITING_MAX)
+        started = loop.time()
+        permits = asyncio.Semaphore(WAITING_MAX)
 
         async def send() -> None:
             for number in range(10, 1 << 31, AT_ONCE):
                 for _ in range(AT_ONCE):
-                    await room.acquire()
+                    await permits.acquire()
                 commands = ({"id": number + n, **command} for n in range(AT_ONCE))
                 await client.socket.send("\n".join(map(json.dumps, commands)))
                 found["asked"] += AT_ONCE
-                await asyncio.sleep(max(0, began + found["asked"] / RATE - loop.time()))
+                await asyncio.sleep(max(0, started + found["asked"] / RATE - loop.time()))
 
         async def count() -> None:
-            async for answer in client.messages():
-                if not answer:
+            async for response in client.messages():
+                if not response:
                     await client.socket.send("{}")
                     continue
-                room.release()
-                if "error" in answer:
-                    found[f"error {answer['error']['code']}"] += 1
+                permits.release()
+                if "error" in response:
+                    found[f"error {response['error']['code']}"] += 1
                 else:
                     found["answered"] += 1
             raise AssertionError("the client was parted with")

@@ -104,11 +104,11 @@ class JsClient:
 
     async def _call(self, verb, **arguments):
         number = next(self._ids)
-        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        response = self._waiting[number] = asyncio.get_running_loop().create_future()
         line = json.dumps({"id": number, "do": verb, **arguments})
         self._process.stdin.write(line.encode() + b"\n")
         async with asyncio.timeout(DEADLINE_S):
-            return await answer
+            return await response
 
     async def _read(self):
         async for line in self._process.stdout:
@@ -116,14 +116,14 @@ class JsClient:
             if "id" not in message:
                 self.events.record(**message)
                 continue
-            answer = self._waiting.pop(message["id"])
-            if answer.done():
+            response = self._waiting.pop(message["id"])
+            if response.done():
                 continue
             if "error" in message:
                 error = message["error"]
-                answer.set_exception(SdkError(error.get("code"), error.get("message")))
+                response.set_exception(SdkError(error.get("code"), error.get("message")))
             else:
-                answer.set_result(message["result"])
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(ConnectionError("the driver ended"))
+                response.set_result(message["result"])
+        for response in self._waiting.values():
+            if not response.done():
+                response.set_exception(ConnectionError("the driver ended"))

@@ -20,16 +20,16 @@ DIAL_S = 5.0
 RESUBSCRIBE = 2500
 
 
-class Keeper:
-    """A subscriber that also publishes, for each `Line` whose channel it is subscribed to."""
+class RecoveringClient:
+    """A subscriber that also publishes, for each `PublisherLog` whose channel it is subscribed to."""
 
-    def __init__(self, name, nodes, account, learns_epochs=True, seed=0):
-        self.name, self.account = name, account
-        self.channels = sorted(account.channels)
+    def __init__(self, name, nodes, subscriber_log, adopts_epochs=True, seed=0):
+        self.name, self.subscriber_log = name, subscriber_log
+        self.channels = sorted(subscriber_log.channels)
         self.node = None
         self.session = 0
         # The flag that the JavaScript SDK sets: the client adopts a new epoch from the publication that carries it.
-        self._flag = {"flag": 1} if learns_epochs else {}
+        self._flag = {"flag": 1} if adopts_epochs else {}
         self._nodes = list(nodes)
         self._random = random.Random(f"{seed} {name}")
         self._raw = None
@@ -38,7 +38,7 @@ class Keeper:
         self._answered_id = 0
         self._positions = {}
         self._subscribed = set()
-        self._asked = {}
+        self._subscribing = {}
         self._publishing = {}
         self._retries = set()
         self._task = None
@@ -68,37 +68,37 @@ class Keeper:
                 await self._task
             self._task = None
 
-    def can_publish(self, line):
-        return line.channel in self._subscribed
+    def can_publish(self, publisher_log):
+        return publisher_log.channel in self._subscribed
 
-    async def publish(self, lines):
-        """Sends the next publication of each `Line` in one frame, without waiting for the responses. Skips those
-        whose channel isn't currently subscribed. Returns the sequence numbers."""
+    async def publish(self, publisher_logs):
+        """Sends the next publication of each `PublisherLog` in one frame, without waiting for the responses.
+        Skips those whose channel isn't currently subscribed. Returns the sequence numbers."""
         session, commands, sent = self.session, [], []
-        for line in filter(self.can_publish, lines):
-            number = line.send(session)
-            content = {"channel": line.channel, "data": [line.number, number]}
+        for publisher_log in filter(self.can_publish, publisher_logs):
+            number = publisher_log.send(session)
+            content = {"channel": publisher_log.channel, "data": [publisher_log.number, number]}
             commands.append({"id": self._next(), "publish": content})
-            self._publishing[self._id] = (line, number)
-            sent.append((line, number))
-        # On a closed connection none of them gets a response; `_lose` records that.
+            self._publishing[self._id] = (publisher_log, number)
+            sent.append((publisher_log, number))
+        # On a closed connection none of them gets a response; `_on_disconnect` records that.
         with contextlib.suppress(websockets.ConnectionClosed, OSError):
             if commands:
                 await self._raw.send(*commands)
         return sent
 
-    async def publish_until_acknowledged(self, line, within=DEADLINE_S):
-        """Publishes new sequence numbers of a `Line` until one is acknowledged, and returns that number."""
+    async def publish_until_acknowledged(self, publisher_log, within=DEADLINE_S):
+        """Publishes new sequence numbers of a `PublisherLog` until one is acknowledged, and returns that number."""
         async with asyncio.timeout(within):
             while True:
                 await self._all_subscribed.wait()
-                for _, number in await self.publish([line]):
-                    await self.all_answered(within)
-                    if line.acknowledged(number):
+                for _, number in await self.publish([publisher_log]):
+                    await self.wait_for_responses(within)
+                    if publisher_log.acknowledged(number):
                         return number
                 await asyncio.sleep(RETRY_S)
 
-    async def all_answered(self, within):
+    async def wait_for_responses(self, within):
         """Waits until every command sent has its response, or until the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within):
@@ -126,16 +126,16 @@ class Keeper:
                 async for message in raw.messages():
                     await self._handle(message)
             finally:
-                self._lose()
+                self._on_disconnect()
 
-    def _lose(self):
+    def _on_disconnect(self):
         self.node = None
         self._subscribed.clear()
-        self._asked.clear()
+        self._subscribing.clear()
         for task in self._retries:
             task.cancel()
-        for command, (line, number) in self._publishing.items():
-            line.answer(number, CUT, overtaken=command < self._answered_id)
+        for command, (publisher_log, number) in self._publishing.items():
+            publisher_log.record_result(number, CUT, overtaken=command < self._answered_id)
         self._publishing.clear()
         self._answered.set()
         self._all_subscribed.clear()
@@ -144,10 +144,10 @@ class Keeper:
         commands = []
         for channel in channels:
             position = self._positions.get(channel)
-            from_there = {"recover": True, **position} if position else {}
-            content = {"channel": channel, **self._flag, **from_there}
+            recovery = {"recover": True, **position} if position else {}
+            content = {"channel": channel, **self._flag, **recovery}
             commands.append({"id": self._next(), "subscribe": content})
-            self._asked[self._id] = channel
+            self._subscribing[self._id] = channel
         await self._raw.send(*commands)
 
     async def _handle(self, message):
@@ -156,16 +156,16 @@ class Keeper:
         elif not message:
             await self._raw.socket.send("{}")
         else:
-            self._handle_answer(message)
+            self._handle_response(message)
 
-    def _handle_answer(self, message):
+    def _handle_response(self, message):
         self._answered_id = max(self._answered_id, message["id"])
         if message["id"] in self._publishing:
-            line, number = self._publishing.pop(message["id"])
-            line.answer(number, REFUSED if "error" in message else ACKNOWLEDGED)
+            publisher_log, number = self._publishing.pop(message["id"])
+            publisher_log.record_result(number, REFUSED if "error" in message else ACKNOWLEDGED)
             self._answered.set()
-        elif message["id"] in self._asked:
-            self._handle_subscribed(self._asked.pop(message["id"]), message)
+        elif message["id"] in self._subscribing:
+            self._handle_subscribed(self._subscribing.pop(message["id"]), message)
 
     async def _handle_push(self, push):
         channel = push.get("channel")
@@ -177,7 +177,7 @@ class Keeper:
             if push["unsubscribe"]["code"] >= RESUBSCRIBE:
                 await self._subscribe(channel)
             else:
-                self.account.ended(channel, f"unsubscribed {push['unsubscribe']['code']}")
+                self.subscriber_log.ended(channel, f"unsubscribed {push['unsubscribe']['code']}")
         elif "disconnect" in push:
             await self._raw.socket.close()
 
@@ -186,7 +186,7 @@ class Keeper:
             self._handle_refused(channel, message["error"])
             return
         result = message["subscribe"]
-        self.account.subscribed(channel, result.get("recovered", False))
+        self.subscriber_log.subscribed(channel, result.get("recovered", False))
         position = {"epoch": result.get("epoch", ""), "offset": result.get("offset", 0)}
         self._positions[channel] = position
         for publication in result.get("publications", []):
@@ -197,7 +197,7 @@ class Keeper:
 
     def _handle_refused(self, channel, error):
         if not error.get("temporary"):
-            self.account.ended(channel, f"error {error['code']}")
+            self.subscriber_log.ended(channel, f"error {error['code']}")
             self._positions.pop(channel, None)
         retry = asyncio.ensure_future(self._subscribe_later(channel))
         self._retries.add(retry)
@@ -213,7 +213,7 @@ class Keeper:
         if publication.get("epoch"):
             position["epoch"] = publication["epoch"]
         position["offset"] = publication.get("offset", position["offset"])
-        self.account.received(channel, publication["data"])
+        self.subscriber_log.received(channel, publication["data"])
 
     def _next(self):
         self._id += 1

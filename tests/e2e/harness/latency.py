@@ -35,8 +35,8 @@ async def latency(publisher, subscriber, channel, rate, seconds, by=()):
     return json.loads(out)
 
 
-async def used(nodes, doing):
-    """Awaits `doing`. Returns its result, and the CPU seconds that each node used meanwhile."""
+async def measure_cpu(nodes, awaitable):
+    """Awaits `awaitable`. Returns its result, and the CPU seconds that each node used meanwhile."""
     before = [node.cpu_seconds() for node in nodes]
-    found = await doing
+    found = await awaitable
     return found, [node.cpu_seconds() - start for node, start in zip(nodes, before, strict=True)]

@@ -11,9 +11,9 @@ DIALLED_AT_ONCE = 16
 
 
 @contextlib.asynccontextmanager
-async def running(doing):
-    """Runs `doing` in the background until the block exits. If it fails, so does the block."""
-    task = asyncio.ensure_future(doing)
+async def running(awaitable):
+    """Runs `awaitable` in the background until the block exits. If it fails, so does the block."""
+    task = asyncio.ensure_future(awaitable)
     try:
         yield
         assert not task.done(), task.exception()
@@ -26,10 +26,10 @@ async def running(doing):
 async def subscribers(node, channel, number, prefix):
     """Clients that are subscribed to a channel and haven't received anything yet."""
     async with contextlib.AsyncExitStack() as stack:
-        room = asyncio.Semaphore(DIALLED_AT_ONCE)
+        permits = asyncio.Semaphore(DIALLED_AT_ONCE)
 
         async def subscriber(n):
-            async with room:
+            async with permits:
                 client = await stack.enter_async_context(await Raw.dial(node.ws))
                 await client.connect(token=token(f"{prefix}-{n}"))
                 await client.call(subscribe={"channel": channel})

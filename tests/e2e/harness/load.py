@@ -20,7 +20,7 @@ class Load:
         self._tasks = []
 
     async def listen(self, name, to, sdk="python", **options):
-        """Adds a subscriber that is connected to a node or a `Cable`."""
+        """Adds a subscriber that is connected to a node or a `TcpRelay`."""
         client = await connect(sdk, to, token=token(f"listener-{name}"), **options)
         for channel in self.channels:
             await client.subscribe(channel)
@@ -48,7 +48,7 @@ class Load:
                 self.failed.append((channel, number, repr(error)))
             await asyncio.sleep(self.pause)
 
-    async def flows(self, number=3, within=DEADLINE_S):
+    async def wait_for_progress(self, number=3, within=DEADLINE_S):
         """Waits until `number` more publications have succeeded in every channel."""
         goal = {channel: sent + number for channel, sent in self.sent.items()}
         async with asyncio.timeout(within):

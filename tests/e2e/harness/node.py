@@ -12,7 +12,7 @@ import subprocess
 import aiohttp
 
 from . import settings
-from .waiting import DEADLINE_S, POLL_S, Ended, eventually
+from .waiting import DEADLINE_S, POLL_S, ProcessExited, eventually
 
 BINARY = pathlib.Path(os.environ.get("ORBWEB_BINARY", "target/debug/orbweb")).resolve()
 # Error codes after which a publish may be retried.
@@ -71,7 +71,7 @@ class Node:
     def __init__(
         self,
         name,
-        folder,
+        directory,
         secret=None,
         join=(),
         host="127.0.0.1",
@@ -86,7 +86,7 @@ class Node:
         binary=BINARY,
     ):
         self.name = name
-        self.folder = pathlib.Path(folder)
+        self.directory = pathlib.Path(directory)
         self.host = host
         self.port = free_port()
         self.mesh_port = free_port()
@@ -100,11 +100,11 @@ class Node:
         self.one_thread = one_thread
         # A test may replace it between two starts, as an upgrade does.
         self.binary = pathlib.Path(binary)
-        self._taken = None
-        self.words = None
+        self._tcp_blocker = None
+        self.full_args = None
         self.process = None
         self.starts = 0
-        self.config_path = self.folder / f"{name}.toml"
+        self.config_path = self.directory / f"{name}.toml"
         self.config_path.write_text(settings.config(more) if config is None else config)
 
     def __repr__(self):
@@ -125,15 +125,15 @@ class Node:
     @property
     def log_path(self):
         # The file name includes the port, so that two nodes with the same name have separate logs.
-        return self.folder / f"{self.name}.{self.port}.{self.starts}.log"
+        return self.directory / f"{self.name}.{self.port}.{self.starts}.log"
 
     @property
     def log(self):
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
-    async def says(self, *words):
+    async def wait_for_log(self, *fragments):
         """Waits until the log contains these strings. A node responds before it writes its log."""
-        await eventually(lambda: all(word in self.log for word in words), what=f"the log has {words}")
+        await eventually(lambda: all(fragment in self.log for fragment in fragments), what=f"the log has {fragments}")
 
     @property
     def pid(self):
@@ -148,24 +148,24 @@ class Node:
         self.port, self.mesh_port = free_port(), free_port()
 
     def command(self):
-        if self.words is not None:
-            return [*self.prefix, str(self.binary), *self.words]
-        words = [*self.prefix, str(self.binary), "serve", "--name", self.name]
-        words += ["--listen", f"{self.listen_host}:{self.port}", "--config", str(self.config_path)]
+        if self.full_args is not None:
+            return [*self.prefix, str(self.binary), *self.full_args]
+        args = [*self.prefix, str(self.binary), "serve", "--name", self.name]
+        args += ["--listen", f"{self.listen_host}:{self.port}", "--config", str(self.config_path)]
         if self.mesh:
-            words += ["--mesh-listen", self.mesh_address]
+            args += ["--mesh-listen", self.mesh_address]
             if self.secret is not None:
-                words += ["--secret-file", str(self.secret)]
+                args += ["--secret-file", str(self.secret)]
             for seed in self.join:
-                words += ["--join", seed if isinstance(seed, str) else seed.mesh_address]
-        return words + self.args
+                args += ["--join", seed if isinstance(seed, str) else seed.mesh_address]
+        return args + self.args
 
     def launch(self):
         """Starts the process and doesn't wait for it."""
         assert not self.running, f"{self} runs already"
         self.starts += 1
-        if not self.lifelines and self._taken is None:
-            self._take_tcp()
+        if not self.lifelines and self._tcp_blocker is None:
+            self._occupy_tcp_port()
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
                 self.command(),
@@ -177,11 +177,11 @@ class Node:
             )
         return self
 
-    def _take_tcp(self):
+    def _occupy_tcp_port(self):
         """Binds the TCP port with the mesh port's number without listening on it, so that the node runs without
         liveness connections."""
-        self._taken = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        self._taken.bind((self.host, self.mesh_port))
+        self._tcp_blocker = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self._tcp_blocker.bind((self.host, self.mesh_port))
 
     async def start(self, within=DEADLINE_S):
         """Starts the process and waits until it is ready to serve."""
@@ -190,12 +190,12 @@ class Node:
         return self
 
     async def ready(self, within=DEADLINE_S, poll=POLL_S):
-        async def answers():
+        async def is_ready():
             if not self.running:
-                raise Ended(f"{self} exited with {self.process.returncode}:\n{self.log}")
+                raise ProcessExited(f"{self} exited with {self.process.returncode}:\n{self.log}")
             return await self.get_status_code("/readyz") == 200
 
-        await eventually(answers, within, f"{self.name} ready", poll)
+        await eventually(is_ready, within, f"{self.name} ready", poll)
 
     def kill(self):
         """SIGKILL: the node can't react to it."""
@@ -224,32 +224,32 @@ class Node:
     async def get_status_code(self, path, **headers):
         async with aiohttp.ClientSession() as session:
             timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
-            async with session.get(self.http + path, headers=headers, timeout=timeout) as answer:
-                await answer.read()
-                return answer.status
+            async with session.get(self.http + path, headers=headers, timeout=timeout) as response:
+                await response.read()
+                return response.status
 
     async def get(self, path, **params):
         """The result of a GET request to the server API."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
             timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
-            async with session.get(self.http + path, params=params, timeout=timeout) as answer:
-                assert answer.status == 200, f"{path}: {answer.status} {await answer.text()}"
-                return (await answer.json())["result"]
+            async with session.get(self.http + path, params=params, timeout=timeout) as response:
+                assert response.status == 200, f"{path}: {response.status} {await response.text()}"
+                return (await response.json())["result"]
 
     async def post(self, method, /, **body):
         """The response to a server API call: a result or an error."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
             timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             url = f"{self.http}/api/{method}"
-            async with session.post(url, json=body, timeout=timeout) as answer:
-                assert answer.status == 200, f"{url}: {answer.status} {await answer.text()}"
-                return await answer.json()
+            async with session.post(url, json=body, timeout=timeout) as response:
+                assert response.status == 200, f"{url}: {response.status} {await response.text()}"
+                return await response.json()
 
     async def call(self, method, /, **body):
         """The result of a server API call."""
-        answer = await self.post(method, **body)
-        assert "error" not in answer, answer
-        return answer["result"]
+        response = await self.post(method, **body)
+        assert "error" not in response, response
+        return response["result"]
 
     async def publish_until_acknowledged(self, channel, data, within=DEADLINE_S):
         """Publishes and returns the result. Retries on temporary errors. All attempts have the same idempotency
@@ -257,18 +257,18 @@ class Node:
         key = secrets.token_hex(8)
 
         async def acknowledged():
-            answer = await self.post("publish", channel=channel, data=data, idempotency_key=key)
-            assert answer.get("error", {}).get("code") in (None, *TEMPORARY), answer
-            return answer.get("result")
+            response = await self.post("publish", channel=channel, data=data, idempotency_key=key)
+            assert response.get("error", {}).get("code") in (None, *TEMPORARY), response
+            return response.get("result")
 
         return await eventually(acknowledged, within, f"{self.name} acknowledges")
 
     async def metrics(self):
         """The text of /metrics."""
         async with aiohttp.ClientSession() as session:
-            async with session.get(self.http + "/metrics") as answer:
-                assert answer.status == 200
-                return await answer.text()
+            async with session.get(self.http + "/metrics") as response:
+                assert response.status == 200
+                return await response.text()
 
     async def counter(self, name, **labels):
         """The value of one metric, or 0 if it is absent."""
@@ -311,7 +311,7 @@ class Node:
         pages = int(pathlib.Path(f"/proc/{self.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
-    def own_bytes(self):
+    def anonymous_bytes(self):
         """Resident memory without file-backed pages, such as the binary, which the kernel can reclaim."""
         _, resident, shared, *_ = pathlib.Path(f"/proc/{self.pid}/statm").read_text().split()
         return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")

@@ -11,7 +11,7 @@ import sys
 import centrifuge
 
 
-def say(kind: str, **fields: str | int) -> None:
+def emit(kind: str, **fields: str | int) -> None:
     print(json.dumps({"kind": kind, **fields}), flush=True)
 
 
@@ -25,19 +25,19 @@ class Connection(centrifuge.ClientEventHandler):
     """Prints the events of the connection and of its server-side subscriptions."""
 
     async def on_connecting(self, ctx: centrifuge.ConnectingContext) -> None:
-        say("connecting", code=ctx.code)
+        emit("connecting", code=ctx.code)
 
     async def on_connected(self, ctx: centrifuge.ConnectedContext) -> None:
-        say("connected", client=ctx.client)
+        emit("connected", client=ctx.client)
 
     async def on_disconnected(self, ctx: centrifuge.DisconnectedContext) -> None:
-        say("disconnected", code=ctx.code, reason=ctx.reason)
+        emit("disconnected", code=ctx.code, reason=ctx.reason)
 
     async def on_subscribed(self, ctx: centrifuge.ServerSubscribedContext) -> None:
-        say("subscribed", channel=ctx.channel)
+        emit("subscribed", channel=ctx.channel)
 
     async def on_publication(self, ctx: centrifuge.ServerPublicationContext) -> None:
-        say("publication", channel=ctx.channel, data=number(ctx.pub.data))
+        emit("publication", channel=ctx.channel, data=number(ctx.pub.data))
 
 
 class Subscription(centrifuge.SubscriptionEventHandler):
@@ -47,10 +47,10 @@ class Subscription(centrifuge.SubscriptionEventHandler):
         self.channel = channel
 
     async def on_subscribed(self, ctx: centrifuge.SubscribedContext) -> None:
-        say("subscribed", channel=self.channel)
+        emit("subscribed", channel=self.channel)
 
     async def on_publication(self, ctx: centrifuge.PublicationContext) -> None:
-        say("publication", channel=self.channel, data=number(ctx.pub.data))
+        emit("publication", channel=self.channel, data=number(ctx.pub.data))
 
 
 async def main(protocol: str, url: str, token: str, *channels: str) -> None:

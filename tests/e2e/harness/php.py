@@ -53,14 +53,14 @@ class Php:
 
 
 @contextlib.asynccontextmanager
-async def php(script: str, beside: Gateway, *arguments: str, secret: str = SECRET) -> AsyncIterator[Php]:
+async def php(script: str, node: Gateway, *arguments: str, secret: str = SECRET) -> AsyncIterator[Php]:
     """Runs a script with a node as its Register. In single-address mode, the script reaches this node at that
     address."""
     pipe = asyncio.subprocess.PIPE
-    own = f"127.0.0.1:{beside.php_workers}"
+    own = f"127.0.0.1:{node.php_workers}"
     process = await asyncio.create_subprocess_exec(
-        *("php", str(PHP / script), *arguments, beside.php_address, secret),
-        env={**os.environ, "BESIDE": "" if beside.php_address == own else own},
+        *("php", str(PHP / script), *arguments, node.php_address, secret),
+        env={**os.environ, "BESIDE": "" if node.php_address == own else own},
         stdin=pipe,
         stdout=pipe,
         limit=1 << 24,
@@ -77,15 +77,15 @@ async def php(script: str, beside: Gateway, *arguments: str, secret: str = SECRE
 async def worker(c: Cluster, name: str = "App:0", at: int = 0) -> AsyncIterator[Php]:
     """A worker that is connected to all addresses. One of the running nodes is its Register."""
     async with php("worker.php", c.running[at], name) as process:
-        await told_of(process, c)
+        await wait_for_addresses(process, c)
         yield process
 
 
-async def told_of(process: Php, c: Cluster) -> None:
+async def wait_for_addresses(process: Php, c: Cluster) -> None:
     """Waits until the worker's Register lists exactly the addresses of the running nodes."""
     wanted = sorted({node.php_address for node in c.running})
-    while (told := await process.next())[0] != "gateways" or sorted(told[1]) != wanted:
-        assert told[0] in ("gateways", "lost"), told
+    while (event := await process.next())[0] != "gateways" or sorted(event[1]) != wanted:
+        assert event[0] in ("gateways", "lost"), event
 
 
 def browser(node: Gateway, query: str = "", origin: str | None = None) -> websockets.connect:
@@ -94,15 +94,15 @@ def browser(node: Gateway, query: str = "", origin: str | None = None) -> websoc
     return websockets.connect(url, max_size=1 << 24, origin=page, open_timeout=DEADLINE_S)
 
 
-async def heard(socket: Socket) -> Json:
+async def receive(socket: Socket) -> Json:
     async with asyncio.timeout(DEADLINE_S):
         return await socket.recv()
 
 
-async def ask(socket: Socket, *calls: list[Json]) -> list[Json]:
+async def call_in_callback(socket: Socket, *calls: list[Json]) -> list[Json]:
     """The results of calls made in the callback of one message. Skips other messages that arrive first."""
     await socket.send(json.dumps(calls))
     while True:
-        answer = await heard(socket)
-        if answer.startswith('{"results"'):
-            return json.loads(answer)["results"]
+        response = await receive(socket)
+        if response.startswith('{"results"'):
+            return json.loads(response)["results"]

@@ -25,7 +25,7 @@ RESOLVER = f"nameserver {SERVER}\nsearch {DOMAIN} svc.cluster.local cluster.loca
 A, NO_SUCH_NAME = 1, 3
 
 
-class Names(asyncio.DatagramProtocol):
+class DnsServer(asyncio.DatagramProtocol):
     """The cluster's DNS server. It has one headless service, whose name resolves to all its pods."""
 
     def __init__(self, service: str) -> None:
@@ -36,7 +36,7 @@ class Names(asyncio.DatagramProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.DatagramTransport, transport)
 
-    def datagram_received(self, query: bytes, asker: tuple[str, int]) -> None:
+    def datagram_received(self, query: bytes, requester: tuple[str, int]) -> None:
         labels, end = [], 12
         while length := query[end]:
             labels.append(query[end + 1 : end + 1 + length].decode())
@@ -49,15 +49,15 @@ class Names(asyncio.DatagramProtocol):
         header = b"".join(n.to_bytes(2) for n in (flags, 1, len(found), 0, 0))
         # The name is a pointer to the query's name, at offset 12. The TTL is one second.
         record = b"\xc0\x0c\x00\x01\x00\x01\x00\x00\x00\x01\x00\x04"
-        answers = b"".join(record + bytes(map(int, address.split("."))) for address in found)
-        self._transport.sendto(query[:2] + header + query[12 : end + 5] + answers, asker)
+        responses = b"".join(record + bytes(map(int, address.split("."))) for address in found)
+        self._transport.sendto(query[:2] + header + query[12 : end + 5] + responses, requester)
 
 
 class Kubernetes:
     """Starts pods of the StatefulSet."""
 
-    def __init__(self, nodes: Cluster, names: Names, objects: list[dict[str, Any]]) -> None:
-        self.names = names
+    def __init__(self, nodes: Cluster, dns: DnsServer, objects: list[dict[str, Any]]) -> None:
+        self.dns = dns
         self._nodes = nodes
         self._secrets = {
             "ORBWEB_SECRET": orbweb("secret").stdout.strip(),
@@ -66,7 +66,7 @@ class Kubernetes:
         }
         config = only(objects, "ConfigMap")["data"]
         for name, text in config.items():
-            (nodes.folder / name).write_text(text)
+            (nodes.directory / name).write_text(text)
         self._container = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
 
     def pod(self, number: int, host: Host) -> Node:
@@ -75,7 +75,7 @@ class Kubernetes:
         variables = {**self._secrets, **{item["name"]: self._value(item, name) for item in self._container["env"]}}
         settings = [f"{key}={value}" for key, value in variables.items()]
         node = self._nodes.node(name, host=host.address, prefix=[*host.prefix, "env", *settings])
-        node.words = self._container["args"]
+        node.full_args = self._container["args"]
         ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
         node.port = ports["http"]
         node.mesh_port = int(variables["ORBWEB_MESH_LISTEN"].rpartition(":")[2])
@@ -86,7 +86,7 @@ class Kubernetes:
             assert item["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}
             return pod
         mounted = self._container["volumeMounts"][0]["mountPath"]
-        return item["value"].replace(mounted, str(self._nodes.folder))
+        return item["value"].replace(mounted, str(self._nodes.directory))
 
 
 def only(objects: list[dict[str, Any]], kind: str, name: str | None = None) -> dict[str, Any]:
@@ -101,14 +101,14 @@ async def kubernetes(nodes: Cluster) -> AsyncIterator[Kubernetes]:
     objects = list(yaml.safe_load_all(MANIFESTS.read_text()))
     service = only(objects, "StatefulSet")["spec"]["serviceName"]
     assert only(objects, "Service", service)["spec"]["publishNotReadyAddresses"] is True
-    resolver = nodes.folder / "resolv.conf"
+    resolver = nodes.directory / "resolv.conf"
     resolver.write_text(RESOLVER)
     loop = asyncio.get_running_loop()
-    transport, names = await loop.create_datagram_endpoint(lambda: Names(service), local_addr=(SERVER, 53))
+    transport, dns = await loop.create_datagram_endpoint(lambda: DnsServer(service), local_addr=(SERVER, 53))
     # This affects only the `hosts` tests, which have their own mount namespace.
     run("mount", "--bind", str(resolver), "/etc/resolv.conf")
     try:
-        yield Kubernetes(nodes, names, objects)
+        yield Kubernetes(nodes, dns, objects)
     finally:
         run("umount", "/etc/resolv.conf")
         transport.close()

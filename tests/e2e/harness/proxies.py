@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from .cluster import Cluster
 from .node import free_port
 from .programs import program
-from .waiting import DEADLINE_S, Ended, eventually
+from .waiting import DEADLINE_S, ProcessExited, eventually
 
 EXAMPLES = pathlib.Path(__file__).parents[3] / "docs" / "deploy" / "proxies"
 HOST = "127.0.0.1"
@@ -26,7 +26,7 @@ class Proxy:
     port: int
     # 0 = none.
     api_port: int
-    folder: pathlib.Path
+    directory: pathlib.Path
 
     @property
     def ws(self) -> str:
@@ -38,13 +38,13 @@ class Proxy:
         return f"http://{HOST}:{self.api_port}"
 
     @property
-    def authority(self) -> str:
+    def ca_file(self) -> str:
         """The CA certificate that clients must trust."""
-        return str(self.folder / "cert.pem")
+        return str(self.directory / "cert.pem")
 
     @property
     def log_path(self) -> pathlib.Path:
-        return self.folder / f"{self.name}.log"
+        return self.directory / f"{self.name}.log"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -56,16 +56,16 @@ class Kind:
     arguments: Callable[[pathlib.Path, pathlib.Path], list[str]]
     replaced: Callable[[Proxy], dict[str, str]]
     # Whether the example has a listener for the server API.
-    for_services: bool = True
+    has_api_listener: bool = True
 
 
 def nginx(proxy: Proxy) -> dict[str, str]:
-    kept = "\n".join(f"    {kind}_temp_path {proxy.folder}/{kind};" for kind in TEMPORARY)
+    kept = "\n".join(f"    {kind}_temp_path {proxy.directory}/{kind};" for kind in TEMPORARY)
     return {
         "listen 443 ssl": f"listen {HOST}:{proxy.port} ssl",
         "listen 127.0.0.1:8000": f"listen {HOST}:{proxy.api_port}",
-        "/etc/ssl/orbweb": str(proxy.folder),
-        "/var/log/nginx": str(proxy.folder),
+        "/etc/ssl/orbweb": str(proxy.directory),
+        "/var/log/nginx": str(proxy.directory),
         "http {": f"http {{\n{kept}",
     }
 
@@ -74,7 +74,7 @@ def haproxy(proxy: Proxy) -> dict[str, str]:
     return {
         "bind :443": f"bind {HOST}:{proxy.port}",
         "bind 127.0.0.1:8000": f"bind {HOST}:{proxy.api_port}",
-        "/etc/ssl/orbweb": str(proxy.folder),
+        "/etc/ssl/orbweb": str(proxy.directory),
         "maxconn 50000": "maxconn 2000",
         # This user and group may not exist here, and only root can switch to them.
         "    user haproxy\n    group haproxy\n": "",
@@ -89,11 +89,11 @@ def balancer(proxy: Proxy) -> dict[str, str]:
 def caddy(proxy: Proxy) -> dict[str, str]:
     # Without these options, Caddy also listens on port 80 and on an admin port.
     options = "{\n\tadmin off\n\tauto_https disable_redirects\n}\n"
-    own = f"\tbind {HOST}\n\ttls {proxy.folder}/cert.pem {proxy.folder}/key.pem"
+    own = f"\tbind {HOST}\n\ttls {proxy.directory}/cert.pem {proxy.directory}/key.pem"
     return {"chat.example.org {": f"{options}\nlocalhost:{proxy.port} {{\n{own}"}
 
 
-def run_haproxy(config: pathlib.Path, _folder: pathlib.Path) -> list[str]:
+def run_haproxy(config: pathlib.Path, _directory: pathlib.Path) -> list[str]:
     return ["-db", "-f", str(config)]
 
 
@@ -105,9 +105,9 @@ KINDS = {
     "nginx": Kind(
         "nginx",
         "nginx.conf",
-        lambda config, folder: [
-            *("-e", "stderr", "-p", str(folder), "-c", str(config)),
-            *("-g", f"daemon off; pid {folder}/nginx.pid; error_log stderr;"),
+        lambda config, directory: [
+            *("-e", "stderr", "-p", str(directory), "-c", str(config)),
+            *("-g", f"daemon off; pid {directory}/nginx.pid; error_log stderr;"),
         ],
         nginx,
     ),
@@ -119,19 +119,19 @@ KINDS = {
         "Caddyfile",
         lambda config, _: ["run", "--adapter", "caddyfile", "--config", str(config)],
         caddy,
-        for_services=False,
+        has_api_listener=False,
     ),
 }
 
 
-def certificate(folder: pathlib.Path) -> None:
+def certificate(directory: pathlib.Path) -> None:
     """A certificate for localhost, in the formats that the proxies need."""
-    words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost"
+    args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost"
     names = ["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
-    files = ["-keyout", str(folder / "key.pem"), "-out", str(folder / "cert.pem")]
-    subprocess.run(["openssl", *words.split(), *names, *files], check=True, capture_output=True)
-    both = (folder / "cert.pem").read_text() + (folder / "key.pem").read_text()
-    (folder / "cert-and-key.pem").write_text(both)
+    files = ["-keyout", str(directory / "key.pem"), "-out", str(directory / "cert.pem")]
+    subprocess.run(["openssl", *args.split(), *names, *files], check=True, capture_output=True)
+    both = (directory / "cert.pem").read_text() + (directory / "key.pem").read_text()
+    (directory / "cert-and-key.pem").write_text(both)
 
 
 def configure(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> pathlib.Path:
@@ -143,7 +143,7 @@ def configure(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) ->
         assert written in text, f"{kind.example} no longer has {written!r}"
         text = text.replace(written, wanted)
     assert "10.0.0." not in text, "an address of another machine is left"
-    path = proxy.folder / kind.example
+    path = proxy.directory / kind.example
     path.write_text(text)
     return path
 
@@ -151,15 +151,15 @@ def configure(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) ->
 def start(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> subprocess.Popen[bytes]:
     path = program(kind.program)
     assert path, f"{kind.program} is missing: `.ci/test setup` brings it"
-    words = kind.arguments(configure(proxy, kind, nodes, more), proxy.folder)
+    args = kind.arguments(configure(proxy, kind, nodes, more), proxy.directory)
     with proxy.log_path.open("wb") as log:
         return subprocess.Popen(
-            [path, *words],
+            [path, *args],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
             # Caddy stores its state there.
-            env={**os.environ, "XDG_DATA_HOME": str(proxy.folder), "XDG_CONFIG_HOME": str(proxy.folder)},
+            env={**os.environ, "XDG_DATA_HOME": str(proxy.directory), "XDG_CONFIG_HOME": str(proxy.directory)},
             start_new_session=True,
         )
 
@@ -167,16 +167,16 @@ def start(proxy: Proxy, kind: Kind, nodes: Cluster, more: dict[str, str]) -> sub
 @contextlib.asynccontextmanager
 async def proxied(name: str, nodes: Cluster, more: dict[str, str] | None = None) -> AsyncIterator[Proxy]:
     """Runs a proxy in front of a cluster's nodes. `more` are further replacements in its example configuration."""
-    folder = nodes.folder / name
-    folder.mkdir()
-    certificate(folder)
+    directory = nodes.directory / name
+    directory.mkdir()
+    certificate(directory)
     kind = KINDS[name]
-    proxy = Proxy(name, free_port(), free_port() if kind.for_services else 0, folder)
+    proxy = Proxy(name, free_port(), free_port() if kind.has_api_listener else 0, directory)
     process = start(proxy, kind, nodes, more or {})
 
     async def listens() -> bool:
         if process.poll() is not None:
-            raise Ended(f"{name} exited with {process.returncode}")
+            raise ProcessExited(f"{name} exited with {process.returncode}")
         _, writer = await asyncio.open_connection(HOST, proxy.port)
         writer.close()
         return True

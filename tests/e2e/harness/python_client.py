@@ -163,16 +163,16 @@ class PythonClient:
             channel, events=Subscription(channel, self.events), **options
         )
         await sub.subscribe()
-        answers = [
+        responses = [
             asyncio.ensure_future(self.events.next(kind, channel=channel)) for kind in ("subscribed", "unsubscribed")
         ]
-        done, others = await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
+        done, others = await asyncio.wait(responses, return_when=asyncio.FIRST_COMPLETED)
         for other in others:
             other.cancel()
-        answer = done.pop().result()
-        if answer["kind"] == "unsubscribed":
-            raise SdkError(answer["code"], answer["reason"])
-        return answer
+        response = done.pop().result()
+        if response["kind"] == "unsubscribed":
+            raise SdkError(response["code"], response["reason"])
+        return response
 
     async def unsubscribe(self, channel):
         await self._client.get_subscription(channel).unsubscribe()

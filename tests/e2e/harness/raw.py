@@ -45,9 +45,9 @@ class Raw:
                 line = self._lines.pop(0)
                 if not line:
                     continue
-                answer = json.loads(line)
-                if answer:
-                    return answer
+                response = json.loads(line)
+                if response:
+                    return response
                 await self.socket.send("{}")
 
     async def messages(self):
@@ -65,9 +65,9 @@ class Raw:
         """Sends one command and returns its reply; pushes in between are dropped."""
         self._id += 1
         await self.send({"id": self._id, **command})
-        while (answer := await self.receive(within)).get("id") != self._id:
+        while (response := await self.receive(within)).get("id") != self._id:
             pass
-        return answer
+        return response
 
     async def connect(self, **request):
         reply = await self.call(connect=request)

@@ -19,7 +19,7 @@ class Read:
     """One request. `result` stays `None` if it was rejected or got no response."""
 
     method: str
-    asked: float
+    sent_at: float
     result: dict | None = None
 
 
@@ -29,7 +29,7 @@ class Reads:
     def __init__(self, node, channel):
         self.all = []
         self._node, self._channel = node, channel
-        self._asking = set()
+        self._pending = set()
         self._session = self._task = None
 
     async def __aenter__(self):
@@ -42,9 +42,9 @@ class Reads:
         return self
 
     async def __aexit__(self, *_):
-        for task in [self._task, *self._asking]:
+        for task in [self._task, *self._pending]:
             task.cancel()
-        await asyncio.gather(self._task, *self._asking, return_exceptions=True)
+        await asyncio.gather(self._task, *self._pending, return_exceptions=True)
         await self._session.close()
 
     async def more(self, number=20, within=DEADLINE_S):
@@ -57,38 +57,38 @@ class Reads:
     async def stop(self):
         """Stops polling, and waits for the pending requests to finish."""
         self._task.cancel()
-        await asyncio.gather(*self._asking)
+        await asyncio.gather(*self._pending)
 
-    def answers(self, method, since=0.0, until=float("inf")):
+    def responses(self, method, since=0.0, until=float("inf")):
         """The successful responses to the requests of this period."""
         return [
             read.result
             for read in self.all
-            if read.method == method and since <= read.asked <= until and read.result is not None
+            if read.method == method and since <= read.sent_at <= until and read.result is not None
         ]
 
     def histories(self, since=0.0, until=float("inf")):
         """The data of the publications in each response."""
-        answers = self.answers("history", since, until)
-        return [[pub["data"] for pub in answer["publications"]] for answer in answers]
+        responses = self.responses("history", since, until)
+        return [[pub["data"] for pub in response["publications"]] for response in responses]
 
     def users(self, since=0.0, until=float("inf")):
         """The users that each response lists."""
-        answers = self.answers("presence", since, until)
-        return [{info["user"] for info in answer["presence"].values()} for answer in answers]
+        responses = self.responses("presence", since, until)
+        return [{info["user"] for info in response["presence"].values()} for response in responses]
 
     async def _run(self):
         while True:
             for method, more in (("history", {"limit": 100}), ("presence", {})):
                 read = Read(method, time.monotonic())
                 self.all.append(read)
-                task = asyncio.ensure_future(self._ask(read, {"channel": self._channel, **more}))
-                self._asking.add(task)
-                task.add_done_callback(self._asking.discard)
+                task = asyncio.ensure_future(self._request(read, {"channel": self._channel, **more}))
+                self._pending.add(task)
+                task.add_done_callback(self._pending.discard)
             await asyncio.sleep(PAUSE_S)
 
-    async def _ask(self, read, body):
+    async def _request(self, read, body):
         url = f"{self._node.http}/api/{read.method}"
         with contextlib.suppress(aiohttp.ClientError, OSError, TimeoutError):
-            async with self._session.post(url, json=body) as answer:
-                read.result = (await answer.json()).get("result")
+            async with self._session.post(url, json=body) as response:
+                read.result = (await response.json()).get("result")

@@ -1,7 +1,8 @@
 """Records what the clients sent, had acknowledged and received. It never queries a server.
 
-A publication is `[line, number]`. A `Line` is one publisher in one channel. Its sequence numbers start at 0, and
-each is sent once. A publication without an acknowledgement is *unknown*: it may have arrived, but never twice.
+A publication is `[publisher, number]`. A `PublisherLog` is one publisher in one channel.
+Its sequence numbers start at 0, and each is sent once.
+A publication without an acknowledgement is *unknown*: it may have arrived, but never twice.
 """
 
 import array
@@ -17,15 +18,15 @@ UNANSWERED, ACKNOWLEDGED, REFUSED, CUT = range(4)
 # An upper bound for one round trip on a busy machine: a publish reaches a running server, the server's close frame
 # comes back, and the SDK reports it. A draining node may have accepted a publish to which it can't respond. It waits
 # for 5 s before it closes that connection.
-UNDER_WAY_S = 0.8
+IN_FLIGHT_S = 0.8
 
 
-class Line:
+class PublisherLog:
     """One publisher in one channel. A `session` is one connection of the publisher. Order is guaranteed within a
     session, and between an acknowledged publication and everything sent after the acknowledgement."""
 
-    def __init__(self, books, number, channel, sender):
-        self._books = books
+    def __init__(self, recorder, number, channel, sender):
+        self._recorder = recorder
         self.number, self.channel, self.sender = number, channel, sender
         self.states = bytearray()
         self.sessions = array.array("I")
@@ -42,7 +43,7 @@ class Line:
         self.pending += 1
         return len(self.states) - 1
 
-    def answer(self, number, state, overtaken=False):
+    def record_result(self, number, state, overtaken=False):
         """Records the result of a publication.
 
         The state is `ACKNOWLEDGED`, `REFUSED` (an error, or a timeout on an open connection) or `CUT` (the
@@ -53,9 +54,9 @@ class Line:
         self.waited[number] = time.monotonic() - self.sent_at[number]
         self.pending -= 1
         if state == ACKNOWLEDGED:
-            self._books.acknowledge()
+            self._recorder.acknowledge()
         elif state == CUT:
-            self._books.cuts.append((self.number, number, self.waited[number], overtaken))
+            self._recorder.cuts.append((self.number, number, self.waited[number], overtaken))
 
     def acknowledged(self, number):
         return self.states[number] == ACKNOWLEDGED
@@ -64,23 +65,23 @@ class Line:
         return self.states.count(state)
 
 
-class Account:
+class SubscriberLog:
     """Everything that one subscriber received in its channels, from their first publication on."""
 
-    def __init__(self, name, kind, channels, lines):
+    def __init__(self, name, kind, channels, publisher_logs):
         self.name, self.kind, self.channels = name, kind, set(channels)
         # Duplicate publications.
-        self.again = []
+        self.duplicates = []
         # Publications that were never sent to that channel.
-        self.foreign = []
+        self.never_sent = []
         # Publications that arrived after a later one of the same session.
-        self.disorder = []
+        self.reordered = []
         # Publications that arrived after one of a later session. They are out of order if they were acknowledged.
         self.late = []
         # Channels whose position was lost, and how the client was notified.
         self.gaps = []
         self.resumption = None
-        self._lines = lines
+        self._publisher_logs = publisher_logs
         self._got = collections.defaultdict(bytearray)
         self._last = {}
         self._subscribed = set()
@@ -91,23 +92,23 @@ class Account:
         return self.name
 
     def received(self, channel, data):
-        line = self._line(channel, data)
-        if line is None:
-            self.foreign.append((channel, data))
+        publisher_log = self._publisher_log(channel, data)
+        if publisher_log is None:
+            self.never_sent.append((channel, data))
             return
         number = data[1]
-        got = self._got[line.number]
+        got = self._got[publisher_log.number]
         if len(got) <= number:
             got.extend(bytes(number + 1 - len(got)))
         got[number] = min(got[number] + 1, 255)
         if got[number] > 1:
-            self.again.append((line.number, number))
+            self.duplicates.append((publisher_log.number, number))
         else:
-            self._in_order(line, number)
+            self._in_order(publisher_log, number)
         if self.resumption is not None:
-            self.resumption.heard(self, line, number)
+            self.resumption.record_delivery(self, publisher_log, number)
         if self._missing:
-            self._missing.discard((line.number, number))
+            self._missing.discard((publisher_log.number, number))
             if not self._missing:
                 self._complete.set()
 
@@ -121,27 +122,27 @@ class Account:
         """Records that a subscription ended permanently."""
         self.gaps.append((channel, reason))
 
-    def has(self, line, number):
-        got = self._got[line.number]
+    def has(self, publisher_log, number):
+        got = self._got[publisher_log.number]
         return number < len(got) and got[number] > 0
 
-    def lacks(self):
-        """The acknowledged publications in its channels that it is missing, as (line, number)."""
+    def missing(self):
+        """The acknowledged publications in its channels that it is missing, as (publisher, number)."""
         return [
-            (line.number, number)
-            for line in self._lines
-            if line.channel in self.channels
-            for number, state in enumerate(line.states)
-            if state == ACKNOWLEDGED and not self.has(line, number)
+            (publisher_log.number, number)
+            for publisher_log in self._publisher_logs
+            if publisher_log.channel in self.channels
+            for number, state in enumerate(publisher_log.states)
+            if state == ACKNOWLEDGED and not self.has(publisher_log, number)
         ]
 
     def out_of_order(self):
-        lines = self._lines
-        return self.disorder + [late for late in self.late if lines[late[0]].acknowledged(late[1])]
+        publisher_logs = self._publisher_logs
+        return self.reordered + [late for late in self.late if publisher_logs[late[0]].acknowledged(late[1])]
 
-    async def gets(self, wanted, within):
+    async def wait_for(self, wanted, within):
         """Waits until it has all of `wanted`. Returns what is still missing at the timeout."""
-        self._missing = {item for item in wanted if not self.has(self._lines[item[0]], item[1])}
+        self._missing = {item for item in wanted if not self.has(self._publisher_logs[item[0]], item[1])}
         self._complete.clear()
         if self._missing:
             try:
@@ -152,38 +153,42 @@ class Account:
         missing, self._missing = self._missing, set()
         return missing
 
-    def _line(self, channel, data):
-        known = isinstance(data, list) and len(data) == 2 and data[0] < len(self._lines)
-        line = self._lines[data[0]] if known else None
-        return line if line and line.channel == channel and data[1] < len(line.states) else None
+    def _publisher_log(self, channel, data):
+        known = isinstance(data, list) and len(data) == 2 and data[0] < len(self._publisher_logs)
+        publisher_log = self._publisher_logs[data[0]] if known else None
+        return (
+            publisher_log
+            if publisher_log and publisher_log.channel == channel and data[1] < len(publisher_log.states)
+            else None
+        )
 
-    def _in_order(self, line, number):
-        session = line.sessions[number]
-        last_session, last_number = self._last.get(line.number, (0, -1))
+    def _in_order(self, publisher_log, number):
+        session = publisher_log.sessions[number]
+        last_session, last_number = self._last.get(publisher_log.number, (0, -1))
         if session < last_session:
-            self.late.append((line.number, number))
+            self.late.append((publisher_log.number, number))
         elif session == last_session and number < last_number:
-            self.disorder.append((line.number, number))
+            self.reordered.append((publisher_log.number, number))
         else:
-            self._last[line.number] = (session, number)
+            self._last[publisher_log.number] = (session, number)
 
 
 class Resumption:
     """Measures when each of the given subscribers first receives a publication that is sent after now."""
 
-    def __init__(self, accounts, channels):
-        self.began = time.monotonic()
+    def __init__(self, subscriber_logs, channels):
+        self.started = time.monotonic()
         self.seconds = {}
-        self._waiting, self._channels = set(accounts), set(channels)
+        self._waiting, self._channels = set(subscriber_logs), set(channels)
         self._done = asyncio.Event()
-        for account in accounts:
-            account.resumption = self
+        for subscriber_log in subscriber_logs:
+            subscriber_log.resumption = self
 
-    def heard(self, account, line, number):
-        if line.channel in self._channels and line.sent_at[number] > self.began:
-            self.seconds[account.name] = time.monotonic() - self.began
-            self._waiting.discard(account)
-            account.resumption = None
+    def record_delivery(self, subscriber_log, publisher_log, number):
+        if publisher_log.channel in self._channels and publisher_log.sent_at[number] > self.started:
+            self.seconds[subscriber_log.name] = time.monotonic() - self.started
+            self._waiting.discard(subscriber_log)
+            subscriber_log.resumption = None
             if not self._waiting:
                 self._done.set()
 
@@ -196,39 +201,39 @@ class Resumption:
         except TimeoutError:
             raise AssertionError(f"{self._waiting} heard nothing for {within} s") from None
         finally:
-            for account in self._waiting:
-                account.resumption = None
+            for subscriber_log in self._waiting:
+                subscriber_log.resumption = None
         return max(self.seconds.values())
 
 
 class Recorder:
-    """Every `Line` and `Account` of a run."""
+    """Every `PublisherLog` and `SubscriberLog` of a run."""
 
     def __init__(self):
-        self.lines = []
-        self.accounts = []
+        self.publisher_logs = []
+        self.subscriber_logs = []
         self.acknowledged = 0
-        # Publishes whose connection closed first: `Line`, sequence number, seconds waited, and whether a later command
-        # on that connection got a response.
+        # Publishes whose connection closed first: `PublisherLog`, sequence number, seconds waited, and whether a later
+        # command on that connection got a response.
         self.cuts = []
         self._goal = None
         self._reached = asyncio.Event()
 
-    def line(self, channel, sender):
-        self.lines.append(Line(self, len(self.lines), channel, sender))
-        return self.lines[-1]
+    def publisher_log(self, channel, sender):
+        self.publisher_logs.append(PublisherLog(self, len(self.publisher_logs), channel, sender))
+        return self.publisher_logs[-1]
 
-    def account(self, name, kind, channels):
-        """The `Account` of a subscriber that subscribes before anything is sent."""
-        self.accounts.append(self.visitor(name, kind, channels))
-        return self.accounts[-1]
+    def subscriber_log(self, name, kind, channels):
+        """The `SubscriberLog` of a subscriber that subscribes before anything is sent."""
+        self.subscriber_logs.append(self.late_subscriber_log(name, kind, channels))
+        return self.subscriber_logs[-1]
 
-    def visitor(self, name, kind, channels):
-        """The `Account` of a client that subscribes later. It may miss publications, which isn't a failure."""
-        return Account(name, kind, channels, self.lines)
+    def late_subscriber_log(self, name, kind, channels):
+        """The `SubscriberLog` of a client that subscribes later. It may miss publications, which isn't a failure."""
+        return SubscriberLog(name, kind, channels, self.publisher_logs)
 
     def count(self, state):
-        return sum(line.count(state) for line in self.lines)
+        return sum(publisher_log.count(state) for publisher_log in self.publisher_logs)
 
     def acknowledge(self):
         self.acknowledged += 1
@@ -243,16 +248,18 @@ class Recorder:
             async with asyncio.timeout(within):
                 await self._reached.wait()
 
-    def waits(self, since, until):
+    def latencies(self, since, until):
         """The latency of each acknowledged publish of this period, as (seconds, item)."""
         return [
-            (line.waited[number], (line.number, number))
-            for line in self.lines
-            for number in range(bisect.bisect_left(line.sent_at, since), bisect.bisect_left(line.sent_at, until))
-            if line.acknowledged(number)
+            (publisher_log.waited[number], (publisher_log.number, number))
+            for publisher_log in self.publisher_logs
+            for number in range(
+                bisect.bisect_left(publisher_log.sent_at, since), bisect.bisect_left(publisher_log.sent_at, until)
+            )
+            if publisher_log.acknowledged(number)
         ]
 
-    def taken_unanswered(self, under_way_s=UNDER_WAY_S):
+    def accepted_without_response(self, in_flight_s=IN_FLIGHT_S):
         """Publications that reached a server, which then closed the connection without responding; each with its
         evidence.
 
@@ -263,18 +270,18 @@ class Recorder:
         """
         found = {}
         for number, item, waited, overtaken in self.cuts:
-            if self._somebody_has(self.lines[number], item):
+            if self._any_subscriber_has(self.publisher_logs[number], item):
                 found[number, item] = "somebody has it"
             elif overtaken:
                 found[number, item] = "something behind it was answered"
-            elif waited > under_way_s:
+            elif waited > in_flight_s:
                 found[number, item] = f"it waited {waited:.3f} s"
         return found
 
-    def _somebody_has(self, line, number):
-        return any(account.has(line, number) for account in self.accounts)
+    def _any_subscriber_has(self, publisher_log, number):
+        return any(subscriber_log.has(publisher_log, number) for subscriber_log in self.subscriber_logs)
 
     def name(self, item):
         """Describes a publication for messages."""
-        line = self.lines[item[0]]
-        return f"{line.channel} {line.sender} {item[1]}"
+        publisher_log = self.publisher_logs[item[0]]
+        return f"{publisher_log.channel} {publisher_log.sender} {item[1]}"

@@ -13,7 +13,7 @@ from .node import Node, free_port
 from .programs import program
 from .waiting import DEADLINE_S, eventually
 
-Word = bytes | str | int | float
+Arg = bytes | str | int | float
 
 
 @dataclass(frozen=True)
@@ -31,8 +31,8 @@ class RespFrame:
     value: Any
 
 
-def request(*words: Word) -> bytes:
-    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+def request(*args: Arg) -> bytes:
+    parts = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
 
 
@@ -49,12 +49,12 @@ class RedisClient:
             assert isinstance(await client("HELLO", version), list)
         return client
 
-    async def __call__(self, *words: Word) -> object:
-        self.send([words])
+    async def __call__(self, *args: Arg) -> object:
+        self.send([args])
         return await self.next()
 
-    def send(self, commands: Iterable[Iterable[Word]]) -> None:
-        self.writer.write(b"".join(request(*words) for words in commands))
+    def send(self, commands: Iterable[Iterable[Arg]]) -> None:
+        self.writer.write(b"".join(request(*args) for args in commands))
 
     async def pipeline(self, commands: list[Any]) -> list[Any]:
         self.send(commands)
@@ -67,7 +67,7 @@ class RedisClient:
         async with asyncio.timeout(DEADLINE_S):
             return [await self._frame() for _ in range(count)]
 
-    async def rest(self) -> bytes:
+    async def read_to_end(self) -> bytes:
         """Everything received until the server closes the connection."""
         async with asyncio.timeout(DEADLINE_S):
             return await self.reader.read()
@@ -92,7 +92,7 @@ class RedisClient:
         self.writer.close()
 
 
-async def answers(port: int) -> None:
+async def wait_until_serving(port: int) -> None:
     """Waits until a server serves clients."""
 
     async def serves() -> bool:
@@ -114,7 +114,7 @@ async def start_all(nodes: Cluster) -> None:
         node.launch()
     await asyncio.gather(*(node.ready() for node in nodes))
 
-    async def is_whole() -> bool:
+    async def is_healthy() -> bool:
         members = list((await nodes[0].members()).values())
         is_busy = any(it["slots_claiming"] or it["slots_under_replicated"] or it["slots_astray"] for it in members)
         all_serve = all(it["serving"] == "full" and it["slots_owned"] for it in members)
@@ -123,8 +123,8 @@ async def start_all(nodes: Cluster) -> None:
         )
 
     if len(nodes) > 1:
-        await eventually(is_whole)
-    await asyncio.gather(*(answers(node.redis_port) for node in nodes))
+        await eventually(is_healthy)
+    await asyncio.gather(*(wait_until_serving(node.redis_port) for node in nodes))
 
 
 @contextlib.asynccontextmanager
@@ -134,7 +134,7 @@ async def redis_cluster(size: int, on_disk: bool = False, **options: object) -> 
         for node in nodes:
             open_redis(node)
             if on_disk:
-                node.args += ["--set", f"data_dir={nodes.folder}/{node.name}"]
+                node.args += ["--set", f"data_dir={nodes.directory}/{node.name}"]
         await start_all(nodes)
         yield nodes
 
@@ -146,15 +146,15 @@ class RedisServer:
 
 
 @contextlib.asynccontextmanager
-async def redis_server(*options: Word) -> AsyncIterator[RedisServer]:
+async def redis_server(*options: Arg) -> AsyncIterator[RedisServer]:
     """Debian's redis-server, without persistence."""
     path, port = program("redis-server"), free_port()
     assert path, "there is no redis-server: run .ci/test setup"
-    with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as folder:
-        words = [path, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", folder, *options]
-        process = await asyncio.create_subprocess_exec(*map(str, words), stdin=DEVNULL, stdout=DEVNULL)
+    with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as directory:
+        args = [path, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", directory, *options]
+        process = await asyncio.create_subprocess_exec(*map(str, args), stdin=DEVNULL, stdout=DEVNULL)
         try:
-            await answers(port)
+            await wait_until_serving(port)
             yield RedisServer(port, process.pid)
         finally:
             process.kill()

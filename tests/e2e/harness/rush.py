@@ -15,21 +15,21 @@ import sys
 import time
 from typing import Any
 
-from .crowd import stand_back
+from .crowd import lower_priority
 from .guests import HANDSHAKE
 from .node import Node
 
 # The SDKs' connect timeout.
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 READ_BYTES = 1 << 14
 REFUSED_UNTIL_S = 120.0
 
 
-class Comer:
+class ConnectingClient:
     """One connecting client."""
 
-    def __init__(self, place: tuple[str, int], token: str) -> None:
-        self.place, self.token = place, token
+    def __init__(self, address: tuple[str, int], token: str) -> None:
+        self.address, self.token = address, token
         self.tries = 0
         self._read = b""
 
@@ -39,14 +39,14 @@ class Comer:
         self._read = b""
         self.socket = socket.socket()
         self.socket.setblocking(False)
-        self.socket.connect_ex(self.place)
+        self.socket.connect_ex(self.address)
 
-    def greet(self) -> None:
+    def send_handshake(self) -> None:
         """Sends the WebSocket upgrade request, once TCP is connected."""
-        host = "{}:{}".format(*self.place)
+        host = "{}:{}".format(*self.address)
         self.socket.send(HANDSHAKE.format(query="", host=host, headers="Connection: Upgrade\r\n").encode())
 
-    def hear(self) -> str | None:
+    def receive(self) -> str | None:
         """Reads more bytes. Returns "in" once the client is connected, or the status of a rejection."""
         read = self.socket.recv(READ_BYTES)
         self._read += read
@@ -66,63 +66,63 @@ class Comer:
         assert not self._read or b'"connect"' in self._read, self._read
         return "in" if self._read else None
 
-    def pause(self) -> float:
+    def backoff(self) -> float:
         """The backoff in seconds before the next attempt."""
         return 0.5 + random.uniform(0, min(19.5, 0.5 * 2**self.tries))
 
 
-def rush(place: tuple[str, int], tokens: list[str]) -> dict[str, Any]:
+def storm(address: tuple[str, int], tokens: list[str]) -> dict[str, Any]:
     """Runs all clients until each is connected. Returns their connect times and the rejections."""
-    began = time.monotonic()
+    started = time.monotonic()
     poll = select.epoll()
     refused: collections.Counter[str] = collections.Counter()
-    coming = [(began, number, Comer(place, token)) for number, token in enumerate(tokens)]
-    patience: collections.deque[tuple[float, Comer, int]] = collections.deque()
-    dialled: dict[int, Comer] = {}
+    scheduled = [(started, number, ConnectingClient(address, token)) for number, token in enumerate(tokens)]
+    deadlines: collections.deque[tuple[float, ConnectingClient, int]] = collections.deque()
+    dialled: dict[int, ConnectingClient] = {}
     taken: list[float] = []
 
-    def refuse(comer: Comer, why: str) -> None:
+    def refuse(client: ConnectingClient, why: str) -> None:
         refused[why] += 1
-        del dialled[comer.socket.fileno()]
-        comer.socket.close()
-        heapq.heappush(coming, (time.monotonic() + comer.pause(), id(comer), comer))
+        del dialled[client.socket.fileno()]
+        client.socket.close()
+        heapq.heappush(scheduled, (time.monotonic() + client.backoff(), id(client), client))
 
-    def look(number: int, events: int) -> None:
-        comer = dialled[number]
+    def handle_ready(number: int, events: int) -> None:
+        client = dialled[number]
         try:
             if events & select.EPOLLOUT:
-                comer.greet()
+                client.send_handshake()
                 poll.modify(number, select.EPOLLIN)
                 return
-            heard = comer.hear()
+            status = client.receive()
         except OSError:
-            heard = "closed"
-        if heard == "in":
-            taken.append(time.monotonic() - began)
+            status = "closed"
+        if status == "in":
+            taken.append(time.monotonic() - started)
             poll.unregister(number)
             del dialled[number]
-        elif heard:
-            refuse(comer, heard)
+        elif status:
+            refuse(client, status)
 
-    while len(taken) < len(tokens) and time.monotonic() < began + REFUSED_UNTIL_S:
+    while len(taken) < len(tokens) and time.monotonic() < started + REFUSED_UNTIL_S:
         now = time.monotonic()
-        while coming and coming[0][0] <= now:
-            _, _, comer = heapq.heappop(coming)
-            comer.dial()
-            dialled[comer.socket.fileno()] = comer
-            poll.register(comer.socket, select.EPOLLOUT)
-            patience.append((time.monotonic() + PATIENCE_S, comer, comer.tries))
+        while scheduled and scheduled[0][0] <= now:
+            _, _, client = heapq.heappop(scheduled)
+            client.dial()
+            dialled[client.socket.fileno()] = client
+            poll.register(client.socket, select.EPOLLOUT)
+            deadlines.append((time.monotonic() + TIMEOUT_S, client, client.tries))
         for number, events in poll.poll(0.01):
-            look(number, events)
-        while patience and patience[0][0] <= now:
-            _, comer, tries = patience.popleft()
-            if comer.tries == tries and dialled.get(comer.socket.fileno()) is comer:
-                refuse(comer, "none")
+            handle_ready(number, events)
+        while deadlines and deadlines[0][0] <= now:
+            _, client, tries = deadlines.popleft()
+            if client.tries == tries and dialled.get(client.socket.fileno()) is client:
+                refuse(client, "none")
     return {"taken": taken, "refused": dict(sorted(refused.items()))}
 
 
-async def rush_to(node: Node, tokens: list[str]) -> dict[str, Any]:
-    """Runs `rush` in a separate process and returns its result."""
+async def run_storm(node: Node, tokens: list[str]) -> dict[str, Any]:
+    """Runs `storm` in a separate process and returns its result."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *("-m", "harness.rush", node.host, str(node.port)),
@@ -137,9 +137,9 @@ async def rush_to(node: Node, tokens: list[str]) -> dict[str, Any]:
 
 def main() -> None:
     host, port = sys.argv[1:]
-    stand_back()
+    lower_priority()
     random.seed(1)
-    print(json.dumps(rush((host, int(port)), json.load(sys.stdin))))
+    print(json.dumps(storm((host, int(port)), json.load(sys.stdin))))
 
 
 if __name__ == "__main__":

@@ -18,9 +18,9 @@ async def call(node, method, **body):
     headers = {"X-API-Key": API_KEY}
     async with (
         aiohttp.ClientSession(headers=headers) as session,
-        session.post(f"{node.http}/api/{method}", json=body) as answer,
+        session.post(f"{node.http}/api/{method}", json=body) as response,
     ):
-        reply = await answer.json()
+        reply = await response.json()
     if "error" in reply:
         raise SdkError(reply["error"]["code"], reply["error"]["message"])
     return reply["result"]

@@ -64,7 +64,7 @@ def config(more=""):
     return CONFIG.format(api_key=API_KEY, token_secret=TOKEN_SECRET, more=more)
 
 
-def token(user, lives=3600.0, secret=TOKEN_SECRET, **claims):
-    """A connection token for `user` that expires in `lives` seconds."""
+def token(user, ttl=3600.0, secret=TOKEN_SECRET, **claims):
+    """A connection token for `user` that expires in `ttl` seconds."""
     now = time.time()
-    return jwt.encode({"sub": user, "exp": int(now + lives), **claims}, secret, algorithm="HS256")
+    return jwt.encode({"sub": user, "exp": int(now + ttl), **claims}, secret, algorithm="HS256")

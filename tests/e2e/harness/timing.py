@@ -21,7 +21,7 @@ def assert_timing(holds: bool, what: object) -> None:
 @contextlib.contextmanager
 def time_limit(seconds: float) -> Iterator[None]:
     """`assert_timing` for the duration of a block. It never interrupts the block."""
-    began = time.monotonic()
+    started = time.monotonic()
     yield
-    took = time.monotonic() - began
+    took = time.monotonic() - started
     assert_timing(took < seconds, f"it took {took:.3f} s, and the limit is {seconds} s")

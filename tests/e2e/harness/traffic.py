@@ -8,32 +8,32 @@ import time
 
 from centrifuge.exceptions import ClientDisconnectedError
 
-from .cable import Cable
+from .cable import TcpRelay
 from .clients import SdkError, connect
-from .keeper import Keeper
+from .keeper import RecoveringClient
 from .recorder import ACKNOWLEDGED, CUT, REFUSED
 from .settings import token
 from .waiting import DEADLINE_S
 
-# The interval at which lightweight publishers send what is due. They skip a `Line` that has `LINE_PENDING_MAX`
-# publications in flight.
+# The interval at which lightweight publishers send what is due. They skip a `PublisherLog` that has
+# `PUBLISHER_PENDING_MAX` publications in flight.
 TICK_S = 0.02
-LINE_PENDING_MAX = 8
+PUBLISHER_PENDING_MAX = 8
 # The default delay of SDK publishers between a response and the next publish.
 SDK_PAUSE_S = 0.05
 SDK_CHANNELS = 3
 # How long a publication may still arrive after a later one of the same channel.
-STRAGGLERS_S = 5.0
+LATE_DELIVERY_S = 5.0
 # The JavaScript SDK's error codes for a connection that closed before the response: transport closed, client
 # disconnected or closed, write failed, connection closed.
 JS_CUT = {2, 3, 4, 10, 11}
 
 
 class SdkClient:
-    """One SDK connection through a `Cable`, and what it sends and receives."""
+    """One SDK connection through a `TcpRelay`, and what it sends and receives."""
 
-    def __init__(self, sdk, cable, client, account):
-        self.name, self.cable, self.client, self.account = account.name, cable, client, account
+    def __init__(self, sdk, relay, client, subscriber_log):
+        self.name, self.relay, self.client, self.subscriber_log = subscriber_log.name, relay, client, subscriber_log
         self.session = 0
         # Descriptions of the failed publishes.
         self.failures = []
@@ -41,31 +41,31 @@ class SdkClient:
 
     @property
     def node(self):
-        return self.cable.node
+        return self.relay.node
 
-    async def publish(self, line):
+    async def publish(self, publisher_log):
         """Sends one publication and records the result."""
-        number = line.send(self.session)
+        number = publisher_log.send(self.session)
         try:
-            await self.client.publish(line.channel, [line.number, number])
+            await self.client.publish(publisher_log.channel, [publisher_log.number, number])
         except asyncio.CancelledError:
             raise
         except Exception as error:  # whatever the SDK raises: it wasn't acknowledged
-            self.failures.append(f"{line.channel} {number}: {error!r}")
-            line.answer(number, CUT if was_cut(error) else REFUSED)
+            self.failures.append(f"{publisher_log.channel} {number}: {error!r}")
+            publisher_log.record_result(number, CUT if was_cut(error) else REFUSED)
         else:
-            line.answer(number, ACKNOWLEDGED)
+            publisher_log.record_result(number, ACKNOWLEDGED)
 
     def _handle(self, event):
         kind, channel = event["kind"], event.get("channel")
         if kind == "publication":
-            self.account.received(channel, event["data"])
+            self.subscriber_log.received(channel, event["data"])
         elif kind == "connecting":
             self.session += 1
-        elif channel in self.account.channels and kind == "subscribed":
-            self.account.subscribed(channel, bool(event["recovered"]))
-        elif channel in self.account.channels and kind == "unsubscribed":
-            self.account.ended(channel, f"unsubscribed {event['code']}")
+        elif channel in self.subscriber_log.channels and kind == "subscribed":
+            self.subscriber_log.subscribed(channel, bool(event["recovered"]))
+        elif channel in self.subscriber_log.channels and kind == "unsubscribed":
+            self.subscriber_log.ended(channel, f"unsubscribed {event['code']}")
 
 
 def was_cut(error):
@@ -84,16 +84,16 @@ class Traffic:
         recorder,
         channels,
         rate,
-        keepers=8,
+        recovering_clients=8,
         sdks=("js", "python"),
         seed=0,
         sdk_pause_s=SDK_PAUSE_S,
     ):
         self.cluster, self.recorder = c, recorder
         self.channels, self.rate, self.seed = channels, rate, seed
-        self.keepers = []
+        self.recovering_clients = []
         self.sdk_clients = []
-        self._sizes, self._sdk_pause_s = (keepers, sdks), sdk_pause_s
+        self._sizes, self._sdk_pause_s = (recovering_clients, sdks), sdk_pause_s
         self._tasks = []
         self._stack = contextlib.AsyncExitStack()
 
@@ -101,8 +101,8 @@ class Traffic:
         """Subscribes all clients before anything is sent."""
         await self._stack.__aenter__()
         try:
-            keepers, sdks = self._sizes
-            await asyncio.gather(*(self._add_keeper(number) for number in range(keepers)))
+            recovering_clients, sdks = self._sizes
+            await asyncio.gather(*(self._add_recovering_client(number) for number in range(recovering_clients)))
             await asyncio.gather(*(self._add_sdk(n, sdk) for n, sdk in enumerate(sdks)))
         except BaseException:
             await self._stack.aclose()
@@ -118,12 +118,12 @@ class Traffic:
 
     @property
     def clients(self):
-        return [*self.keepers, *self.sdk_clients]
+        return [*self.recovering_clients, *self.sdk_clients]
 
     @property
     def failures(self):
         """Descriptions of the SDK clients' failed publishes."""
-        return [words for client in self.sdk_clients for words in client.failures]
+        return [failure for client in self.sdk_clients for failure in client.failures]
 
     async def stop(self):
         """Stops publishing, and waits for the pending publishes to finish."""
@@ -131,51 +131,54 @@ class Traffic:
         async with asyncio.timeout(DEADLINE_S):
             await asyncio.gather(*self._tasks)
         self._tasks = []
-        await asyncio.gather(*(keeper.all_answered(DEADLINE_S) for keeper in self.keepers))
+        await asyncio.gather(*(client.wait_for_responses(DEADLINE_S) for client in self.recovering_clients))
 
     async def arrived(self, within=DEADLINE_S):
         """Waits until every subscriber has caught up: first with a final publication in each channel, then with all
-        other acknowledged ones. Returns `Account` → permanently missing publications."""
+        other acknowledged ones. Returns `SubscriberLog` → permanently missing publications."""
         lasts = await asyncio.gather(*(self._publish_last(name) for name in self.channels))
-        own = {account: self._of_own_channels(account, lasts) for account in self.recorder.accounts}
-        behind = {name: lacks for name, lacks in (await self._get(own, within)).items() if lacks}
+        own = {
+            subscriber_log: self._of_own_channels(subscriber_log, lasts)
+            for subscriber_log in self.recorder.subscriber_logs
+        }
+        behind = {name: missing for name, missing in (await self._get(own, within)).items() if missing}
         assert not behind, f"not caught up within {within} s: {behind}"
-        lacking = {account: account.lacks() for account in self.recorder.accounts}
-        return await self._get(lacking, STRAGGLERS_S)
+        undelivered = {subscriber_log: subscriber_log.missing() for subscriber_log in self.recorder.subscriber_logs}
+        return await self._get(undelivered, LATE_DELIVERY_S)
 
     async def _get(self, wanted, within):
-        """Waits for the publications that each `Account` must receive. Returns `Account` → those missing at the
-        timeout."""
-        found = await asyncio.gather(*(x.gets(items, within) for x, items in wanted.items()))
+        """Waits for the publications that each `SubscriberLog` must receive. Returns `SubscriberLog` → those missing
+        at the timeout."""
+        found = await asyncio.gather(*(x.wait_for(items, within) for x, items in wanted.items()))
         return dict(zip(wanted, found, strict=True))
 
-    def _of_own_channels(self, account, items):
-        lines = self.recorder.lines
-        return [item for item in items if lines[item[0]].channel in account.channels]
+    def _of_own_channels(self, subscriber_log, items):
+        publisher_logs = self.recorder.publisher_logs
+        return [item for item in items if publisher_logs[item[0]].channel in subscriber_log.channels]
 
     async def _publish_last(self, channel):
-        keeper = next(keeper for keeper in self.keepers if channel in keeper.channels)
-        line = self.recorder.line(channel, f"{keeper.name} last")
-        return line.number, await keeper.publish_until_acknowledged(line)
+        client = next(client for client in self.recovering_clients if channel in client.channels)
+        publisher_log = self.recorder.publisher_log(channel, f"{client.name} last")
+        return publisher_log.number, await client.publish_until_acknowledged(publisher_log)
 
-    async def _add_keeper(self, number):
-        """Gives each node a `Keeper` for the even channels, then one for the odd channels, and so on. With no more
-        clients than nodes, even and odd alternate."""
-        nodes, (keepers, _) = self._nodes_from(number), self._sizes
-        turn = number // len(nodes) if keepers > len(nodes) else number
+    async def _add_recovering_client(self, number):
+        """Gives each node a `RecoveringClient` for the even channels, then one for the odd channels, and so on.
+        With no more clients than nodes, even and odd alternate."""
+        nodes, (recovering_clients, _) = self._nodes_from(number), self._sizes
+        turn = number // len(nodes) if recovering_clients > len(nodes) else number
         channels = self.channels[turn % 2 :: 2]
-        account = self.recorder.account(f"keeper-{number}", "keeper", channels)
-        learns = (number // 2) % 2 == 0
-        keeper = Keeper(account.name, nodes, account, learns, self.seed)
-        self.keepers.append(await self._stack.enter_async_context(keeper))
+        subscriber_log = self.recorder.subscriber_log(f"recovering-{number}", "recovering", channels)
+        adopts_epochs = (number // 2) % 2 == 0
+        client = RecoveringClient(subscriber_log.name, nodes, subscriber_log, adopts_epochs, self.seed)
+        self.recovering_clients.append(await self._stack.enter_async_context(client))
 
     async def _add_sdk(self, number, sdk):
-        cable = await self._stack.enter_async_context(Cable(*self._nodes_from(number)))
+        relay = await self._stack.enter_async_context(TcpRelay(*self._nodes_from(number)))
         channels = self._few_channels(number)
-        account = self.recorder.account(f"{sdk}-{number}", sdk, channels)
-        client = await connect(sdk, cable, token=token(account.name))
+        subscriber_log = self.recorder.subscriber_log(f"{sdk}-{number}", sdk, channels)
+        client = await connect(sdk, relay, token=token(subscriber_log.name))
         await self._stack.enter_async_context(client)
-        self.sdk_clients.append(SdkClient(sdk, cable, client, account))
+        self.sdk_clients.append(SdkClient(sdk, relay, client, subscriber_log))
         await asyncio.gather(*(client.subscribe(channel) for channel in channels))
 
     def _few_channels(self, number):
@@ -189,17 +192,19 @@ class Traffic:
 
     def _publish(self):
         self._publishing = True
-        share = self.rate / max(1, len(self.keepers))
-        for keeper in self.keepers:
-            lines = [self.recorder.line(channel, keeper.name) for channel in keeper.channels]
-            self._tasks.append(asyncio.ensure_future(self._publish_light(keeper, lines, share)))
+        share = self.rate / max(1, len(self.recovering_clients))
+        for recovering_client in self.recovering_clients:
+            publisher_logs = [
+                self.recorder.publisher_log(channel, recovering_client.name) for channel in recovering_client.channels
+            ]
+            self._tasks.append(asyncio.ensure_future(self._publish_light(recovering_client, publisher_logs, share)))
         for client in self.sdk_clients:
-            channel = sorted(client.account.channels)[0]
-            line = self.recorder.line(channel, client.name)
-            self._tasks.append(asyncio.ensure_future(self._publish_by_sdk(client, line)))
+            channel = sorted(client.subscriber_log.channels)[0]
+            publisher_log = self.recorder.publisher_log(channel, client.name)
+            self._tasks.append(asyncio.ensure_future(self._publish_by_sdk(client, publisher_log)))
 
-    async def _publish_light(self, keeper, lines, rate):
-        turn = itertools.cycle(lines)
+    async def _publish_light(self, client, publisher_logs, rate):
+        turn = itertools.cycle(publisher_logs)
         due, then = 0.0, time.monotonic()
         while self._publishing:
             await asyncio.sleep(TICK_S)
@@ -208,9 +213,11 @@ class Traffic:
             due, then = min(due + (now - then) * rate, rate * TICK_S * 3 + 1), now
             batch = list(itertools.islice(turn, int(due)))
             due -= len(batch)
-            await keeper.publish([line for line in batch if line.pending < LINE_PENDING_MAX])
+            await client.publish(
+                [publisher_log for publisher_log in batch if publisher_log.pending < PUBLISHER_PENDING_MAX]
+            )
 
-    async def _publish_by_sdk(self, client, line):
+    async def _publish_by_sdk(self, client, publisher_log):
         while self._publishing:
-            await client.publish(line)
+            await client.publish(publisher_log)
             await asyncio.sleep(self._sdk_pause_s)

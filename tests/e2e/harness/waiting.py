@@ -14,7 +14,7 @@ DEADLINE_S = 60.0
 SDK_TIMEOUT_S = DEADLINE_S / 2
 
 
-class Ended(Exception):
+class ProcessExited(Exception):
     """Raised when a process has exited. It aborts the wait immediately."""
 
 
@@ -25,12 +25,12 @@ async def eventually(check, within=DEADLINE_S, what=None, poll=POLL_S):
     last = None
     while True:
         try:
-            answer = check()
-            if inspect.isawaitable(answer):
-                answer = await answer
-            if answer:
-                return answer
-            last = answer
+            response = check()
+            if inspect.isawaitable(response):
+                response = await response
+            if response:
+                return response
+            last = response
         except (OSError, aiohttp.ClientError, AssertionError, LookupError) as error:
             last = error
         if time.monotonic() >= deadline:

@@ -22,15 +22,15 @@ PORTS = ("--set", "workerman.channel_listen=0", "--set", "workerman.global_data_
 Json = Any
 
 
-class Thrown(Exception):
+class PhpError(Exception):
     """An exception in PHP."""
 
 
 async def address(node: Node, protocol: str) -> str:
     """Where the node listens for a protocol."""
-    said = f"port.listening protocol={protocol} address="
-    await node.says(said)
-    return re.findall(said + r"(\S+)", node.log)[0].replace("unix:", "unix://")
+    prefix = f"port.listening protocol={protocol} address="
+    await node.wait_for_log(prefix)
+    return re.findall(prefix + r"(\S+)", node.log)[0].replace("unix:", "unix://")
 
 
 class App:
@@ -40,7 +40,7 @@ class App:
         self.process = process
         self.results: asyncio.Queue[list[Json]] = asyncio.Queue()
         # Everything that its code has passed to `tell`.
-        self.told: list[Json] = []
+        self.emitted: list[Json] = []
         self.reader = asyncio.create_task(self._read())
 
     async def _read(self) -> None:
@@ -49,17 +49,17 @@ class App:
         async for line in self.process.stdout:
             if not line.startswith(b"@"):
                 other += line.strip()
-            elif (said := json.loads(line[1:]))[0] == "told":
-                self.told.append(said[1])
+            elif (message := json.loads(line[1:]))[0] == "told":
+                self.emitted.append(message[1])
             else:
-                self.results.put_nowait(said)
+                self.results.put_nowait(message)
         self.results.put_nowait(["ended", other[-2000:]])
 
     async def result(self) -> Json:
         async with asyncio.timeout(DEADLINE_S):
             kind, value = await self.results.get()
         if kind == "thrown":
-            raise Thrown(value)
+            raise PhpError(value)
         assert kind == "result", value
         return value
 
@@ -79,13 +79,13 @@ class App:
 @contextlib.asynccontextmanager
 async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]]:
     """One connected PHP process for each of these nodes."""
-    all_of_them: list[App] = []
+    started_apps: list[App] = []
     try:
         for node in nodes:
             channel = await address(node, "channel")
             host, port = (channel, "0") if channel.startswith("unix:") else channel.split(":")
             wanted = {"host": host, "port": int(port), "global_data": await address(node, "global_data")}
-            wanted |= {"is_script": is_script, "folder": str(node.folder)}
+            wanted |= {"is_script": is_script, "folder": str(node.directory)}
             process = await asyncio.create_subprocess_exec(
                 *("php", str(SCRIPT), "start"),
                 env={**os.environ, "SHARED": json.dumps(wanted)},
@@ -95,12 +95,12 @@ async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]
                 limit=1 << 24,
                 start_new_session=True,
             )
-            all_of_them.append(App(process))
-        for app in all_of_them:
+            started_apps.append(App(process))
+        for app in started_apps:
             assert await app.result() == "connected"
-        yield all_of_them
+        yield started_apps
     finally:
-        for app in all_of_them:
+        for app in started_apps:
             app.kill()
             await app.process.wait()
             await app.reader
