@@ -14,8 +14,8 @@ from typing import Any
 
 import aiohttp
 from harness import API_KEY, Raw, cluster, token
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.cluster import Cluster
-from harness.figures import add_int_options, machine, parser, print_results
 
 # Channels per client, in addition to its inbox, and per broadcast.
 EACH = 999

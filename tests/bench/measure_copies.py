@@ -9,7 +9,7 @@ import asyncio
 import statistics
 
 from harness import cluster
-from harness.figures import add_int_options, format_latencies, machine, parser, print_results
+from harness.benchmark import add_int_options, format_latencies, machine, parser, print_results
 from harness.latency import latency, measure_cpu
 
 NODES = 4

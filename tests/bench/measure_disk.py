@@ -27,9 +27,9 @@ from typing import Any
 
 import aiohttp
 from harness import API_KEY, Cluster, cluster, token
-from harness.figures import add_int_options, format_latencies, machine, parser, percentiles, print_results
-from harness.guests import HANDSHAKE
+from harness.benchmark import add_int_options, format_latencies, machine, parser, percentiles, print_results
 from harness.jetstream import NatsConnection, jetstream
+from harness.light_clients import HANDSHAKE
 
 NODES = 3
 # The payload of each publication: a JSON string.

@@ -9,8 +9,8 @@ import dataclasses
 import json
 import sys
 
+from harness.benchmark import add_int_options, parser
 from harness.failover import Plan, failover
-from harness.figures import add_int_options, parser
 
 HELPS = {
     "kills": "kill -9 of the owner, follower and gateway in turn",

@@ -23,7 +23,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from harness import ProcessExited, eventually
-from harness.figures import add_int_options, machine, parser, print_results
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.gatewayworker import (
     BIND_UID,
     JOIN_GROUP,

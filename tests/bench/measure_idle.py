@@ -11,8 +11,8 @@ import json
 from typing import Any
 
 from harness import Node, cluster, token
-from harness.figures import add_int_options, machine, parser, print_results
-from harness.guests import LightClients
+from harness.benchmark import add_int_options, machine, parser, print_results
+from harness.light_clients import LightClients
 
 # The baseline for the other transports.
 WEBSOCKET = "websocket"

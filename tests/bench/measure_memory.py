@@ -10,8 +10,8 @@ import asyncio
 import time
 
 from harness import cluster, eventually
+from harness.benchmark import add_int_options, format_latencies, machine, parser, print_results
 from harness.bulk import Bulk
-from harness.figures import add_int_options, format_latencies, machine, parser, print_results
 from harness.latency import latency
 
 NODES, COPIES = 3, 2

@@ -13,7 +13,7 @@ from typing import Any
 
 from harness import Cluster, Node, Raw, cluster, eventually, token
 from harness.backend import Backend
-from harness.figures import add_int_options, machine, parser, percentiles, print_results
+from harness.benchmark import add_int_options, machine, parser, percentiles, print_results
 
 AWAY_S = 2
 HOOK = """

@@ -15,15 +15,15 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 from harness import cluster
+from harness.benchmark import add_int_options, format_latencies, machine, parser, print_results
 from harness.cluster import Cluster
-from harness.crowd import SubscriberPool, subscriber_pool
-from harness.figures import add_int_options, format_latencies, machine, parser, print_results
 from harness.heavy_reads import CONFIG, Results, fill, watched
-from harness.insist import repeat_request
 from harness.latency import latency
 from harness.node import Node
 from harness.raw import Raw
+from harness.repeated_requests import repeat_request
 from harness.settings import token
+from harness.subscriber_pool import SubscriberPool, subscriber_pool
 
 NODES = 3
 RATE = 500

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from harness import eventually
-from harness.figures import add_int_options, machine, parser, print_results
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.programs import program
 from harness.redis import RedisClient, redis_cluster, redis_server, request
 

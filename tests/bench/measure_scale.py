@@ -14,9 +14,9 @@ import statistics
 import time
 
 from harness import cluster, eventually
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.cluster import SLOTS
 from harness.failover import Plan, Report
-from harness.figures import add_int_options, machine, parser, print_results
 from harness.latency import latency, measure_cpu
 from harness.listeners import read_all, running, subscribers
 from harness.recorder import Recorder

@@ -14,7 +14,7 @@ import time
 from typing import Any
 
 from harness import Cluster
-from harness.figures import add_int_options, machine, parser, print_results
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.node import BINARY
 from harness.redis import RedisClient, redis_cluster
 from measure_redis import KEY, RedisSystem, run

@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Callable
 
 from harness import RARE_PINGS, Node, cluster, eventually, token
-from harness.guests import LightClient, LightClients
+from harness.light_clients import LightClient, LightClients
 
 # The soft and the hard limit of open files: the node must raise the first, and stay within the second.
 FILES = ["prlimit", "--nofile=64:256"]

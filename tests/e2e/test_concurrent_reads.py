@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 from harness import RARE_PINGS, Raw, assert_timing, cluster, token
-from harness.crowd import subscriber_pool
 from harness.heavy_reads import CONFIG, fill, watched
-from harness.insist import repeat_request
 from harness.latency import latency
+from harness.repeated_requests import repeat_request
+from harness.subscriber_pool import subscriber_pool
 
 MEMBERS = 450
 PUBLICATIONS = 5_000

@@ -61,7 +61,7 @@ RUNS = {
         ),
         ("the long history, page by page", r"all [\d.]+ s, first tenth [\d.]+ s, last tenth [\d.]+ s"),
     ],
-    "door --clients 50 --storm 100 --seconds 1": [
+    "admission --clients 50 --storm 100 --seconds 1": [
         ("hard limit high: clients reached", "50"),
         ("100 clients at once", r"half in [\d.]+ s, all in [\d.]+ s, refused \{\}"),
     ],
@@ -69,7 +69,7 @@ RUNS = {
         (f"an idle connection, {kind}", r"-?\d+ bytes, -?[\d.]+ of a WebSocket one")
         for kind in ("websocket", "http_stream", "sse", "uni_sse")
     ],
-    "members --members 12 --rounds 1": [
+    "presence --members 12 --rounds 1": [
         (f"{figure}, {kind}", value)
         for figure, unit in (("come", "s"), ("go", "s"), ("cpu", "ms a member"), ("memory", "KB a member"))
         for kind, value in (
@@ -90,7 +90,7 @@ RUNS = {
         ),
         ("an idle connection", r"Orbweb -?\d+ bytes, one address -?\d+ bytes"),
     ],
-    "services --seconds 1 --clients 20 --watchers 1": [
+    "backend --seconds 1 --clients 20 --watchers 1": [
         ("a publication alone: a call", LATENCIES),
         ("a publication alone: CPU of all nodes for each", r"[\d.]+ µs"),
         ("100 publications in a call: a call", LATENCIES),
@@ -128,12 +128,12 @@ RUNS = {
         ("told offline while connected", "0"),
         ("from the kill until the backend knew", r"p50 [\d.]+ s, p99 [\d.]+ s, max [\d.]+ s"),
     ],
-    "full --seconds 2 --connections 3": [
+    "memory_limit --seconds 2 --connections 3": [
         ("a client fills channels, three nodes", r"\d+ \+ \d+ \+ \d+ MB at most, 3 left"),
         ("3 connections read no answers, one node", r"\d+ MB at most, 1 left"),
     ],
     # These nodes are unoptimised and share the machine, so this can't check how long slots may be parked.
-    "move --megabytes 2 --rate 300 --seconds 1 --parked-max 2000": [
+    "rebalance --megabytes 2 --rate 300 --seconds 1 --parked-max 2000": [
         ("payload, each copy", r"\d+ MB in [\d.]+ s"),
         ("joined: up after", r"[\d.]+ s"),
         ("slots that moved", r"join \d+, drain \d+"),
@@ -206,7 +206,7 @@ async def test_the_scale_benchmark_reports_each_cluster_size(tmp_path):
 )
 async def test_the_noisy_neighbour_benchmark_reports_latencies(load, tmp_path):
     file = tmp_path / "figures.json"
-    args = "beside --rounds 1 --tries 1 --seconds 4 --json"
+    args = "isolation --rounds 1 --tries 1 --seconds 4 --json"
     out, _ = await measure(*args.split(), str(file), "--load", load)
     runs = json.loads(file.read_text())["runs"]
     for name in runs:

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
-from harness import RARE_PINGS, Cluster, Node, Raw, cluster, eventually, hoards, token
+from harness import RARE_PINGS, Cluster, Node, Raw, cluster, eventually, memory_pressure, token
 from harness.backend import ALLOW, Backend
 from harness.bulk import Bulk
-from harness.full import NO_MEMORY, Filler, MemoryMonitor
-from harness.hoards import SLOW_S, LatencyProbe, WorkloadClients, check_late_client
+from harness.memory_fill import NO_MEMORY, Filler, MemoryMonitor
+from harness.memory_pressure import SLOW_S, LatencyProbe, WorkloadClients, check_late_client
 
 MEMORY_MAX = 128 << 20
 LIMITED = f"memory_max = {MEMORY_MAX}\n"
@@ -97,12 +97,12 @@ async def test_no_kind_of_input_exceeds_the_memory_limit() -> None:
     await backend.start()
     try:
         # All kinds share one node: memory that one kind used must be reusable by the next, whatever its block size.
-        more = LIMITED + hoards.config(backend)
+        more = LIMITED + memory_pressure.config(backend)
         async with cluster(1, more=more, args=RARE_PINGS) as c, Bulk(c.nodes) as bulk:
-            await hoards.fill(bulk)
+            await memory_pressure.fill(bulk)
             # The last two kinds free large blocks and then allocate small ones.
-            for name in [*hoards.WORKLOADS, "delta bases", "tag filters"]:
-                kind = hoards.WORKLOADS[name]
+            for name in [*memory_pressure.WORKLOADS, "delta bases", "tag filters"]:
+                kind = memory_pressure.WORKLOADS[name]
                 async with (
                     MemoryMonitor(c, Node.anonymous_bytes) as monitor,
                     LatencyProbe(c[0]),

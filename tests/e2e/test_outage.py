@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 import pytest
 from cent import PublishRequest, SubscribeRequest
 from harness import TcpRelay, api, assert_timing, call, cluster, connect, eventually, token
-from harness.blackout import WRITE_LAG_S_MAX, rounds
-from harness.blackout import with_disks as disks_of_all
 from harness.cluster import Cluster
+from harness.cluster_crash import WRITE_LAG_S_MAX, rounds
+from harness.cluster_crash import with_disks as disks_of_all
 from harness.feed import Feed, resumed
 from harness.node import orbweb
 

@@ -14,10 +14,10 @@ import websockets
 from harness import Raw, api, assert_timing, cluster, eventually, token
 from harness.cluster import Cluster
 from harness.fleet import Fleet, fleet
+from harness.handshake_clients import handshake_clients
 from harness.hosts import hosts
 from harness.listeners import running
 from harness.node import free_port
-from harness.openers import handshake_clients
 from harness.proxies import HOST, PROXIES, Proxy, proxied
 
 # Clients of each proxy.

@@ -1,6 +1,5 @@
 """The harness of the end-to-end tests, which use real processes: nodes, clusters, clients and TCP relays."""
 
-from .cable import TcpRelay
 from .clients import SDKS, SdkError, connect, start_client
 from .cluster import FAILURE_DETECTION_S, Cluster, cluster
 from .events import Events
@@ -8,6 +7,7 @@ from .load import Load
 from .node import Node
 from .raw import Raw
 from .reads import Reads
+from .relay import TcpRelay
 from .server_api import api, call
 from .settings import API_KEY, RARE_PINGS, token
 from .timing import assert_timing, time_limit

@@ -6,9 +6,9 @@ import math
 import os
 import time
 
+from .benchmark import percentiles, table
 from .cluster import cluster
 from .faults import ROLES, Faults, schedule
-from .figures import percentiles, table
 from .recorder import CUT, REFUSED, UNANSWERED, Recorder
 from .traffic import Traffic
 from .waiting import DEADLINE_S

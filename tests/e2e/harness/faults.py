@@ -5,8 +5,8 @@ import contextlib
 import dataclasses
 import random
 
-from .keeper import RecoveringClient
 from .recorder import Resumption
+from .recovering_client import RecoveringClient
 from .waiting import DEADLINE_S
 
 ROLES = ("owner", "follower", "gateway")

@@ -165,7 +165,7 @@ async def subscriber_pool(nodes: Sequence[Node], channel: str, members: int) -> 
     """Subscribers of one channel, spread over the nodes."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
-        *("-m", "harness.crowd", channel, str(members), *(node.ws for node in nodes)),
+        *("-m", "harness.subscriber_pool", channel, str(members), *(node.ws for node in nodes)),
         cwd=pathlib.Path(__file__).parents[1],
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,

@@ -8,10 +8,10 @@ import time
 
 from centrifuge.exceptions import ClientDisconnectedError
 
-from .cable import TcpRelay
 from .clients import SdkError, connect
-from .keeper import RecoveringClient
 from .recorder import ACKNOWLEDGED, CUT, REFUSED
+from .recovering_client import RecoveringClient
+from .relay import TcpRelay
 from .settings import token
 from .waiting import DEADLINE_S
 

@@ -1,4 +1,4 @@
-"""Measures the planned rebalancing of a large state under load; run by `tests/bench/measure move`.
+"""Measures the planned rebalancing of a large state under load; run by `tests/bench/measure rebalance`.
 
 A node joins three that store the state, then one of the three drains. It reports failed, lost and duplicated
 publications, and publish latencies. Fails if there are any such publications, or if a slot was parked for longer
@@ -15,8 +15,8 @@ import sys
 import time
 
 from harness import cluster
+from harness.benchmark import add_int_options, machine, parser, percentiles, print_results
 from harness.bulk import Bulk
-from harness.figures import add_int_options, machine, parser, percentiles, print_results
 from harness.recorder import REFUSED, UNANSWERED, Recorder
 from harness.traffic import Traffic
 
@@ -184,7 +184,7 @@ def rows_of(found):
 
 def main():
     arguments = add_int_options(
-        parser(__doc__, "move"),
+        parser(__doc__, "rebalance"),
         {
             "megabytes": (1074, "payload to be moved, of each copy"),
             "rate": (600, "publications a second meanwhile"),

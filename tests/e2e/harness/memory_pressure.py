@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from .backend import Backend
 from .bulk import Bulk
-from .guests import HANDSHAKE
+from .light_clients import HANDSHAKE
 from .node import Node
 from .settings import token
 from .waiting import DEADLINE_S, eventually

@@ -1,5 +1,5 @@
 """Measures how much memory clients can make a node use, and another client's latency meanwhile; run by
-`tests/bench/measure hoards`.
+`tests/bench/measure pressure`.
 
 Each workload has its own node. Memory is resident memory, without file-backed pages such as the binary.
 """
@@ -9,10 +9,18 @@ import asyncio
 
 from harness import cluster
 from harness.backend import ALLOW, Backend
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.bulk import Bulk
-from harness.figures import add_int_options, machine, parser, print_results
-from harness.full import MemoryMonitor
-from harness.hoards import SLOW_S, WORKLOADS, LatencyProbe, WorkloadClients, check_late_client, config, fill
+from harness.memory_fill import MemoryMonitor
+from harness.memory_pressure import (
+    SLOW_S,
+    WORKLOADS,
+    LatencyProbe,
+    WorkloadClients,
+    check_late_client,
+    config,
+    fill,
+)
 from harness.node import Node
 
 
@@ -52,7 +60,7 @@ async def measure_all(options: argparse.Namespace) -> dict:
 
 def main() -> None:
     numbers = {"memory_max": (128, "what the node may use, in MiB")}
-    options = add_int_options(parser(__doc__, "hoards"), numbers).parse_args()
+    options = add_int_options(parser(__doc__, "pressure"), numbers).parse_args()
     found = asyncio.run(measure_all(options))
     rows = [
         (name, f"{part['mib']} MiB at most, another client waits {part['waits_ms']} ms at most")

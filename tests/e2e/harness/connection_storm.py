@@ -15,9 +15,9 @@ import sys
 import time
 from typing import Any
 
-from .crowd import lower_priority
-from .guests import HANDSHAKE
+from .light_clients import HANDSHAKE
 from .node import Node
+from .subscriber_pool import lower_priority
 
 # The SDKs' connect timeout.
 TIMEOUT_S = 5.0
@@ -125,7 +125,7 @@ async def run_storm(node: Node, tokens: list[str]) -> dict[str, Any]:
     """Runs `storm` in a separate process and returns its result."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
-        *("-m", "harness.rush", node.host, str(node.port)),
+        *("-m", "harness.connection_storm", node.host, str(node.port)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         cwd=pathlib.Path(__file__).parents[1],

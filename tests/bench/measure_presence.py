@@ -1,5 +1,5 @@
 """Measures the cost of very many members joining and leaving a presence channel, with Pusher clients and with
-Centrifuge clients; run by `tests/bench/measure members`.
+Centrifuge clients; run by `tests/bench/measure presence`.
 
 Three nodes. The members join in sequence, and each receives the joins of all later ones. Then all but one leave at
 once.
@@ -11,9 +11,9 @@ import time
 from typing import Any
 
 from harness import Cluster, cluster
-from harness.figures import add_int_options, machine, parser, print_results
+from harness.benchmark import add_int_options, machine, parser, print_results
+from harness.presence_members import CentrifugeMember, Member, Members, PusherMember
 from harness.pusher import CONFIG
-from harness.visitors import CentrifugeMember, Member, Members, PusherMember
 
 NODES = 3
 KINDS: dict[str, type[Member]] = {"Pusher": PusherMember, "Centrifuge SDK": CentrifugeMember}
@@ -62,7 +62,7 @@ async def measure_all(members: int, rounds: int) -> dict[str, Any]:
 
 def main() -> None:
     numbers = {"members": (1000, "members of the channel"), "rounds": (3, "runs of each kind, in turns")}
-    options = add_int_options(parser(__doc__, "members"), numbers).parse_args()
+    options = add_int_options(parser(__doc__, "presence"), numbers).parse_args()
     found = asyncio.run(measure_all(options.members, options.rounds))
     rows = []
     for figure, unit in (("come_s", "s"), ("go_s", "s"), ("cpu_ms", "ms a member"), ("memory_kb", "KB a member")):

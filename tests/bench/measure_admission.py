@@ -1,5 +1,5 @@
 """Measures a node's admission control with the usual soft limit of 1,024 open files: how many clients it accepts,
-and how health checks perform meanwhile; run by `tests/bench/measure door`.
+and how health checks perform meanwhile; run by `tests/bench/measure admission`.
 
 Clients connect faster than the node can accept them: first to a node at its connection limit, then all at once to a
 node that has just started. They share this machine's cores.
@@ -16,9 +16,9 @@ from typing import Self
 
 import aiohttp
 from harness import Cluster, Node, cluster, eventually, token
-from harness.figures import add_int_options, machine, parser, percentiles, print_results
-from harness.guests import LightClients, Response
-from harness.rush import run_storm
+from harness.benchmark import add_int_options, machine, parser, percentiles, print_results
+from harness.connection_storm import run_storm
+from harness.light_clients import LightClients, Response
 
 SOFT_LIMIT = 1024
 # Most load balancers treat a slower health check as failed.
@@ -150,7 +150,7 @@ def rows_of(found: dict) -> list[tuple[str, str]]:
 
 def main() -> None:
     arguments = add_int_options(
-        parser(__doc__, "door"),
+        parser(__doc__, "admission"),
         {
             "clients": (2000, "clients that come to a full node"),
             "storm": (10_000, "clients that come to a node that has just started"),

@@ -8,7 +8,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 
-from .guests import HANDSHAKE
+from .light_clients import HANDSHAKE
 from .proxies import HOST, Proxy
 from .waiting import DEADLINE_S
 

@@ -1,4 +1,4 @@
-"""Repeatedly kills all nodes at once under load and restarts them; run by `tests/bench/measure blackout`.
+"""Repeatedly kills all nodes at once under load and restarts them; run by `tests/bench/measure crash`.
 
 An SDK client must resume each time. Fails if a publication is lost that was acknowledged before the last disk
 write; with `--sync-ms 0`, if any acknowledged publication is lost. With `--copies 1 --lose-disk 1`, one disk is
@@ -11,9 +11,9 @@ import json
 import sys
 
 from harness import connect
-from harness.blackout import rounds
+from harness.benchmark import add_int_options, parser
 from harness.cluster import Cluster
-from harness.figures import add_int_options, parser
+from harness.cluster_crash import rounds
 
 NUMBERS = {
     "rounds": (50, "how often"),
@@ -29,7 +29,7 @@ async def client(c: Cluster, of: str) -> object:
 
 
 def main() -> None:
-    options = add_int_options(parser(__doc__, "blackout"), NUMBERS).parse_args()
+    options = add_int_options(parser(__doc__, "crash"), NUMBERS).parse_args()
     loses = bool(options.lose_disk)
     results = asyncio.run(
         rounds(

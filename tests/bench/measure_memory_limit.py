@@ -1,4 +1,4 @@
-"""Measures how much memory clients can make nodes hold; run by `tests/bench/measure full`.
+"""Measures how much memory clients can make nodes hold; run by `tests/bench/measure memory_limit`.
 
 In one workload, a client fills new channels of a three-node cluster with publications of nearly 64 KiB. In the
 other, connections request history from a single node and never read the responses.
@@ -15,9 +15,9 @@ import time
 from collections.abc import Coroutine, Iterable
 
 from harness import Node, Raw, cluster, token
+from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.bulk import Bulk
-from harness.figures import add_int_options, machine, parser, print_results
-from harness.full import Filler
+from harness.memory_fill import Filler
 from harness.node import orbweb
 
 # The number of publications, each nearly 64 KiB, in the requested channel.
@@ -120,7 +120,7 @@ def rows_of(found: dict) -> list[tuple[str, str]]:
 
 def main() -> None:
     arguments = add_int_options(
-        parser(__doc__, "full"),
+        parser(__doc__, "memory_limit"),
         {
             "memory_max": (
                 256,

@@ -1,4 +1,4 @@
-"""Measures isolation from noisy neighbors; run by `tests/bench/measure beside`.
+"""Measures isolation from noisy neighbors; run by `tests/bench/measure isolation`.
 
 It reports the latencies of a quiet channel: alone, and next to a hot channel, a channel with very many subscribers,
 slow or stalled consumers, and a node with a slow link.
@@ -21,8 +21,8 @@ import statistics
 import subprocess
 
 from harness import cluster
+from harness.benchmark import add_int_options, machine, parser, print_results, steal_seconds
 from harness.bulk import Bulk
-from harness.figures import add_int_options, machine, parser, print_results, steal_seconds
 from harness.latency import latency
 from harness.listeners import read_all, running, subscribers
 from harness.raw import Raw
@@ -260,7 +260,7 @@ def rows_of(found):
 
 def main():
     arguments = add_int_options(
-        parser(__doc__, "beside"),
+        parser(__doc__, "isolation"),
         {
             "seconds": (10, "how long each run lasts"),
             "rounds": (3, "runs of each kind, in turns"),

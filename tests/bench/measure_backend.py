@@ -1,5 +1,5 @@
 """Measures the nodes' cost of backend integration: server API calls, connections authenticated by a hook, and
-webhook events; run by `tests/bench/measure services`.
+webhook events; run by `tests/bench/measure backend`.
 
 Three nodes, replication factor 2. Callers, clients and the backend are written in Python and share this machine's
 cores, so all of them limit the rates. CPU is that of the nodes.
@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 from harness import API_KEY, Cluster, Node, Raw, cluster, eventually
 from harness.backend import Backend
-from harness.figures import add_int_options, format_latencies, machine, parser, percentiles, print_results
-from harness.guests import HANDSHAKE
+from harness.benchmark import add_int_options, format_latencies, machine, parser, percentiles, print_results
 from harness.latency import measure_cpu
+from harness.light_clients import HANDSHAKE
 
 BATCH = 100
 # Clients that connect at the same time.
@@ -196,7 +196,7 @@ def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
 
 def main() -> None:
     arguments = add_int_options(
-        parser(__doc__, "services"),
+        parser(__doc__, "backend"),
         {
             "seconds": (10, "how long each kind of call is made"),
             "clients": (2000, "clients that connect"),
