@@ -27,12 +27,12 @@ def metadata(target: str) -> dict:
 def linked(graph: dict, root: str) -> set[str]:
     """The ids of all packages that are linked into `root`, without build and dev dependencies."""
     nodes = {node["id"]: node["deps"] for node in graph["nodes"]}
-    found, ahead = set(), [root]
-    while ahead:
-        if (package := ahead.pop()) not in found:
+    found, pending = set(), [root]
+    while pending:
+        if (package := pending.pop()) not in found:
             found.add(package)
             needed = (dep for dep in nodes[package] if any(kind["kind"] is None for kind in dep["dep_kinds"]))
-            ahead += [dep["pkg"] for dep in needed]
+            pending += [dep["pkg"] for dep in needed]
     return found
 
 

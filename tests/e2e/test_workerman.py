@@ -38,8 +38,8 @@ async def until(check: Callable[[], bool], what: str) -> None:
 async def listen(app: App, *channels: str) -> None:
     """Subscribes, and returns when all nodes know it: the process receives its own event only after that."""
     for channel in channels:
-        await app.run(f"Client::on('{channel}', fn ($data) => tell($data));")
-    await app.run("Client::on($own = 'own' . getmypid(), fn () => tell('listens')); Client::publish($own, 1);")
+        await app.run(f"Client::on('{channel}', fn ($data) => emit($data));")
+    await app.run("Client::on($own = 'own' . getmypid(), fn () => emit('listens')); Client::publish($own, 1);")
     await until(lambda: app.emitted == ["listens"], "the own event")
     app.emitted.clear()
 
@@ -140,7 +140,7 @@ async def test_values_and_jobs_survive_a_node_failure():
         # Eight processes on the other two nodes increment counters while the third node dies.
         async with apps(c[0], c[1]) as more:
             counters = [app for n, app in enumerate(all_apps) if n % 3 != 2] + more
-            count = 'for ($n = 0; $n < 60; $n++) tell([$n % 6, $g->increment("count" . $n % 6)]);'
+            count = 'for ($n = 0; $n < 60; $n++) emit([$n % 6, $g->increment("count" . $n % 6)]);'
             counting = asyncio.gather(*(app.run(count) for app in counters))
             await until(lambda: len(first.emitted) >= 6, "the counting has begun")
             c[2].kill()
@@ -152,7 +152,7 @@ async def test_values_and_jobs_survive_a_node_failure():
         assert await all_apps[1].run(kept) == [40.5, 40]
         first.emitted.clear()
         for queue in queues:
-            await first.run(f"Client::watch('{queue}', fn ($job) => tell(['{queue}', $job]));")
+            await first.run(f"Client::watch('{queue}', fn ($job) => emit(['{queue}', $job]));")
         await until(lambda: len(first.emitted) >= 60, "all jobs")
         assert sorted(first.emitted, key=lambda job: job[0]) == [[queue, n] for queue in queues for n in range(10)]
 
@@ -180,7 +180,7 @@ async def test_events_and_jobs_reach_processes_on_all_nodes():
         assert [len(app.emitted) for app in all_apps] == [10] * 3
 
         forget()
-        await all_apps[2].run(VALUES + "Client::on('v', fn ($value) => tell(md5(serialize($value))));")
+        await all_apps[2].run(VALUES + "Client::on('v', fn ($value) => emit(md5(serialize($value))));")
         await listen(all_apps[2])
         publish = "foreach ($values as $it) { Client::publish(['x', 'y', 'v'], $it); $sums[] = md5(serialize($it)); }"
         sums = await sender.run(VALUES + publish + "return $sums;")
@@ -190,7 +190,7 @@ async def test_events_and_jobs_reach_processes_on_all_nodes():
         # A script sends jobs and exits at once.
         forget()
         for app in all_apps:
-            await app.run("Client::watch('jobs', fn ($job) => tell($job));")
+            await app.run("Client::watch('jobs', fn ($job) => emit($job));")
         async with apps(c[1], is_script=True) as [script]:
             await script.run("for ($n = 0; $n < 60; $n++) Client::enqueue('jobs', $n);")
         await until(lambda: len(emitted()) >= 60, "all jobs")
@@ -253,7 +253,7 @@ async def test_without_a_quorum_a_command_times_out_and_a_job_waits():
         c[1].resume()
         await c.wait_healthy()
         assert await app.run("return [$g->a, $g->b];") == ["a", "b"]
-        await app.run("Client::watch('q', fn ($job) => tell($job));")
+        await app.run("Client::watch('q', fn ($job) => emit($job));")
         await until(lambda: "patient" in app.emitted, "the job")
 
 
@@ -290,7 +290,7 @@ async def test_operators_see_the_processes_and_a_draining_node_keeps_their_last_
             assert await local.exit_code() == 0
             assert list(tmp_path.iterdir()) == [] and "drain.connections_left" not in local.log
             await until(lambda: worker.emitted == [-1], "the event")
-            await worker.run("Client::watch('q', fn ($job) => tell($job));")
+            await worker.run("Client::watch('q', fn ($job) => emit($job));")
             await until(lambda: worker.emitted == list(range(-1, 20)), "all jobs")
 
 

@@ -76,7 +76,7 @@ class Fleet:
 
     def _handle(self, message: dict[str, Any]) -> None:
         match message:
-            case {"kind": "heard", "data": data}:
+            case {"kind": "received", "data": data}:
                 self._received.add(data)
             case {"kind": "back", "client": client, "after_s": seconds}:
                 _, why = self._down.pop(client)

@@ -60,7 +60,7 @@ async def php(script: str, node: Gateway, *arguments: str, secret: str = SECRET)
     own = f"127.0.0.1:{node.php_workers}"
     process = await asyncio.create_subprocess_exec(
         *("php", str(PHP / script), *arguments, node.php_address, secret),
-        env={**os.environ, "BESIDE": "" if node.php_address == own else own},
+        env={**os.environ, "LOCAL_NODE": "" if node.php_address == own else own},
         stdin=pipe,
         stdout=pipe,
         limit=1 << 24,

@@ -39,7 +39,7 @@ class App:
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self.process = process
         self.results: asyncio.Queue[list[Json]] = asyncio.Queue()
-        # Everything that its code has passed to `tell`.
+        # Everything that its code has passed to `emit`.
         self.emitted: list[Json] = []
         self.reader = asyncio.create_task(self._read())
 
@@ -49,7 +49,7 @@ class App:
         async for line in self.process.stdout:
             if not line.startswith(b"@"):
                 other += line.strip()
-            elif (message := json.loads(line[1:]))[0] == "told":
+            elif (message := json.loads(line[1:]))[0] == "emitted":
                 self.emitted.append(message[1])
             else:
                 self.results.put_nowait(message)
@@ -85,7 +85,7 @@ async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]
             channel = await address(node, "channel")
             host, port = (channel, "0") if channel.startswith("unix:") else channel.split(":")
             wanted = {"host": host, "port": int(port), "global_data": await address(node, "global_data")}
-            wanted |= {"is_script": is_script, "folder": str(node.directory)}
+            wanted |= {"is_script": is_script, "directory": str(node.directory)}
             process = await asyncio.create_subprocess_exec(
                 *("php", str(SCRIPT), "start"),
                 env={**os.environ, "SHARED": json.dumps(wanted)},

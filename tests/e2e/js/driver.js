@@ -15,8 +15,8 @@ const incoming = (payload) => {
   return payload.length > 0 ? JSON.parse(new TextDecoder().decode(payload)) : null;
 };
 
-const say = (message) => process.stdout.write(JSON.stringify(message) + '\n');
-const event = (kind, fields) => say({ kind, ...fields });
+const emit = (message) => process.stdout.write(JSON.stringify(message) + '\n');
+const event = (kind, fields) => emit({ kind, ...fields });
 let client;
 
 const publication = (ctx, server) => ({
@@ -59,16 +59,16 @@ function watchClient() {
 }
 
 function watchSubscription(sub) {
-  const who = (ctx) => ({ channel: sub.channel, user: ctx.info.user, client: ctx.info.client });
+  const memberOf = (ctx) => ({ channel: sub.channel, user: ctx.info.user, client: ctx.info.client });
   sub.on('subscribed', (ctx) => event('subscribed', subscribed(ctx, false)));
   sub.on('unsubscribed', (ctx) => event('unsubscribed', { channel: sub.channel, code: ctx.code, reason: ctx.reason }));
   sub.on('publication', (ctx) => event('publication', publication(ctx, false)));
-  sub.on('join', (ctx) => event('join', who(ctx)));
-  sub.on('leave', (ctx) => event('leave', who(ctx)));
+  sub.on('join', (ctx) => event('join', memberOf(ctx)));
+  sub.on('leave', (ctx) => event('leave', memberOf(ctx)));
   sub.on('error', (ctx) => event('error', { channel: sub.channel, code: ctx.error.code, reason: ctx.error.message }));
 }
 
-const verbs = {
+const commands = {
   connect({ url, token, tokens, data, timeout }) {
     const options = {
       websocket: WebSocket,
@@ -95,10 +95,10 @@ const verbs = {
       watchSubscription(sub);
     }
     return new Promise((resolve, reject) => {
-      const ended = (ctx) => { sub.off('subscribed', begun); reject({ code: ctx.code, message: ctx.reason }); };
-      const begun = (ctx) => { sub.off('unsubscribed', ended); resolve(subscribed(ctx, false)); };
-      sub.once('subscribed', begun);
-      sub.once('unsubscribed', ended);
+      const onUnsubscribed = (ctx) => { sub.off('subscribed', onSubscribed); reject({ code: ctx.code, message: ctx.reason }); };
+      const onSubscribed = (ctx) => { sub.off('unsubscribed', onUnsubscribed); resolve(subscribed(ctx, false)); };
+      sub.once('subscribed', onSubscribed);
+      sub.once('unsubscribed', onUnsubscribed);
       sub.subscribe();
     });
   },
@@ -139,9 +139,9 @@ const lines = readline.createInterface({ input: process.stdin });
 lines.on('line', async (line) => {
   const { id, do: verb, ...rest } = JSON.parse(line);
   try {
-    say({ id, result: (await verbs[verb](rest)) ?? null });
+    emit({ id, result: (await commands[verb](rest)) ?? null });
   } catch (error) {
-    say({ id, error: { code: error.code ?? null, message: error.message ?? String(error) } });
+    emit({ id, error: { code: error.code ?? null, message: error.message ?? String(error) } });
   }
 });
 lines.on('close', () => {

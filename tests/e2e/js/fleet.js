@@ -15,26 +15,26 @@ setInterval(() => {
 }, BEAT_S * 1000);
 
 /** @param {Record<string, unknown>} message */
-const say = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
+const emit = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const [url, channel] = process.argv.slice(2);
 /** Publication data → the number of clients that have received it.
  * @type {Map<unknown, number>} */
-const heard = new Map();
+const received = new Map();
 
 /** @param {string} token @param {number} client @param {number} all */
 function connect(token, client, all) {
   const centrifuge = new Centrifuge(url, { websocket: WebSocket, token });
   const subscription = centrifuge.newSubscription(channel);
   let since = beats;
-  centrifuge.on('error', ({ error }) => say({ kind: 'error', client, code: error.code, reason: error.message }));
+  centrifuge.on('error', ({ error }) => emit({ kind: 'error', client, code: error.code, reason: error.message }));
   subscription.on('subscribing', ({ code, reason }) => {
     since = beats;
-    say({ kind: 'away', client, code, reason });
+    emit({ kind: 'away', client, code, reason });
   });
-  subscription.on('subscribed', () => say({ kind: 'back', client, after_s: (beats - since) * BEAT_S }));
+  subscription.on('subscribed', () => emit({ kind: 'back', client, after_s: (beats - since) * BEAT_S }));
   subscription.on('publication', ({ data }) => {
-    heard.set(data, (heard.get(data) ?? 0) + 1);
-    if (heard.get(data) === all) say({ kind: 'heard', data });
+    received.set(data, (received.get(data) ?? 0) + 1);
+    if (received.get(data) === all) emit({ kind: 'received', data });
   });
   subscription.subscribe();
   centrifuge.connect();

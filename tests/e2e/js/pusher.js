@@ -8,9 +8,9 @@ const [library] = process.argv.slice(2);
 // It has no types for Node.js.
 const { default: Pusher } = await import(String('pusher-js'));
 /** @param {object} message */
-const say = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
+const emit = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 /** @type {(kind: string, fields: object) => boolean} */
-const event = (kind, fields) => say({ kind, ...fields });
+const event = (kind, fields) => emit({ kind, ...fields });
 /** Types a callback that the libraries leave untyped. @type {(callback: (...data: any[]) => void) => any} */
 const on = (callback) => callback;
 /** @type {any} */
@@ -26,18 +26,18 @@ const plain = {
   subscribe({ channel }) {
     const sub = pusher.subscribe(channel);
     sub.bind('pusher:subscription_error', on((error) => event('error', { channel, status: error.status })));
-    const begun = on((members) => {
+    const onSubscribed = on((members) => {
       const ids = members?.members ? Object.keys(members.members).sort() : null;
       event('subscribed', { channel, members: ids });
     });
-    sub.bind('pusher:subscription_succeeded', begun);
+    sub.bind('pusher:subscription_succeeded', onSubscribed);
     sub.bind('pusher:member_added', on((member) => event('joined', { channel, user: member.id })));
     sub.bind('pusher:member_removed', on((member) => event('left', { channel, user: member.id })));
     sub.bind('pusher:cache_miss', () => event('cache miss', { channel }));
-    const heard = on((name, data) => {
+    const onEvent = on((name, data) => {
       if (!name.startsWith('pusher:')) event('event', { channel, name, data });
     });
-    sub.bind_global(heard);
+    sub.bind_global(onEvent);
   },
   unsubscribe: ({ channel }) => pusher.unsubscribe(channel),
   publish: ({ channel, data }) => pusher.channel(channel).trigger('client-said', data),
@@ -69,7 +69,7 @@ const withEcho = {
 };
 
 /** @type {Verbs} */
-const verbs = {
+const commands = {
   connect({ host, port, app, user }) {
     settings = { appId: app.id, key: app.key, secret: app.secret, encryptionMasterKeyBase64: btoa('k'.repeat(32)) };
     const backend = new PusherServer({ ...settings, cluster: '' });
@@ -102,10 +102,10 @@ const verbs = {
 for await (const line of readline.createInterface({ input: process.stdin })) {
   const { id, do: verb, ...request } = JSON.parse(line);
   try {
-    await verbs[verb](request);
-    say({ id, result: null });
+    await commands[verb](request);
+    emit({ id, result: null });
   } catch (error) {
-    say({ id, error: { code: null, message: String(error) } });
+    emit({ id, error: { code: null, message: String(error) } });
   }
 }
 process.exit(0);

@@ -44,7 +44,7 @@ async function listening(server) {
 /** Three servers of Socket.IO with a client each, all in one room. @param {string} adapter */
 async function socketIo(adapter) {
   const [{ Server }, { io }, adapters] = await Promise.all(['socket.io', 'socket.io-client', '@socket.io/redis-adapter'].map(load));
-  const sides = [];
+  const instances = [];
   for (const port of ports) {
     const [pub, sub] = [await nodeRedis(port), await nodeRedis(port)];
     const http = createServer();
@@ -54,16 +54,16 @@ async function socketIo(adapter) {
     await socket.join('room');
     // The adapter doesn't wait for its subscriptions. This reply arrives after their confirmations.
     await sub.ping();
-    sides.push({ server, client, socket });
+    instances.push({ server, client, socket });
   }
-  const heard = sides.map(({ client }) => next(client, 'n', 100));
+  const received = instances.map(({ client }) => next(client, 'n', 100));
   // These go through two channels of Redis, and keep their order.
-  for (const n of upTo(100)) (n % 2 ? sides[0].server.to('room') : sides[0].server).emit('n', n);
-  for (const numbers of await Promise.all(heard)) assert.deepEqual(numbers, upTo(100));
-  const found = await sides[1].server.in('room').fetchSockets();
-  assert.deepEqual(found.map((/** @type {any} */ { id }) => id).sort(), sides.map(({ socket }) => socket.id).sort());
-  const direct = once(sides[0].client, 'bytes');
-  sides[2].server.to(sides[0].socket.id).emit('bytes', Buffer.from([0, 255, 13, 10]));
+  for (const n of upTo(100)) (n % 2 ? instances[0].server.to('room') : instances[0].server).emit('n', n);
+  for (const numbers of await Promise.all(received)) assert.deepEqual(numbers, upTo(100));
+  const found = await instances[1].server.in('room').fetchSockets();
+  assert.deepEqual(found.map((/** @type {any} */ { id }) => id).sort(), instances.map(({ socket }) => socket.id).sort());
+  const direct = once(instances[0].client, 'bytes');
+  instances[2].server.to(instances[0].socket.id).emit('bytes', Buffer.from([0, 255, 13, 10]));
   assert.deepEqual(await direct, [Buffer.from([0, 255, 13, 10])]);
 }
 
@@ -96,9 +96,9 @@ const uses = {
     assert.deepEqual(await a.mGet(['nr:1', 'nr:none']), ['2', null]);
     const events = new EventEmitter();
     await c.subscribe('nr', (/** @type {string} */ text) => events.emit('message', text));
-    const heard = next(events, 'message', 50);
+    const received = next(events, 'message', 50);
     await Promise.all(upTo(50).map((n) => a.publish('nr', `${n}`)));
-    assert.deepEqual((await heard).map(Number), upTo(50));
+    assert.deepEqual((await received).map(Number), upTo(50));
     // In RESP3, a subscribed connection may still send other commands.
     assert.equal(await c.get('nr:2'), '2');
   },
@@ -112,9 +112,9 @@ const uses = {
     const events = new EventEmitter();
     await b.subscribe('post.added', (/** @type {object} */ post) => events.emit('post', post));
     await c.subscribe('post.*', (/** @type {object} */ post) => events.emit('post', post), { pattern: true });
-    const heard = next(events, 'post', 2);
+    const received = next(events, 'post', 2);
     await a.publish('post.added', { id: 7 });
-    assert.deepEqual(await heard, [{ id: 7 }, { id: 7 }]);
+    assert.deepEqual(await received, [{ id: 7 }, { id: 7 }]);
   },
 
   async 'resumable-stream'() {

@@ -18,13 +18,13 @@ class GatewayClient extends Gateway
         return json_decode($line, true)['addresses'];
     }
 
-    protected function tell(string $address, string $frame): void
+    protected function write(string $address, string $frame): void
     {
         // It closes the connection without waiting for anything.
         fwrite(connect($address), $this->hello() . $frame);
     }
 
-    protected function asking(string $address)
+    protected function querySocket(string $address)
     {
         $socket = connect($address);
         fwrite($socket, $this->hello());

@@ -18,7 +18,7 @@ function frame(int $command, int $client = 0, string $ext = '', mixed $body = ''
 /** @return resource a connection; in single-address mode, to this process's local node */
 function connect(string $address)
 {
-    $address = getenv('BESIDE') ?: $address;
+    $address = getenv('LOCAL_NODE') ?: $address;
     $socket = stream_socket_client("tcp://$address", $code, $reason, DEADLINE_S);
     if ($socket === false) {
         throw new RuntimeException("$address: $reason");
@@ -29,7 +29,7 @@ function connect(string $address)
 }
 
 /** @param resource $socket */
-function take($socket, int $length): string
+function readExactly($socket, int $length): string
 {
     $bytes = '';
     while (strlen($bytes) < $length) {
@@ -49,10 +49,10 @@ function client_id(string $address, int $client): string
 }
 
 /** @return array{string, int} the address of the client's gateway, and the client's number there */
-function place(string $id): array
+function parseClientId(string $id): array
 {
-    $place = unpack('Nip/nport/Nclient', hex2bin($id));
-    return [long2ip($place['ip']) . ":{$place['port']}", $place['client']];
+    $parsed = unpack('Nip/nport/Nclient', hex2bin($id));
+    return [long2ip($parsed['ip']) . ":{$parsed['port']}", $parsed['client']];
 }
 
 /** The 42 methods. */
@@ -68,45 +68,45 @@ abstract class Gateway
     abstract protected function addresses(): array;
 
     /** Sends a command. */
-    abstract protected function tell(string $address, string $frame): void;
+    abstract protected function write(string $address, string $frame): void;
 
     /** @return resource a connection for a query */
-    abstract protected function asking(string $address);
+    abstract protected function querySocket(string $address);
 
     protected function hello(): string
     {
         return frame(202, body: json_encode(['secret_key' => $this->secret]));
     }
 
-    private function ask(string $address, string $frame): mixed
+    private function query(string $address, string $frame): mixed
     {
-        $socket = $this->asking($address);
+        $socket = $this->querySocket($address);
         fwrite($socket, $frame);
-        $length = unpack('N', take($socket, 4))[1];
-        return unserialize(take($socket, $length));
+        $length = unpack('N', readExactly($socket, 4))[1];
+        return unserialize(readExactly($socket, $length));
     }
 
     /** @return array<string, mixed> the response of each gateway */
-    private function askAll(string $frame): array
+    private function queryAll(string $frame): array
     {
-        $answers = [];
+        $responses = [];
         foreach ($this->addresses() as $address) {
-            $answers[$address] = $this->ask($address, $frame);
+            $responses[$address] = $this->query($address, $frame);
         }
-        return $answers;
+        return $responses;
     }
 
-    private function tellAll(string $frame): void
+    private function writeAll(string $frame): void
     {
         foreach ($this->addresses() as $address) {
-            $this->tell($address, $frame);
+            $this->write($address, $frame);
         }
     }
 
-    private function about(int $command, string $id, string $ext = '', mixed $body = '', bool $raw = false): void
+    private function writeForClient(int $command, string $id, string $ext = '', mixed $body = '', bool $raw = false): void
     {
-        [$address, $client] = place($id);
-        $this->tell($address, frame($command, $client, $ext, $body, $raw));
+        [$address, $client] = parseClientId($id);
+        $this->write($address, frame($command, $client, $ext, $body, $raw));
     }
 
     /** @return array<string, array<int, int>> the numbers of clients, by gateway */
@@ -114,7 +114,7 @@ abstract class Gateway
     {
         $clients = [];
         foreach ($ids as $id) {
-            [$address, $client] = place($id);
+            [$address, $client] = parseClientId($id);
             $clients[$address][$client] = $client;
         }
         return $clients;
@@ -124,7 +124,7 @@ abstract class Gateway
     private function select(array $fields, array $where = []): array
     {
         $found = [];
-        foreach ($this->askAll(frame(25, ext: json_encode(['fields' => $fields, 'where' => $where]))) as $address => $all) {
+        foreach ($this->queryAll(frame(25, ext: json_encode(['fields' => $fields, 'where' => $where]))) as $address => $all) {
             foreach ($all as $client => $values) {
                 if (in_array(null, $values, true)) {
                     break;
@@ -138,7 +138,7 @@ abstract class Gateway
     private function sessions(string $frame): array
     {
         $sessions = [];
-        foreach ($this->askAll($frame) as $address => $all) {
+        foreach ($this->queryAll($frame) as $address => $all) {
             foreach ($all as $client => $session) {
                 $sessions[client_id($address, $client)] = $session === '' ? [] : unserialize($session);
             }
@@ -150,20 +150,20 @@ abstract class Gateway
     {
         if ($ids !== null) {
             foreach (self::byGateway($ids) as $address => $clients) {
-                $this->tell($address, frame(6, ext: json_encode(['connections' => $clients]), body: $message, raw: $raw));
+                $this->write($address, frame(6, ext: json_encode(['connections' => $clients]), body: $message, raw: $raw));
             }
             return;
         }
         $except = self::byGateway($except ?? []);
         foreach ($this->addresses() as $address) {
             $ext = isset($except[$address]) ? json_encode(['exclude' => $except[$address]]) : '';
-            $this->tell($address, frame(6, ext: $ext, body: $message, raw: $raw));
+            $this->write($address, frame(6, ext: $ext, body: $message, raw: $raw));
         }
     }
 
     public function sendToClient(string $id, mixed $message, bool $raw = false): void
     {
-        $this->about(5, $id, '', $message, $raw);
+        $this->writeForClient(5, $id, '', $message, $raw);
     }
 
     public function sendToCurrentClient(mixed $message, bool $raw = false): void
@@ -178,8 +178,8 @@ abstract class Gateway
 
     public function isOnline(string $id): int
     {
-        [$address, $client] = place($id);
-        return in_array($address, $this->addresses(), true) ? $this->ask($address, frame(11, $client)) : 0;
+        [$address, $client] = parseClientId($id);
+        return in_array($address, $this->addresses(), true) ? $this->query($address, frame(11, $client)) : 0;
     }
 
     public function getAllClientInfo(string|int $group = ''): array
@@ -214,7 +214,7 @@ abstract class Gateway
 
     public function getClientIdCountByGroup(string|int $group = ''): int
     {
-        return array_sum($this->askAll(frame(24, ext: (string) $group)));
+        return array_sum($this->queryAll(frame(24, ext: (string) $group)));
     }
 
     public function getClientCountByGroup(string|int $group = ''): int
@@ -235,7 +235,7 @@ abstract class Gateway
     public function getClientIdByUid(string|int $uid): array
     {
         $ids = [];
-        foreach ($this->askAll(frame(15, ext: (string) $uid)) as $address => $clients) {
+        foreach ($this->queryAll(frame(15, ext: (string) $uid)) as $address => $clients) {
             foreach ($clients as $client) {
                 $ids[] = client_id($address, $client);
             }
@@ -265,13 +265,13 @@ abstract class Gateway
 
     public function getUidByClientId(string $id): ?string
     {
-        [, $client] = place($id);
+        [, $client] = parseClientId($id);
         return $this->select(['uid'], ['connection_id' => [$client => $client]])[$id]['uid'] ?? null;
     }
 
     public function getAllGroupIdList(): array
     {
-        return array_values(array_unique(array_merge(...array_values($this->askAll(frame(26))))));
+        return array_values(array_unique(array_merge(...array_values($this->queryAll(frame(26))))));
     }
 
     public function getAllGroupUidCount(): array
@@ -308,7 +308,7 @@ abstract class Gateway
 
     public function closeClient(string $id, mixed $message = null): void
     {
-        $this->about(7, $id, '', $message);
+        $this->writeForClient(7, $id, '', $message);
     }
 
     public function closeCurrentClient(mixed $message = null): void
@@ -318,7 +318,7 @@ abstract class Gateway
 
     public function destoryClient(string $id): void
     {
-        $this->about(8, $id);
+        $this->writeForClient(8, $id);
     }
 
     public function destoryCurrentClient(): void
@@ -328,32 +328,32 @@ abstract class Gateway
 
     public function bindUid(string $id, string|int $uid): void
     {
-        $this->about(12, $id, (string) $uid);
+        $this->writeForClient(12, $id, (string) $uid);
     }
 
     public function unbindUid(string $id, string|int $uid): void
     {
-        $this->about(13, $id, (string) $uid);
+        $this->writeForClient(13, $id, (string) $uid);
     }
 
     public function joinGroup(string $id, string|int $group): void
     {
-        $this->about(20, $id, (string) $group);
+        $this->writeForClient(20, $id, (string) $group);
     }
 
     public function leaveGroup(string $id, string|int $group): void
     {
-        $this->about(21, $id, (string) $group);
+        $this->writeForClient(21, $id, (string) $group);
     }
 
     public function ungroup(string|int $group): void
     {
-        $this->tellAll(frame(27, ext: (string) $group));
+        $this->writeAll(frame(27, ext: (string) $group));
     }
 
     public function sendToUid(string|int|array $uid, mixed $message, bool $raw = false): void
     {
-        $this->tellAll(frame(14, ext: json_encode((array) $uid), body: $message, raw: $raw));
+        $this->writeAll(frame(14, ext: json_encode((array) $uid), body: $message, raw: $raw));
     }
 
     public function sendToGroup(string|int|array $group, mixed $message, ?array $except = null, bool $raw = false): void
@@ -361,13 +361,13 @@ abstract class Gateway
         $except = self::byGateway($except ?? []);
         foreach ($this->addresses() as $address) {
             $ext = json_encode(['group' => (array) $group, 'exclude' => $except[$address] ?? null]);
-            $this->tell($address, frame(22, ext: $ext, body: $message, raw: $raw));
+            $this->write($address, frame(22, ext: $ext, body: $message, raw: $raw));
         }
     }
 
     public function setSocketSession(string $id, string $session): void
     {
-        $this->about(204, $id, $session);
+        $this->writeForClient(204, $id, $session);
     }
 
     public function setSession(string $id, array $session): void
@@ -377,13 +377,13 @@ abstract class Gateway
 
     public function updateSession(string $id, array $session): void
     {
-        $this->about(9, $id, serialize($session));
+        $this->writeForClient(9, $id, serialize($session));
     }
 
     public function getSession(string $id): ?array
     {
-        [$address, $client] = place($id);
-        return $this->ask($address, frame(203, $client));
+        [$address, $client] = parseClientId($id);
+        return $this->query($address, frame(203, $client));
     }
 
     /** Identifies the worker, for code that is called outside its callbacks. */

@@ -105,7 +105,7 @@ namespace GlobalData {
 
         public function __get($key)
         {
-            return $this->ask(['cmd' => 'get', 'key' => $key]);
+            return $this->request(['cmd' => 'get', 'key' => $key]);
         }
 
         public function __isset($key)
@@ -115,30 +115,30 @@ namespace GlobalData {
 
         public function __set($key, $value)
         {
-            $this->ask(['cmd' => 'set', 'key' => $key, 'value' => $value]);
+            $this->request(['cmd' => 'set', 'key' => $key, 'value' => $value]);
         }
 
         public function __unset($key)
         {
-            $this->ask(['cmd' => 'delete', 'key' => $key]);
+            $this->request(['cmd' => 'delete', 'key' => $key]);
         }
 
         public function add($key, $value)
         {
-            return $this->ask(['cmd' => 'add', 'key' => $key, 'value' => $value]);
+            return $this->request(['cmd' => 'add', 'key' => $key, 'value' => $value]);
         }
 
         public function cas($key, $old, $new)
         {
-            return $this->ask(['cmd' => 'cas', 'md5' => md5(serialize($old)), 'key' => $key, 'value' => $new]);
+            return $this->request(['cmd' => 'cas', 'md5' => md5(serialize($old)), 'key' => $key, 'value' => $new]);
         }
 
         public function increment($key, $step = 1)
         {
-            return $this->ask(['cmd' => 'increment', 'key' => $key, 'step' => $step]);
+            return $this->request(['cmd' => 'increment', 'key' => $key, 'step' => $step]);
         }
 
-        private function ask(array $command): mixed
+        private function request(array $command): mixed
         {
             if (!$this->socket || feof($this->socket)) {
                 $url = str_starts_with($this->address, 'unix:') ? $this->address : "tcp://$this->address";

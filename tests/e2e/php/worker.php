@@ -17,7 +17,7 @@ class BusinessWorker extends Gateway
     /** @var array<string, resource> the persistent connections */
     private array $links = [];
     /** @var array<string, resource> connections for queries */
-    private array $asking = [];
+    private array $querySockets = [];
     private array $session = [];
     /** @var array<string, string> the sessions that this worker has written, by client_id */
     private array $written = [];
@@ -32,20 +32,20 @@ class BusinessWorker extends Gateway
         return $this->known;
     }
 
-    protected function tell(string $address, string $frame): void
+    protected function write(string $address, string $frame): void
     {
         if (isset($this->links[$address])) {
             fwrite($this->links[$address], $frame);
         }
     }
 
-    protected function asking(string $address)
+    protected function querySocket(string $address)
     {
-        if (!isset($this->asking[$address]) || feof($this->asking[$address])) {
-            $this->asking[$address] = connect($address);
-            fwrite($this->asking[$address], $this->hello());
+        if (!isset($this->querySockets[$address]) || feof($this->querySockets[$address])) {
+            $this->querySockets[$address] = connect($address);
+            fwrite($this->querySockets[$address], $this->hello());
         }
-        return $this->asking[$address];
+        return $this->querySockets[$address];
     }
 
     public function run(): void
@@ -57,21 +57,21 @@ class BusinessWorker extends Gateway
             $none = null;
             stream_select($ready, $none, $none, null);
             foreach ($ready as $socket) {
-                $socket === $register ? $this->learn($register) : $this->hear($socket);
+                $socket === $register ? $this->readAddresses($register) : $this->readEvent($socket);
             }
             // `stream_select` doesn't report a line that PHP has already buffered with the previous one.
             while (stream_get_meta_data($register)['unread_bytes'] > 0) {
-                $this->learn($register);
+                $this->readAddresses($register);
             }
         }
     }
 
     /** @param resource $register */
-    private function learn($register): void
+    private function readAddresses($register): void
     {
         $line = fgets($register);
         if ($line === false) {
-            self::say('refused');
+            self::emit('refused');
             exit(1);
         }
         $this->known = json_decode($line, true)['addresses'];
@@ -84,19 +84,19 @@ class BusinessWorker extends Gateway
         }
         // A gateway that responds has read the earlier frames, so it knows this worker.
         $this->getAllClientIdCount();
-        self::say('gateways', $this->known);
+        self::emit('gateways', $this->known);
     }
 
     /** @param resource $socket */
-    private function hear($socket): void
+    private function readEvent($socket): void
     {
         $address = array_search($socket, $this->links, true);
         try {
-            $length = unpack('N', take($socket, 4))[1];
-            $frame = take($socket, $length - 4);
+            $length = unpack('N', readExactly($socket, 4))[1];
+            $frame = readExactly($socket, $length - 4);
         } catch (RuntimeException) {
             unset($this->links[$address]);
-            self::say('lost', $address);
+            self::emit('lost', $address);
             return;
         }
         $head = unpack('Ccommand/Nip/nport/Nfrom/nfrom_port/Nclient/Cflags/ngateway_port/Next', $frame);
@@ -120,7 +120,7 @@ class BusinessWorker extends Gateway
             $this->sendToClient($me, json_encode(['results' => array_map($this->call(...), $calls)]));
             $this->current = $me;
         } else {
-            self::say($event, $this->current, $data, $this->session);
+            self::emit($event, $this->current, $data, $this->session);
         }
         if ($this->session !== $before && $event !== 'onClose') {
             $this->written[$this->current] = serialize($this->session);
@@ -138,7 +138,7 @@ class BusinessWorker extends Gateway
         };
     }
 
-    private static function say(mixed ...$line): void
+    private static function emit(mixed ...$line): void
     {
         echo json_encode($line), "\n";
     }

@@ -13,12 +13,12 @@ def server(port)
 end
 
 listening, sending = ARGV.map { |port| server(port) }
-heard = Queue.new
+received = Queue.new
 Timeout.timeout(60) do
-  listening.pubsub.subscribe("chat_1", ->(message) { heard << message }, -> { heard << "subscribed" })
-  puts heard.pop
+  listening.pubsub.subscribe("chat_1", ->(message) { received << message }, -> { received << "subscribed" })
+  puts received.pop
   sending.broadcast("chat_1", { text: "hi" })
-  puts heard.pop
+  puts received.pop
   # It unsubscribes, and waits until the node has confirmed the last unsubscribe.
   listening.pubsub.shutdown
 end

@@ -43,9 +43,9 @@ http.listen(Number(port), "127.0.0.1");
 function userOf(token) {
   const [head, claims, signature] = token.split(".");
   if (signature === undefined) return undefined;
-  const right = createHmac("sha256", secret).update(`${head}.${claims}`).digest();
+  const expected = createHmac("sha256", secret).update(`${head}.${claims}`).digest();
   const given = Buffer.from(signature, "base64url");
-  if (given.length !== right.length || !timingSafeEqual(given, right)) return undefined;
+  if (given.length !== expected.length || !timingSafeEqual(given, expected)) return undefined;
   const { sub, exp } = JSON.parse(Buffer.from(claims, "base64url"));
   return exp * 1000 > Date.now() ? sub : undefined;
 }
