@@ -29,6 +29,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_runtime::memory::{Headroom, MemoryBudget};
+use orbweb_runtime::metrics::{ProcessMetrics, register};
 use orbweb_runtime::tasks::{self, lock};
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
@@ -162,11 +163,15 @@ impl LocalNodeContext {
     ) {
         let mut registry = std::mem::take(&mut *lock(&self.registry_builder));
         let (status, cluster_state) = (self.status.clone(), self.cluster_state.clone());
-        let (peers, lost_spans) = (self.peers.clone(), self.tracer.lost());
-        let sources = (memory, event_log);
-        let metrics =
-            NodeMetrics::new(stats.clone(), status, cluster_state, peers, sources, lost_spans);
-        registry.register_collector(Box::new(metrics));
+        let event_log = self.peers.is_some().then_some(event_log);
+        register(&mut registry, NodeMetrics { status, cluster_state, event_log });
+        register(&mut registry, stats.clone());
+        register(&mut registry, stats.refusals.clone());
+        register(&mut registry, self.peers.clone());
+        register(&mut registry, self.disk_health.clone());
+        register(&mut registry, self.tracer.stats());
+        register(&mut registry, memory);
+        register(&mut registry, ProcessMetrics);
         // Neither was set before, because `wiring` calls this function only once.
         let _unset = self.gateway_stats.set(stats);
         let _unset = self.registry.set(Arc::new(registry));

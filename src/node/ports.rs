@@ -72,7 +72,7 @@ impl PortSockets {
         if self.0.is_empty() {
             return;
         }
-        registry.register_collector(Box::new(deps.ports.clone()));
+        orbweb_runtime::metrics::register(registry, deps.ports.clone());
         tasks.spawn_background(
             "open ports",
             open_when_ready(deps.ports.clone(), deps.node_context.clone()),

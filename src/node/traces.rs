@@ -1,7 +1,6 @@
 //! Exports spans to a collector with OTLP, as JSON over HTTP. All collectors accept this encoding, and it needs no
 //! additional dependency.
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -11,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use orbweb_client::traces::{LostSpans, SpanKind, TraceSpan, Tracer};
+use orbweb_client::traces::{SpanKind, TraceSpan, TraceStats, Tracer};
 use orbweb_config::Config;
 use orbweb_config::secret::masked_url;
 use orbweb_protocol::ids::{NodeId, NodeName};
@@ -39,8 +38,8 @@ pub(super) fn start(
 ) -> (Tracer, Option<impl Future<Output = ()> + use<>>) {
     let Some(url) = config.traces.url.clone() else { return (Tracer::default(), None) };
     let (tracer, spans) = Tracer::new(config.traces.one_in, (node.incarnation, config.slots), wall);
-    let lost = tracer.lost().unwrap_or_default();
-    (tracer, Some(export_loop(spans, url, node.name.clone(), lost)))
+    let stats = tracer.stats().unwrap_or_default();
+    (tracer, Some(export_loop(spans, url, node.name.clone(), stats)))
 }
 
 /// Exports spans until all tracers are dropped. Spans that the collector doesn't accept are lost.
@@ -48,7 +47,7 @@ async fn export_loop(
     mut spans: mpsc::Receiver<TraceSpan>,
     url: String,
     node: NodeName,
-    lost: LostSpans,
+    stats: Arc<TraceStats>,
 ) {
     let (mut batch, mut unlogged, mut log_limiter) = (Vec::new(), 0, LogRateLimiter::default());
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
@@ -65,7 +64,7 @@ async fn export_loop(
         };
         // Guards against a collector that reports more rejected spans than it received.
         let refused = spans.unwrap_or(count).min(count);
-        lost.fetch_add(refused, Ordering::Relaxed);
+        stats.lost.add(refused);
         unlogged += refused;
         let error = format!("{error:#}");
         if log_limiter.record(&error).is_some() {

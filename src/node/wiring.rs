@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::middleware::map_request;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 
-use super::certificates::clients::{self, CertificateExpiryMetrics};
+use super::certificates::clients;
 use super::clock::Clocks;
 use super::cluster::{self, LocalMember, join};
 use super::context::{LocalNodeContext, PendingQueries};
@@ -34,7 +34,7 @@ use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
 use orbweb_api::admin::{CallerAddress, page_router};
 use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext, admin_router, client_router};
-use orbweb_client::bus::{Bus, BusMetrics};
+use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
 use orbweb_client::store::{LocalReader, Outage, Store};
 use orbweb_client::traces::Tracer;
@@ -58,8 +58,8 @@ use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_pusher::{self as pusher, Apps};
 use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::metrics::register;
 use orbweb_storage::cluster_clock::ClusterClock;
-use orbweb_storage::health::HealthMetrics;
 use orbweb_transport::{PeerEvent, Peers};
 
 /// The maximum number of queued requests and notifications from links. Most are forwarded client commands, which the
@@ -208,8 +208,7 @@ pub(super) async fn start<L: Listener>(
         self_check.clone(),
     );
     let node_context = Arc::new(node_context);
-    let (metrics, hook_stats) =
-        register_metrics(&node_context, &shared.bus, certificate.as_ref(), data.as_deref())?;
+    let (metrics, hook_stats) = register_metrics(&node_context, &shared.bus, certificate.clone())?;
     if let Some(certificate) = &certificate {
         let certificate_watcher =
             clients::watch_files(config.client.tls.clone(), certificate.clone());
@@ -361,21 +360,15 @@ fn spawn_engine(
     (progress_rx, events)
 }
 
-/// Registers the metrics of the components that have their own collectors.
+/// Registers the metrics of the components that the node context has no handle to.
 fn register_metrics(
     node_context: &LocalNodeContext,
     bus: &Bus,
-    certificate: Option<&Arc<Certificate>>,
-    data: Option<&Persistence>,
+    certificate: Option<Arc<Certificate>>,
 ) -> anyhow::Result<(ApiMetrics, HookStats)> {
     let mut registry = node_context.registry_mut()?;
-    registry.register_collector(Box::new(BusMetrics(bus.clone())));
-    if let Some(certificate) = certificate {
-        registry.register_collector(Box::new(CertificateExpiryMetrics(certificate.clone())));
-    }
-    if let Some(data) = data {
-        registry.register_collector(Box::new(HealthMetrics(data.health.clone())));
-    }
+    register(&mut registry, bus.clone());
+    register(&mut registry, certificate);
     Ok((ApiMetrics::register(&mut registry), HookStats::register(&mut registry)))
 }
 

@@ -34,7 +34,6 @@ pub use message::{
     BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternMatcher,
     TopicKind,
 };
-pub use metrics::BusMetrics;
 use queue::SubscriberQueues;
 pub use queue::{BusDelivery, DisconnectReason};
 pub use router::BusMembers;

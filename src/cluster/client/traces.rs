@@ -7,7 +7,6 @@ mod event_spans;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
@@ -15,6 +14,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, TAG_BYTES_MAX};
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::metrics::Counter;
 
 /// The name of the tag and of the HTTP header.
 pub const TRACEPARENT: &str = "traceparent";
@@ -109,11 +109,17 @@ struct TracerState {
     sample_one_in: u32,
     wall_clock: WallClock,
     spans: mpsc::Sender<TraceSpan>,
-    lost: LostSpans,
+    stats: Arc<TraceStats>,
 }
 
-/// Counts the spans that never reached the collector.
-pub type LostSpans = Arc<AtomicU64>;
+orbweb_runtime::metrics! {
+    /// The metrics of tracing.
+    #[derive(Debug, Default)]
+    pub struct TraceStats {
+        /// Spans that the collector at traces.url didn't accept. Growing: see traces.not_sent in the log
+        "orbweb_traces_lost" => pub lost: Counter,
+    }
+}
 
 /// A span that hasn't ended.
 #[derive(Debug)]
@@ -138,15 +144,15 @@ impl Tracer {
                 sample_one_in,
                 wall_clock,
                 spans,
-                lost: LostSpans::default(),
+                stats: Arc::default(),
             }))),
             receiver,
         )
     }
 
-    /// Returns the counter of spans that never reached the collector; `None` if there is no collector.
-    pub fn lost(&self) -> Option<LostSpans> {
-        self.0.as_ref().map(|state| state.lost.clone())
+    /// Returns the metrics; `None` if there is no collector.
+    pub fn stats(&self) -> Option<Arc<TraceStats>> {
+        self.0.as_ref().map(|state| state.stats.clone())
     }
 
     /// Whether tracing is enabled.
@@ -228,7 +234,7 @@ impl OpenSpan {
         (self.span.end_us, self.span.failed) = (self.tracer.now_us(), failed);
         // A full or closed queue means that the collector is too slow or down, which the log reports.
         if self.tracer.spans.try_send(self.span).is_err() {
-            self.tracer.lost.fetch_add(1, Ordering::Relaxed);
+            self.tracer.stats.lost.add(1);
         }
     }
 }

@@ -4,14 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::sync::watch;
 
 use super::cluster_clock::ClusterClock;
 use orbweb_protocol::ids::NodeName;
+use orbweb_runtime::metrics::{Counter, Encoder, Metrics, gauge};
 use orbweb_runtime::tasks::lock;
 
 /// The result of the last write.
@@ -37,8 +34,7 @@ pub struct DiskHealth {
     last_write: watch::Sender<LastWrite>,
     /// The cluster time at which the disk was last up to date.
     synced_ms: AtomicU64,
-    written_bytes: AtomicU64,
-    failures: AtomicU64,
+    stats: DiskStats,
     /// Why the data of an earlier run isn't restored yet.
     restore_blocker: Mutex<Option<String>>,
 }
@@ -51,24 +47,21 @@ impl DiskHealth {
         sync_interval: Duration,
         former_name: Option<NodeName>,
     ) -> Self {
-        let [synced_ms, written_bytes, failures] = [0; 3].map(AtomicU64::new);
-        let (last_write, restore_blocker) = (watch::Sender::default(), Mutex::default());
         Self {
             clock,
             former_name,
             sync_interval,
-            last_write,
-            synced_ms,
-            written_bytes,
-            failures,
-            restore_blocker,
+            last_write: watch::Sender::default(),
+            synced_ms: AtomicU64::new(0),
+            stats: DiskStats::default(),
+            restore_blocker: Mutex::default(),
         }
     }
 
     /// Records the cluster time at which the disk was up to date, and the bytes written since the start.
     pub fn record_sync(&self, cluster_time_ms: u64, written_bytes: u64) {
         self.synced_ms.fetch_max(cluster_time_ms, Ordering::Relaxed);
-        self.written_bytes.store(written_bytes, Ordering::Relaxed);
+        self.stats.written_bytes.set(written_bytes);
     }
 
     /// Records a successful write. Returns whether the previous one had failed.
@@ -78,7 +71,7 @@ impl DiskHealth {
 
     /// Records a failed write.
     pub fn record_failure(&self, cause: &dyn fmt::Display) {
-        self.failures.fetch_add(1, Ordering::Relaxed);
+        self.stats.failures.add(1);
         self.last_write.send_replace(LastWrite::Failed(cause.to_string()));
     }
 
@@ -127,34 +120,23 @@ impl DiskHealth {
     }
 }
 
-/// Exports a node's disk metrics to Prometheus.
-#[derive(Debug)]
-pub struct HealthMetrics(pub Arc<DiskHealth>);
+orbweb_runtime::metrics! {
+    /// The counters of disk writes.
+    #[derive(Debug, Default)]
+    struct DiskStats {
+        /// bytes that the node has written to data_dir since its start
+        "orbweb_data_written_bytes" => written_bytes: Counter,
+        /// writes to data_dir that failed; if it grows, the disk is full or broken: the log names the cause
+        "orbweb_data_failures" => failures: Counter,
+    }
+}
 
-impl Collector for HealthMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let counters = [
-            (
-                "orbweb_data_written_bytes",
-                "bytes that the node has written to data_dir since its start",
-                &self.0.written_bytes,
-            ),
-            (
-                "orbweb_data_failures",
-                "writes to data_dir that failed; if it grows, the disk is full or broken: the log names the cause",
-                &self.0.failures,
-            ),
-        ];
-        for (name, help, value) in counters {
-            let counter = ConstCounter::new(value.load(Ordering::Relaxed));
-            let kind = counter.metric_type();
-            counter.encode(encoder.encode_descriptor(name, help, None, kind)?)?;
+impl Metrics for DiskHealth {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        self.stats.encode(encoder);
+        orbweb_runtime::metrics! { encoder,
+            /// seconds since data_dir was last up to date; over 10: the node can't write
+            "orbweb_data_behind_seconds" => gauge(self.lag_s()),
         }
-        let lag = ConstGauge::new(i64::try_from(self.0.lag_s()).unwrap_or(i64::MAX));
-        let (name, help) = (
-            "orbweb_data_behind_seconds",
-            "seconds since data_dir was last up to date; over 10: the node can't write",
-        );
-        lag.encode(encoder.encode_descriptor(name, help, None, lag.metric_type())?)
     }
 }

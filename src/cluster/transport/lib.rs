@@ -52,7 +52,7 @@ pub use liveness::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 pub use orbweb_runtime::secret::Secret;
 pub use registry::Relays;
 pub use send::SendOutcome;
-pub use stats::{LinkStatus, PeersStats};
+pub use stats::{LinkStatus, LivenessStats};
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
 
@@ -168,7 +168,7 @@ struct Mesh {
     address_cache: address_cache::AddressCache,
     limiter: Arc<limiter::HandshakeLimiter>,
     refusal_log: limiter::RefusalLog,
-    counters: stats::Counters,
+    counters: stats::PeersStats,
     events: mpsc::Sender<PeerEvent>,
     gossip_in: mpsc::Sender<(SocketAddr, bytes::Bytes)>,
     started_at: Instant,
@@ -212,7 +212,7 @@ impl Peers {
             address_cache: address_cache::AddressCache::default(),
             limiter: Arc::default(),
             refusal_log: limiter::RefusalLog::default(),
-            counters: stats::Counters::default(),
+            counters: stats::PeersStats::default(),
             events,
             gossip_in: channels.incoming,
             started_at: Instant::now(),
@@ -299,13 +299,22 @@ impl Peers {
         }
     }
 
-    /// Counters summed over all links.
-    pub fn stats(&self) -> PeersStats {
-        PeersStats {
-            liveness_connections: self.mesh.liveness.count(),
-            direct_links: Arc::strong_count(&self.mesh.direct_link_refs) as u64 - 1,
-            ..self.mesh.counters.read()
-        }
+    /// The number of open liveness connections.
+    pub fn liveness_connection_count(&self) -> u64 {
+        self.mesh.liveness.count()
+    }
+
+    fn direct_link_count(&self) -> usize {
+        Arc::strong_count(&self.mesh.direct_link_refs) - 1
+    }
+
+    /// The state of the liveness connections.
+    pub fn stats(&self) -> LivenessStats {
+        LivenessStats { liveness_connections: self.liveness_connection_count() }
+    }
+
+    fn counters(&self) -> &stats::PeersStats {
+        &self.mesh.counters
     }
 
     /// Closes all links, and waits briefly for the close to reach the peers. Frames that are still in backlogs are

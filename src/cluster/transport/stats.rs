@@ -1,23 +1,10 @@
 //! Link counters for metrics and status. They never affect behaviour.
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::Peers;
 use orbweb_protocol::ids::NodeId;
-
-/// A monotonic counter.
-#[derive(Default, Debug)]
-pub(super) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(super) fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(super) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+use orbweb_runtime::metrics::{Counter, Encoder, Metrics, gauge, labelled};
 
 /// Counters of one link.
 #[derive(Default, Debug)]
@@ -61,58 +48,71 @@ pub struct LinkStatus {
     pub relayed: u64,
 }
 
-/// Defines the aggregate counters and their snapshot type from one list.
-macro_rules! totals {
-    ($($(#[$about:meta])* $name:ident,)+) => {
-        /// Counters summed over all links.
-        #[derive(Default, Debug)]
-        pub(super) struct Counters {
-            $(pub(super) $name: Counter,)+
-        }
-
-        /// Counters summed over all links since the node started.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-        pub struct PeersStats {
-            $($(#[$about])* pub $name: u64,)+
-            /// The number of open liveness connections.
-            pub liveness_connections: u64,
-            /// The number of open direct links.
-            pub direct_links: u64,
-        }
-
-        impl Counters {
-            /// Reads the counters. The caller fills in the gauges.
-            pub(super) fn read(&self) -> PeersStats {
-                PeersStats { $($name: self.$name.get(),)+ ..PeersStats::default() }
-            }
-        }
-    };
+orbweb_runtime::metrics! {
+    /// Counters summed over all links since the node started.
+    #[derive(Default, Debug)]
+    pub(super) struct PeersStats {
+        /// Peer connections that this node refused because of a different secret, cluster or setting. Any: see
+        /// link.refused in the log
+        // It includes incoming connections whose dialler refused this node.
+        "orbweb_link_refused" => pub(super) refused: Counter,
+        /// Connections that other nodes refused. Any: see link.refused in the log
+        "orbweb_link_refused_by_peers" => pub(super) refused_by_peers: Counter,
+        /// Peer connections rejected because too many handshakes were in progress. Steady growth: something floods the
+        /// mesh port
+        "orbweb_link_turned_away" => pub(super) throttled: Counter,
+        /// Initial packets answered with a QUIC Retry for address validation: one per new link. Many more: something
+        /// floods the mesh port
+        "orbweb_link_retries" => pub(super) retries: Counter,
+        /// Connection attempts to other nodes. Steady growth: a node is unreachable, see dial.failed in the log
+        "orbweb_link_dials" => pub(super) dials: Counter,
+        /// Frames dropped because a link's queue was full; they are retransmitted. Growing: a slow node or network
+        "orbweb_link_frames_dropped" => pub(super) dropped: Counter,
+        /// Frames for a node that was unreachable, both directly and by relay. Growth for more than a few seconds: run
+        /// orbweb doctor
+        "orbweb_link_frames_unreachable" => pub(super) unreachable: Counter,
+        /// Gossip messages dropped because a queue was full. Growing: nodes may consider each other dead
+        "orbweb_link_gossip_dropped" => pub(super) gossip_dropped: Counter,
+        /// Frames that this node couldn't relay for other nodes. Growing: it is overloaded, so repair the direct route
+        /// between those nodes
+        "orbweb_link_relay_dropped" => pub(super) relay_dropped: Counter,
+        /// Liveness connections that closed: a node stopped, crashed or lost its network. Steady growth: the network
+        /// fails repeatedly
+        "orbweb_lifeline_cut" => pub(super) liveness_closed: Counter,
+        /// TCP connections to the mesh port that failed to authenticate. Any: unrelated programs, or a wrong secret
+        "orbweb_lifeline_refused" => pub(super) liveness_refused: Counter,
+        /// TCP connections to the mesh port rejected because there were too many. Any: something floods that port
+        "orbweb_lifeline_turned_away" => pub(super) liveness_throttled: Counter,
+    }
 }
 
-totals! {
-    /// Connections that this node refused, and incoming ones whose dialler refused this node: wrong secret,
-    /// configuration mismatch, or duplicate name.
-    refused,
-    /// Connections that this node dialled and that peers refused.
-    refused_by_peers,
-    /// Connections rejected because too many handshakes were in progress.
-    throttled,
-    /// Initial packets answered with a QUIC Retry.
-    retries,
-    /// Outgoing connection attempts.
-    dials,
-    /// Frames dropped because a backlog was full.
-    dropped,
-    /// Frames for nodes without a link or a relay.
-    unreachable,
-    /// Gossip messages dropped: too large, queue full, or the dial failed.
-    gossip_dropped,
-    /// Frames that could not be relayed: no link, backlog full, or already relayed once.
-    relay_dropped,
-    /// Liveness connections that closed, each a hint that its node may be dead.
-    liveness_closed,
-    /// TCP connections that failed to authenticate as a node of this cluster.
-    liveness_refused,
-    /// TCP connections rejected because too many handshakes were in progress.
-    liveness_throttled,
+impl Metrics for Peers {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        self.counters().encode(encoder);
+        orbweb_runtime::metrics! { encoder,
+            /// Links to other nodes, normally the number of nodes minus one. Fewer: some nodes can't reach each other
+            "orbweb_link_up" => gauge(self.links().len()),
+            /// TCP liveness connections to other nodes, which detect a dead process immediately. Fewer than
+            /// orbweb_link_up: TCP is blocked
+            "orbweb_lifeline_up" => gauge(self.liveness_connection_count()),
+            /// Direct TCP links that carry GatewayWorker messages to other nodes with the same workers_advertise. Fewer
+            /// than such nodes: TCP is blocked, and messages use more CPU
+            "orbweb_shortcut_up" => gauge(self.direct_link_count()),
+        }
+        let expiries = self.certificate_expiries().into_iter();
+        let expiries = expiries.map(|(name, seconds)| ([("certificate", name)], gauge(seconds)));
+        if expiries.len() > 0 {
+            orbweb_runtime::metrics! { encoder,
+                /// Seconds until a certificate that this node presents to peers expires. Less than a few days: renew it
+                "orbweb_link_certificate_seconds_left" => labelled(expiries),
+            }
+        }
+    }
+}
+
+/// The state of the liveness connections.
+#[derive(Debug)]
+pub struct LivenessStats {
+    /// The number of open ones.
+    pub liveness_connections: u64,
 }

@@ -78,7 +78,7 @@ pub use rules::{
     GatewayConfigError, HISTORY_BYTES_MAX, HISTORY_MAX, Origins, REQUESTS_MAX, Threading, Timeouts,
 };
 pub use slow_consumers::{SLOW_CONSUMERS_MAX, SlowConsumer, SlowConsumerSearch};
-pub use stats::{Counter, GatewayStats};
+pub use stats::GatewayStats;
 pub use subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo, SubscriberLister};
 
 use frontend::Frontend;

@@ -6,6 +6,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use orbweb_runtime::metrics::register;
+
 /// Upper bounds of the latency histogram's buckets, in seconds.
 const LATENCY_BUCKETS: [f64; 10] = [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 
@@ -20,12 +22,17 @@ struct CallLabels {
     result: &'static str,
 }
 
-/// The metrics of all hooks.
-#[derive(Clone, Debug)]
-pub struct HookStats {
-    calls: Family<CallLabels, Counter>,
-    pending: Family<HookLabel, Gauge>,
-    latency: Family<HookLabel, Histogram>,
+orbweb_runtime::metrics! {
+    /// The metrics of all hooks. The values have the types of `prometheus_client`, because each hook keeps clones.
+    #[derive(Clone, Debug)]
+    pub struct HookStats {
+        /// Hook calls by result. Any failed or unsent calls: your backend is down or slow, see hook.failed in the log.
+        "orbweb_hook_calls" => calls: Family<CallLabels, Counter>,
+        /// Hook calls waiting for a response. Growing: your backend can't keep up with the clients.
+        "orbweb_hook_waiting" => pending: Family<HookLabel, Gauge>,
+        /// Response time of hook calls in seconds. Clients wait that long, too. Growing: it is overloaded.
+        "orbweb_hook_seconds" => latency: Family<HookLabel, Histogram>,
+    }
 }
 
 /// The metrics of one hook.
@@ -53,13 +60,7 @@ impl HookStats {
     /// Creates the metrics and registers them.
     pub fn register(registry: &mut Registry) -> Self {
         let stats = Self::default();
-        let help = "Hook calls by result. Any failed or unsent calls: your backend is down or slow, see \
-                    hook.failed in the log";
-        registry.register("orbweb_hook_calls", help, stats.calls.clone());
-        let help = "Hook calls waiting for a response. Growing: your backend can't keep up with the clients";
-        registry.register("orbweb_hook_waiting", help, stats.pending.clone());
-        let help = "Response time of hook calls in seconds. Clients wait that long, too. Growing: it is overloaded";
-        registry.register("orbweb_hook_seconds", help, stats.latency.clone());
+        register(registry, stats.clone());
         stats
     }
 

@@ -1,16 +1,10 @@
 //! Prometheus metrics of the ports, labelled by protocol. Protocols without a listener are omitted.
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
-
 use super::{PortProtocol, Ports};
+use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge, labelled};
 use orbweb_runtime::tasks::lock;
 
 #[derive(Debug, Default)]
@@ -34,36 +28,26 @@ impl Ports {
     }
 }
 
-impl Collector for Ports {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+impl Metrics for Ports {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
         if self.protocols().next().is_none() {
-            return Ok(());
+            return;
         }
-        let help = "Open connections from application processes. New ones are refused at `connections_max`";
-        let mut family =
-            encoder.encode_descriptor("orbweb_port_connections", help, None, MetricType::Gauge)?;
-        for protocol in self.protocols() {
-            let count = i64::try_from(self.connection_count(protocol)).unwrap_or(i64::MAX);
-            ConstGauge::new(count)
-                .encode(family.encode_family(&[("protocol", protocol.name())])?)?;
+        let labels = |protocol: PortProtocol| [("protocol", protocol.name())];
+        let connections = self.protocols().map(|it| (labels(it), gauge(self.connection_count(it))));
+        let commands = self.protocols().map(|it| (labels(it), counter(self.command_count(it))));
+        let refusals = self.protocols().flat_map(|protocol| {
+            self.refusals(protocol).into_iter().map(move |(reason, count)| {
+                ([("protocol", protocol.name()), ("reason", reason)], counter(count))
+            })
+        });
+        orbweb_runtime::metrics! { encoder,
+            /// Open connections from application processes. New ones are refused at `connections_max`
+            "orbweb_port_connections" => labelled(connections),
+            /// Commands received from application processes
+            "orbweb_port_commands" => labelled(commands),
+            /// Refused connections and commands of application processes. The log has details
+            "orbweb_port_refusals" => labelled(refusals),
         }
-        let help = "Commands received from application processes";
-        let mut family =
-            encoder.encode_descriptor("orbweb_port_commands", help, None, MetricType::Counter)?;
-        for protocol in self.protocols() {
-            let labels = [("protocol", protocol.name())];
-            ConstCounter::new(self.command_count(protocol))
-                .encode(family.encode_family(&labels)?)?;
-        }
-        let help = "Refused connections and commands of application processes. The log has details";
-        let mut family =
-            encoder.encode_descriptor("orbweb_port_refusals", help, None, MetricType::Counter)?;
-        for protocol in self.protocols() {
-            for (reason, count) in self.refusals(protocol) {
-                let labels = [("protocol", protocol.name()), ("reason", reason)];
-                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
     }
 }

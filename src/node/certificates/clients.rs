@@ -1,13 +1,8 @@
-//! Reloads the TLS certificate of the client listener, and exports its expiry as a metric.
-use std::fmt;
+//! Reloads the TLS certificate of the client listener.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::gauge::ConstGauge;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -92,22 +87,5 @@ impl CertificateFiles {
             }
         };
         anyhow!("`{key}`: {}: {error}", path.display())
-    }
-}
-
-/// Exports the seconds until each certificate expires.
-#[derive(Debug)]
-pub(in super::super) struct CertificateExpiryMetrics(pub(in super::super) Arc<Certificate>);
-
-impl Collector for CertificateExpiryMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Seconds until a certificate of the client listener expires. Less than a few days: renew it";
-        let name = "orbweb_gateway_certificate_seconds_left";
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (certificate, seconds_left) in self.0.seconds_left() {
-            let labels = [("certificate", certificate)];
-            ConstGauge::new(seconds_left).encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
     }
 }

@@ -34,28 +34,30 @@ impl LatencyHistogram {
     }
 }
 
+impl From<DurationHistogram> for LatencyHistogram {
+    fn from(durations: DurationHistogram) -> Self {
+        Self(Arc::new(Mutex::new(durations)))
+    }
+}
+
 impl TypedMetric for LatencyHistogram {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
 impl EncodeMetric for LatencyHistogram {
-    fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        encode(&self.snapshot(), encoder)
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let durations = self.snapshot();
+        let bounds = BUCKET_BOUNDS_US
+            .map(|bound| bound as f64 / MICROS_PER_SECOND)
+            .into_iter()
+            .chain([f64::INFINITY]);
+        let buckets: Vec<(f64, u64)> = bounds.zip(durations.counts().iter().copied()).collect();
+        let count = durations.counts().iter().sum();
+        let sum = durations.sum_us() as f64 / MICROS_PER_SECOND;
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 
     fn metric_type(&self) -> MetricType {
         Self::TYPE
     }
-}
-
-/// Encodes durations as a Prometheus histogram in seconds.
-pub fn encode(durations: &DurationHistogram, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-    let bounds = BUCKET_BOUNDS_US
-        .map(|bound| bound as f64 / MICROS_PER_SECOND)
-        .into_iter()
-        .chain([f64::INFINITY]);
-    let buckets: Vec<(f64, u64)> = bounds.zip(durations.counts().iter().copied()).collect();
-    let count = durations.counts().iter().sum();
-    let sum = durations.sum_us() as f64 / MICROS_PER_SECOND;
-    encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
 }

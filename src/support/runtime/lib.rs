@@ -1,5 +1,5 @@
-//! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], and bounded readers of
-//! [`files`] and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
+//! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], [`mod@metrics`], and
+//! bounded readers of [`files`] and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -8,6 +8,7 @@ pub mod latency;
 pub mod linger;
 pub mod log;
 pub mod memory;
+pub mod metrics;
 pub mod nonblocking_writer;
 pub mod request_body;
 pub mod root_cas;

@@ -1,6 +1,7 @@
 //! A node's memory budget: how much it may use, and how much each category uses. Each component reports its usage here,
 //! and refuses more once its share is used up. The counters are plain atomics, so no component waits for another.
 mod limit;
+mod metrics;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

@@ -1,72 +1,27 @@
-//! Prometheus metrics of the bus.
-use std::fmt;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
-
+//! The metrics of the bus. Its counters are plain integers, which the lock of its state protects.
 use super::Bus;
+use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge};
 
-/// The Prometheus collector for the bus.
-#[derive(Debug)]
-pub struct BusMetrics(pub Bus);
-
-impl Collector for BusMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let state = self.0.state();
-        let (stats, delivered, disconnected) =
-            (state.router.stats(), state.queues.delivered, state.queues.disconnected);
+impl Metrics for Bus {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        let state = self.state();
+        let (router, queues) = (&state.router, &state.queues);
         let unshared = state.bridge.as_ref().map_or(0, |bridge| bridge.unshared);
-        drop(state);
-        let counters = [
-            (
-                "orbweb_bus_published",
-                "messages published by processes on this node",
-                stats.published,
-            ),
-            ("orbweb_bus_delivered", "messages queued for subscribers on this node", delivered),
-            (
-                "orbweb_bus_cut_off",
-                "subscribers that were disconnected because they would have missed messages",
-                disconnected,
-            ),
-            (
-                "orbweb_bus_given_up",
-                "how often this node dropped its backlog for a stalled or missing peer",
-                stats.backlog_drops,
-            ),
-            (
-                "orbweb_bus_unshared",
-                "messages in the shared namespace that could not be published to a channel",
-                unshared,
-            ),
-        ];
-        for (name, help, value) in counters {
-            let counter = ConstCounter::new(value);
-            counter.encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                counter.metric_type(),
-            )?)?;
+        orbweb_runtime::metrics! { encoder,
+            /// messages published by processes on this node
+            "orbweb_bus_published" => counter(router.published),
+            /// messages queued for subscribers on this node
+            "orbweb_bus_delivered" => counter(queues.delivered),
+            /// subscribers that were disconnected because they would have missed messages
+            "orbweb_bus_cut_off" => counter(queues.disconnected),
+            /// how often this node dropped its backlog for a stalled or missing peer
+            "orbweb_bus_given_up" => counter(router.backlog_drops),
+            /// messages in the shared namespace that could not be published to a channel
+            "orbweb_bus_unshared" => counter(unshared),
+            /// subscriptions of processes on this node
+            "orbweb_bus_subscriptions" => gauge(router.subscription_count()),
+            /// bytes of bus messages that peers haven't acknowledged
+            "orbweb_bus_waiting_bytes" => gauge(router.unacked_bytes()),
         }
-        let gauges = [
-            (
-                "orbweb_bus_subscriptions",
-                "subscriptions of processes on this node",
-                stats.subscriptions,
-            ),
-            (
-                "orbweb_bus_waiting_bytes",
-                "bytes of bus messages that peers haven't acknowledged",
-                stats.unacked_bytes,
-            ),
-        ];
-        for (name, help, value) in gauges {
-            let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
-        Ok(())
     }
 }

@@ -46,19 +46,6 @@ pub trait LocalSubscribers {
     fn report_gap(&mut self, key: SubscriberKey);
 }
 
-/// Statistics for the metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BusStats {
-    /// Messages published on this node.
-    pub published: u64,
-    /// Subscriptions on this node.
-    pub subscriptions: u64,
-    /// Bytes that peers haven't acknowledged.
-    pub unacked_bytes: u64,
-    /// How often the backlog for a peer was dropped.
-    pub backlog_drops: u64,
-}
-
 /// Routes bus messages to local subscribers and to peers.
 #[derive(Debug)]
 pub struct Router {
@@ -78,8 +65,10 @@ pub struct Router {
     synced_round: u64,
     /// The generation of the newest reliable channel, across all peers.
     last_generation: u64,
-    published: u64,
-    backlog_drops: u64,
+    /// Messages published on this node.
+    pub(super) published: u64,
+    /// How often the backlog for a peer was dropped.
+    pub(super) backlog_drops: u64,
 }
 
 impl Router {
@@ -223,14 +212,14 @@ impl Router {
         active.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns statistics for the metrics.
-    pub fn stats(&self) -> BusStats {
-        BusStats {
-            published: self.published,
-            subscriptions: self.table.subscriptions.iter().sum(),
-            unacked_bytes: self.peers.values().map(|it| it.channel.unacked_bytes() as u64).sum(),
-            backlog_drops: self.backlog_drops,
-        }
+    /// The number of subscriptions on this node.
+    pub(super) fn subscription_count(&self) -> u64 {
+        self.table.subscriptions.iter().sum()
+    }
+
+    /// The number of bytes that peers haven't acknowledged.
+    pub(super) fn unacked_bytes(&self) -> usize {
+        self.peers.values().map(|it| it.channel.unacked_bytes()).sum()
     }
 
     fn broadcast_count(&mut self, topic: BusTopic<'_>) {

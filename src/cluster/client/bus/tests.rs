@@ -196,7 +196,7 @@ async fn a_stalled_peer_blocks_publishers_briefly_and_is_notified_of_the_gap() {
     assert!((2..3).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     a.sync().await;
     assert_eq!(a.subscriber_count(SPACE, b"news"), 0, "the subscriber's node is unresponsive");
-    assert_eq!(a.state().router.stats().backlog_drops, 1);
+    assert_eq!(a.state().router.backlog_drops, 1);
     lock(&mesh.partitioned).clear();
     assert_eq!(
         timeout(Duration::from_secs(5), subscriber.disconnected()).await,

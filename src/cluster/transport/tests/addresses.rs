@@ -81,7 +81,7 @@ async fn gossip_without_a_target_finds_a_forwarded_node_again() {
         a.send_gossip(port.address, message).await;
         assert_eq!(receive_gossip(&mut b).await, (a.address, message.into()));
     }
-    assert_eq!(a.peers.stats().dials, 1);
+    assert_eq!(a.peers.counters().dials.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,9 +66,9 @@ async fn a_wrong_secret_is_refused_counted_and_logged_once() {
         let lines = lines.containing("link.refused");
         assert_eq!(lines.iter().filter(|l| l.contains(by_us)).count(), 1, "{lines:?}");
     }
-    let stats = a.peers.stats();
-    assert!(stats.refused >= 3, "{stats:?}");
-    assert!(stats.retries >= 3, "{stats:?}");
+    let stats = a.peers.counters();
+    assert!(stats.refused.get() >= 3, "{stats:?}");
+    assert!(stats.retries.get() >= 3, "{stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,7 +185,7 @@ async fn a_dialler_without_a_certificate_is_refused() {
     assert_eq!(u64::from(close.error_code), CERTIFICATE_REQUIRED, "{close}");
     a.assert_no_events().await;
     assert!(a.linked().is_empty());
-    assert_eq!(a.peers.stats().refused, 1);
+    assert_eq!(a.peers.counters().refused.get(), 1);
 }
 
 /// Only Linux has 127.0.0.2 on its loopback interface.
@@ -202,11 +202,11 @@ async fn a_source_with_too_many_handshakes_is_rejected_and_others_link() {
     for _ in 0..limiter::HANDSHAKES_PER_SOURCE {
         silent.push(endpoint.connect(a.address, &tls.server_name).unwrap().await.unwrap());
     }
-    assert_eq!(a.peers.stats().throttled, 0);
+    assert_eq!(a.peers.counters().throttled.get(), 0);
     let reason = endpoint.connect(a.address, &tls.server_name).unwrap().await.unwrap_err();
     let quinn::ConnectionError::ConnectionClosed(close) = reason else { panic!("{reason}") };
     assert_eq!(close.error_code, quinn::TransportErrorCode::CONNECTION_REFUSED);
-    assert_eq!(a.peers.stats().throttled, 1);
+    assert_eq!(a.peers.counters().throttled.get(), 1);
     let mut b = NodeBuilder::at("b", &secret, "127.0.0.2:0".parse().unwrap()).start();
     link(&mut b, &mut a).await;
     assert_eq!(a.linked(), [b.id.clone()]);
@@ -236,7 +236,7 @@ async fn a_source_that_ignores_the_retry_creates_no_state() {
     b.socket.block_incoming();
     b.dial(&a);
     let started = tokio::time::Instant::now();
-    while a.peers.stats().retries < 2 {
+    while a.peers.counters().retries.get() < 2 {
         assert!(started.elapsed() < TEST_TIMEOUT, "no packet arrived");
         // The node keeps no state for the source between its packets.
         assert_eq!(a.peers.mesh.endpoint.open_connections(), 0);

@@ -81,7 +81,7 @@ async fn packets_of_any_size_cross_a_direct_link_in_both_directions() {
         other.assert_delivers(&packet, &mut one).await;
     }
     assert!(one.codec.encrypt(&vec![0; FRAME_BYTES_MAX + 1]).is_err());
-    assert_eq!((a.node.peers.stats().direct_links, b.node.peers.stats().direct_links), (1, 1));
+    assert_eq!((a.node.peers.direct_link_count(), b.node.peers.direct_link_count()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,13 +61,14 @@ impl LivenessNode {
     }
 
     fn connection_count(&self) -> u64 {
-        self.node.peers.stats().liveness_connections
+        self.node.peers.liveness_connection_count()
     }
 
-    async fn wait_for_stats(&self, condition: impl Fn(PeersStats) -> bool) {
+    async fn wait_until(&self, condition: impl Fn(&Peers) -> bool) {
         let deadline = Instant::now() + TEST_TIMEOUT;
-        while !condition(self.node.peers.stats()) {
-            assert!(Instant::now() < deadline, "{:?}", self.node.peers.stats());
+        while !condition(&self.node.peers) {
+            let (count, stats) = (self.connection_count(), self.node.peers.counters());
+            assert!(Instant::now() < deadline, "{count} connections, {stats:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -133,9 +134,11 @@ async fn after_a_dropped_connection_the_probe_finds_the_same_process_and_it_reco
         let result = a.next_probe_result().await;
         let port = PortStatus::Opened(b.node.id.incarnation);
         assert_eq!(result, ProbeResult { node: b.node.id.clone(), port, link_responds: true });
-        a.wait_for_stats(|stats| stats.liveness_closed == 1 && stats.liveness_connections == 1)
-            .await;
-        b.wait_for_stats(|stats| stats.liveness_connections == 1).await;
+        a.wait_until(|peers| {
+            peers.counters().liveness_closed.get() == 1 && peers.liveness_connection_count() == 1
+        })
+        .await;
+        b.wait_until(|peers| peers.liveness_connection_count() == 1).await;
     }
 }
 
@@ -207,7 +210,7 @@ async fn an_unauthenticated_connection_learns_nothing_and_is_closed_and_counted(
         let received = read_until_closed(&mut client).await;
         assert!(received.len() <= 40, "only the challenge, without a name: {received:?}");
     }
-    a.wait_for_stats(|stats| stats.liveness_refused == 2).await;
+    a.wait_until(|peers| peers.counters().liveness_refused.get() == 2).await;
     assert!(a.probe_results.try_recv().is_err());
     assert_eq!(a.connection_count(), 0);
 }
@@ -225,13 +228,14 @@ async fn unauthenticated_connections_are_limited_per_source_and_time_out() {
     }
     let mut one_more = a.connect_unauthenticated().await;
     assert_eq!(read_until_closed(&mut one_more).await, b"");
-    assert_eq!(a.node.peers.stats().liveness_throttled, 1);
+    assert_eq!(a.node.peers.counters().liveness_throttled.get(), 1);
     assert!(started.elapsed() < AUTH_TIMEOUT, "{:?}", started.elapsed());
     for mut client in idle_clients {
         read_until_closed(&mut client).await;
     }
     assert!(started.elapsed() < 2 * AUTH_TIMEOUT, "{:?}", started.elapsed());
-    a.wait_for_stats(|stats| stats.liveness_refused == HANDSHAKES_PER_SOURCE as u64).await;
+    a.wait_until(|peers| peers.counters().liveness_refused.get() == HANDSHAKES_PER_SOURCE as u64)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,5 +244,5 @@ async fn a_node_that_closes_leaves_no_liveness_connection_open() {
     let (mut a, mut b) = (liveness_node("a", 1, &secret), liveness_node("b", 2, &secret));
     link_with_liveness(&mut a, &mut b).await;
     b.node.peers.close().await;
-    a.wait_for_stats(|stats| stats.liveness_connections == 0).await;
+    a.wait_until(|peers| peers.liveness_connection_count() == 0).await;
 }

@@ -37,7 +37,7 @@ async fn one_frame_goes_to_many_nodes() {
     assert_eq!(outcomes[..], [SendOutcome::Queued, SendOutcome::Unreachable, SendOutcome::Queued]);
     assert_eq!(b.receive_numbers(1).await[&a.id.incarnation], [7]);
     assert_eq!(c.receive_numbers(1).await[&a.id.incarnation], [7]);
-    assert_eq!(a.peers.stats().unreachable, 1);
+    assert_eq!(a.peers.counters().unreachable.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +74,7 @@ async fn a_full_backlog_drops_and_reports_without_blocking_other_lanes_or_links(
     assert_eq!(a.send(&b, Lane::Control, &numbered(1)), SendOutcome::Queued);
     assert_eq!(a.send(&c, Lane::Data, &numbered(2)), SendOutcome::Queued);
     assert_eq!(c.receive_numbers(1).await[&a.id.incarnation], [2]);
-    assert_eq!(a.peers.stats().dropped, 1);
+    assert_eq!(a.peers.counters().dropped.get(), 1);
     assert_eq!(a.peers.links().iter().map(|link| link.dropped).sum::<u64>(), 1);
 }
 
@@ -108,7 +108,7 @@ async fn a_full_response_of_the_largest_publications_crosses_a_link() {
         assert_eq!(a.send(&b, Lane::Data, &frame), SendOutcome::Queued);
     }
     assert!(b.receive_frames(2).await.iter().all(|received| *received == frame));
-    assert_eq!(a.peers.stats().dropped, 0);
+    assert_eq!(a.peers.counters().dropped.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,7 +202,7 @@ async fn a_relayed_frame_is_not_relayed_again() {
     link.push(Lane::Data, relayed).unwrap();
     assert_eq!(a.send(&b, Lane::Data, &numbered(2)), SendOutcome::Queued);
     assert_eq!(b.receive_numbers(1).await[&a.id.incarnation], [2]);
-    assert_eq!(b.peers.stats().relay_dropped, 1);
+    assert_eq!(b.peers.counters().relay_dropped.get(), 1);
     c.assert_no_events().await;
 }
 
@@ -218,7 +218,7 @@ async fn gossip_dials_an_unknown_address_and_names_its_sender() {
     a.gossip.outgoing.send((b.address, "third".into())).await.unwrap();
     let (_, message) = timeout(TEST_TIMEOUT, b.gossip.incoming.recv()).await.unwrap().unwrap();
     assert_eq!(&message[..], b"third");
-    assert_eq!(a.peers.stats().dials, 1);
+    assert_eq!(a.peers.counters().dials.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,8 +254,8 @@ async fn a_node_never_links_with_itself() {
     ]);
     a.assert_no_events().await;
     assert!(a.linked().is_empty());
-    assert_eq!(a.peers.stats().dials, 1);
-    assert_eq!(a.peers.stats().refused, 0);
+    assert_eq!(a.peers.counters().dials.get(), 1);
+    assert_eq!(a.peers.counters().refused.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,7 +282,7 @@ async fn nodes_that_start_in_any_order_find_each_other() {
     let address = reserved.config.advertise;
     drop(reserved);
     a.peers.set_targets(vec![DialTarget { id: None, address }]);
-    let dials = || a.peers.stats().dials;
+    let dials = || a.peers.counters().dials.get();
     timeout(TEST_TIMEOUT, async {
         while dials() < 2 {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -349,7 +349,7 @@ async fn a_removed_target_is_not_redialled() {
     b.peers.mesh.registry.by_name(&a.id.name).unwrap().close(CloseCode::Replaced);
     a.wait_for_down(&b.id).await;
     a.assert_no_events().await;
-    assert_eq!(a.peers.stats().dials, 1);
+    assert_eq!(a.peers.counters().dials.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]

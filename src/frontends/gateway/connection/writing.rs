@@ -8,10 +8,10 @@ use crate::backlog::{Backlog, Full, WRITE_BYTES_MAX};
 use crate::deferred::DeferredCommands;
 use crate::dialect::CloseReason;
 use crate::socket::Socket;
-use crate::stats::Counter;
 use crate::ws;
 use orbweb_centrifuge::Format;
 use orbweb_protocol::codes::DisconnectCode;
+use orbweb_runtime::metrics::Counter;
 
 /// The state of a connection's backlog after writing.
 #[derive(PartialEq, Eq)]

@@ -1,5 +1,16 @@
-//! Descriptions of the refusal causes, for cluster events and the help texts of metrics.
-use super::Cause;
+//! Descriptions of the refusal causes, for cluster events, and the metric of each cause.
+use super::{Cause, Refusals};
+use orbweb_runtime::metrics::{Encoder, Metrics, counter};
+
+impl Metrics for Refusals {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        for (cause, (name, count)) in Cause::ALL.iter().zip(self.counts()) {
+            let (description, advice) = (cause.description(), cause.advice());
+            let help = format!("Client requests refused because {description}. {advice}");
+            encoder.add(&format!("orbweb_gateway_{name}"), &help, &counter(count));
+        }
+    }
+}
 
 impl Cause {
     /// The problem, as a clause that completes "n1 refused a client: …".

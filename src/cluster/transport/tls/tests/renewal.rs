@@ -30,7 +30,7 @@ async fn a_renewed_certificate_serves_new_links_and_old_ones_stay() {
     assert_eq!(a.peers.certificate_expiries(), [("node", 20 * DAY as i64)]);
     let links = a.peers.links();
     assert_eq!(links.len(), 2);
-    assert_eq!(a.peers.stats().dials, 1, "the link to b was never redialled");
+    assert_eq!(a.peers.counters().dials.get(), 1, "the link to b was never redialled");
     assert_eq!(a.peers.renew_certificates(&renewed).unwrap(), Renewal::Unchanged);
 }
 

@@ -13,6 +13,7 @@ use rustls::server::NoServerSessionStorage;
 use thiserror::Error;
 
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::metrics::{Encoder, Metrics, gauge, labelled};
 use orbweb_transport::identity::{
     CertError, CertWarning, Date, Validity, WarningThrottle, expiring_soon,
 };
@@ -168,6 +169,17 @@ fn config(
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 1;
     Ok(config)
+}
+
+impl Metrics for Certificate {
+    fn encode(&self, encoder: &mut Encoder<'_>) {
+        let expiries = self.seconds_left().into_iter();
+        let expiries = expiries.map(|(name, seconds)| ([("certificate", name)], gauge(seconds)));
+        orbweb_runtime::metrics! { encoder,
+            /// Seconds until a certificate of the client listener expires. Less than a few days: renew it
+            "orbweb_gateway_certificate_seconds_left" => labelled(expiries),
+        }
+    }
 }
 
 impl fmt::Debug for Certificate {
