@@ -9,16 +9,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::reload::Handle;
+use tracing::Subscriber;
+use tracing_subscriber::fmt::{self, MakeWriter};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, registry, reload};
 
 use crate::nonblocking_writer::NonBlockingWriter;
-use crate::sanitize::SanitizingWriter;
 use fields::LogFields;
+use format::SpanFieldsLayer;
 
 mod fields;
+mod format;
 mod rate_limiter;
+pub mod span;
 mod targets;
+#[cfg(test)]
+mod tests;
 
 pub use rate_limiter::LogRateLimiter;
 
@@ -65,32 +72,31 @@ pub fn stderr_writer() -> anyhow::Result<&'static NonBlockingWriter> {
 
 /// Installs the global `tracing` subscriber.
 pub fn start(level: &str, format: LogFormat) -> anyhow::Result<SetLevel> {
-    let filter = EnvFilter::try_new(targets::resolve(level)).context("`log.level`")?;
+    let filter = parse_filter(level).context("`log.level`")?;
     let writer = stderr_writer()?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter);
-    let builder = builder.with_ansi(io::stderr().is_terminal());
-    let (result, set_level) = match format {
-        LogFormat::Text => {
-            let builder = builder.fmt_fields(LogFields).with_writer(move || LogLine(writer));
-            let builder = builder.with_filter_reloading();
-            let set_level = level_setter(builder.reload_handle());
-            (builder.try_init(), set_level)
-        }
-        LogFormat::Json => {
-            // JSON doesn't escape all characters that a terminal interprets.
-            let builder = builder.json().flatten_event(true);
-            let builder = builder.with_writer(move || SanitizingWriter::new(LogLine(writer)));
-            let builder = builder.with_filter_reloading();
-            let set_level = level_setter(builder.reload_handle());
-            (builder.try_init(), set_level)
-        }
-    };
-    result.map_err(|error| anyhow::anyhow!("cannot start the log: {error}"))?;
+    let (subscriber, set_level) =
+        subscriber(filter, format, io::stderr().is_terminal(), move || LogLine(writer));
+    subscriber.try_init().map_err(|error| anyhow::anyhow!("cannot start the log: {error}"))?;
     Ok(set_level)
 }
 
-fn level_setter<S: 'static>(handle: Handle<EnvFilter, S>) -> SetLevel {
-    Box::new(move |level| Ok(handle.reload(EnvFilter::try_new(targets::resolve(level))?)?))
+fn subscriber(
+    filter: EnvFilter,
+    format: LogFormat,
+    ansi: bool,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> (impl Subscriber + Send + Sync + 'static, SetLevel) {
+    let lines = fmt::layer().with_ansi(ansi).with_writer(writer);
+    let lines = lines.fmt_fields(LogFields).event_format(format);
+    let (filter, handle) = reload::Layer::new(filter);
+    let subscriber = registry().with(SpanFieldsLayer).with(lines).with(filter);
+    (subscriber, Box::new(move |level| Ok(handle.reload(parse_filter(level)?)?)))
+}
+
+/// Parses `log.level`. Orbweb's spans are always enabled, so an event has the same fields with every filter.
+fn parse_filter(level: &str) -> anyhow::Result<EnvFilter> {
+    let spans = format!("{}=error", span::TARGET).parse()?;
+    Ok(EnvFilter::try_new(targets::resolve(level))?.add_directive(spans))
 }
 
 /// Prints a line to standard error, after the buffered log lines if the log is started.
