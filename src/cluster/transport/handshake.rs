@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use quinn::rustls::pki_types::CertificateDer;
 use quinn::{Connection, SendStream, VarInt};
+use tracing::Instrument as _;
 
 use super::Mesh;
 use super::frames::{FrameReader, WireFrame};
@@ -19,6 +20,7 @@ use super::tls::CertIdentity;
 use orbweb_protocol::link::{
     Accept, CloseCode, Hello, LINK_FRAME_BYTES_MAX, LinkFrame, PROOFS_MAX, Refusal,
 };
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks;
 
 /// The TLS exporter label for the keying material that the proofs cover (RFC 8446, section 7.5).
@@ -72,6 +74,7 @@ impl Handshake<'_> {
             self.register(&link, hello, false).await?
         };
         let run = lanes::run(self.mesh.clone(), link.clone(), link_stream, previous);
+        let run = run.instrument(span::link(&link.id));
         tasks::spawn_background("link", self.mesh.link_tasks.track_future(run));
         Ok(link)
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::backlog::{BacklogLimits, LinkBacklog};
 use super::frames::{FrameError, FrameReader, LANE_FRAME_BYTES_MAX, LaneFrame, decode};
@@ -33,7 +34,7 @@ pub(super) struct LinkStream {
 }
 
 /// Runs a link until it closes. `previous` is the earlier link to the same name: its `Down` event precedes this link's
-/// `Up`.
+/// `Up`. The tasks of the lanes run outside the link's span, because they would enter it for each batch of frames.
 pub(super) async fn run(
     mesh: Arc<Mesh>,
     link: Arc<Link>,
@@ -43,7 +44,8 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     let writer = link.clone();
     tasks.spawn(async move { write(&writer, &writer.link_backlog, link_stream.send).await });
-    tasks.spawn(read_link_stream(mesh.clone(), link.clone(), link_stream.receive));
+    let reader = read_link_stream(mesh.clone(), link.clone(), link_stream.receive);
+    tasks.spawn(reader.in_current_span());
     let (id, url) = (link.id.clone(), link.url.clone());
     let up = PeerEvent::Up { id, version: link.version, address: link.address, url };
     let announced = tokio::select! {
@@ -52,8 +54,7 @@ pub(super) async fn run(
     };
     let reason = if announced {
         mesh.address_cache.insert(link.address, link.id.incarnation);
-        let (peer, address, dialled) = (&link.id, link.address, link.dialled);
-        tracing::info!(target: LOG, %peer, %address, dialled, "link.up");
+        tracing::info!(target: LOG, address = %link.address, dialled = link.dialled, "link.up");
         tasks.spawn(write_lanes(link.clone()));
         tasks.spawn(accept_lanes(mesh.clone(), link.clone()));
         first_close_reason(&mut tasks, &link).await
@@ -62,7 +63,7 @@ pub(super) async fn run(
     };
     let reason = link.local_close_reason().cloned().unwrap_or(reason);
     if let LinkCloseReason::ProtocolViolation(error) = &reason {
-        tracing::warn!(target: LOG, peer = %link.id, error, "link.invalid");
+        tracing::warn!(target: LOG, error, "link.invalid");
         link.close(CloseCode::Invalid);
     } else {
         link.close(CloseCode::Shutdown);
@@ -70,7 +71,7 @@ pub(super) async fn run(
     tasks.shutdown().await;
     mesh.registry.remove(&link);
     if announced {
-        tracing::info!(target: LOG, peer = %link.id, why = %reason, "link.down");
+        tracing::info!(target: LOG, why = %reason, "link.down");
         let down = PeerEvent::Down { id: link.id.clone(), reason };
         mesh.emit(down).await;
     }
@@ -234,7 +235,7 @@ async fn read_link_stream(
                     return Err(LinkCloseReason::ProtocolViolation("a second hello".to_owned()));
                 }
                 Err(error) => {
-                    tracing::debug!(target: LOG, peer = %link.id, %error, "link.unknown_frame")
+                    tracing::debug!(target: LOG, %error, "link.unknown_frame")
                 }
             }
         }

@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::Mesh;
 use super::dial::DialBackoff;
@@ -31,6 +32,7 @@ use direct_link::DirectLinkFactory;
 pub use direct_link::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::reachability::{PortStatus, ProbeResult};
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks::lock;
 
 /// The log target of this file; see [`crate::LOG`].
@@ -91,7 +93,7 @@ async fn maintain_all(liveness: Arc<Liveness>) {
         for node in linked.borrow_and_update().iter() {
             let should_dial = liveness.mesh.incarnation() < node.incarnation;
             if should_dial && maintained.insert(node.incarnation) {
-                tasks.spawn(maintain(liveness.clone(), node.clone()));
+                tasks.spawn(maintain(liveness.clone(), node.clone()).instrument(span::link(node)));
             }
         }
         tokio::select! {
@@ -122,7 +124,7 @@ async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
             }
             Ok(_) => backoff.record_failure(),
             Err(error) => {
-                tracing::debug!(target: LOG, %peer, %address, %error, "lifeline.not_made");
+                tracing::debug!(target: LOG, %address, %error, "lifeline.not_made");
                 backoff.record_failure();
             }
         }
@@ -135,9 +137,9 @@ async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
 async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, address: SocketAddr) {
     let Some(entry) = liveness.mesh.liveness.register(peer.incarnation) else { return };
     if let Err(error) = enable_keepalive(&stream) {
-        tracing::debug!(target: LOG, %peer, %error, "lifeline.without_keepalive");
+        tracing::debug!(target: LOG, %error, "lifeline.without_keepalive");
     }
-    tracing::debug!(target: LOG, %peer, %address, "lifeline.up");
+    tracing::debug!(target: LOG, %address, "lifeline.up");
     let port = PortStatus::Opened(peer.incarnation);
     liveness.report(ProbeResult { node: peer.clone(), port, link_responds: true });
     let read = tokio::select! {
@@ -147,13 +149,13 @@ async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, addr
     };
     drop((entry, stream));
     let Err(reason) = read else {
-        tracing::warn!(target: LOG, %peer, "lifeline.invalid");
+        tracing::warn!(target: LOG, "lifeline.invalid");
         return;
     };
     liveness.mesh.counters.liveness_closed.add(1);
     let result = probe::probe_peer(liveness, address, peer).await;
     let (port, link_responds) = (result.port, result.link_responds);
-    tracing::info!(target: LOG, %peer, why = %reason, ?port, link_answers = link_responds, "lifeline.cut");
+    tracing::info!(target: LOG, why = %reason, ?port, link_answers = link_responds, "lifeline.cut");
     liveness.report(result);
 }
 

@@ -33,6 +33,7 @@ use super::socket::Listener;
 use super::socket::tls::TlsErrorCell;
 use super::stats::GatewayStats;
 use orbweb_config::network::Network;
+use orbweb_runtime::log::span;
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks;
 
@@ -285,12 +286,14 @@ async fn serve_connection<Io>(
     drop(connection);
     drop(tracked);
     if let Some(error) = tls_error.get() {
+        let _span = span::connection(from).entered();
         server.stats.handshakes_refused.add(1);
         server.stats.refusals.record(Cause::Tls, || error.to_string());
     }
     if let Err(error) = result {
+        let _span = span::connection(from).entered();
         server.record_parse_error(&error);
-        tracing::debug!(%from, %error, "http.failed");
+        tracing::debug!(%error, "http.failed");
     }
 }
 

@@ -1,10 +1,13 @@
 //! Counts client refusals by cause, and logs why. The log gets one line per cause and minute, so that operators see the
 //! reason and no client can fill the disk. Distinct errors within a cause, such as different token errors, get a few
 //! extra lines. `incidents` keeps recent incidents by user, and `descriptions.rs` has the texts for operators.
+use std::fmt::Display;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use orbweb_runtime::log::LogRateLimiter;
+use tracing::Span;
+
+use orbweb_runtime::log::{LogRateLimiter, span};
 use orbweb_runtime::tasks::lock;
 
 mod descriptions;
@@ -126,11 +129,25 @@ pub struct Refusals {
 #[derive(Debug, Default)]
 struct CauseCount {
     count: AtomicU64,
-    throttle: Mutex<LogThrottle<String>>,
+    throttle: Mutex<LogThrottle<Sample>>,
 }
 
-fn log(cause: Cause, ThrottledLine { count, detail }: ThrottledLine<String>) {
-    tracing::warn!(cause = cause.label(), count, ?detail, "client.refused");
+/// One refusal that may be logged. It keeps the span of its connection, because its line can be delayed.
+#[derive(Debug, Clone)]
+struct Sample {
+    detail: String,
+    span: Span,
+}
+
+impl PartialEq for Sample {
+    fn eq(&self, other: &Self) -> bool {
+        self.detail == other.detail
+    }
+}
+
+fn log(cause: Cause, ThrottledLine { count, detail: sample }: ThrottledLine<Sample>) {
+    let Sample { detail, span } = sample;
+    tracing::warn!(parent: &span, cause = cause.label(), count, ?detail, "client.refused");
 }
 
 /// Normalizes an error message so that it is the same for all clients: removes digits and quoted strings.
@@ -162,31 +179,32 @@ impl Refusals {
     /// Counts a refusal, and logs it unless the last line is too recent. `detail` says what is wrong and what is
     /// expected. It may quote the client: the log escapes it.
     pub fn record(&self, cause: Cause, detail: impl FnOnce() -> String) {
-        self.record_and_log(cause, detail);
+        self.record_and_log(cause, || Sample { detail: excerpt(detail()), span: Span::current() });
     }
 
     /// Like [`Self::record`], but returns whether a line was logged.
-    fn record_and_log(&self, cause: Cause, detail: impl FnOnce() -> String) -> bool {
+    fn record_and_log(&self, cause: Cause, sample: impl FnOnce() -> Sample) -> bool {
         let entry = &self.causes[cause as usize];
         entry.count.fetch_add(1, Ordering::Relaxed);
         let mut throttle = lock(&entry.throttle);
-        let line = throttle.record(|| excerpt(detail()));
+        let line = throttle.record(sample);
         let was_logged = line.is_some();
         line.into_iter().for_each(|line| log(cause, line));
         was_logged
     }
 
     /// Counts and logs a refusal for a client of this user; an empty `user` is anonymous.
-    pub fn record_for_user(&self, user: &str, cause: Cause, reason: &str) {
+    pub fn record_for_user(&self, client: impl Display, user: &str, cause: Cause, reason: &str) {
         let detail = || match user {
             "" => reason.to_owned(),
             user => format!("user {user}: {reason}"),
         };
-        let was_logged = self.record_and_log(cause, detail);
+        let sample = || Sample { detail: excerpt(detail()), span: span::client(&client) };
+        let was_logged = self.record_and_log(cause, sample);
         let mut patterns = lock(&self.error_patterns);
         let count = patterns.record(&error_pattern(cause, reason));
         if let Some(count) = count.filter(|_| !was_logged) {
-            log(cause, ThrottledLine { count, detail: excerpt(detail()) });
+            log(cause, ThrottledLine { count, detail: sample() });
             let entry = &self.causes[cause as usize];
             lock(&entry.throttle).discount(count);
         }
@@ -241,7 +259,7 @@ impl Refusals {
         let known = Cause::ALL.iter().position(|known| known.label() == cause);
         let Some(entry) = known.and_then(|at| self.causes.get(at)) else { return String::new() };
         let throttle = lock(&entry.throttle);
-        throttle.last_detail().cloned().unwrap_or_default()
+        throttle.last_detail().map(|sample| sample.detail.clone()).unwrap_or_default()
     }
 
     /// The number of refusals for each cause, under the names that metrics use.
@@ -268,7 +286,8 @@ mod tests {
     /// The detail of a cause's last log line, and the number of refusals since.
     fn last_line(refusals: &Refusals, cause: Cause) -> (String, u64) {
         let throttle = refusals.causes[cause as usize].throttle.lock().expect("no panic");
-        (throttle.previous_detail.clone().unwrap_or_default(), throttle.count)
+        let detail = throttle.previous_detail.clone().map(|sample| sample.detail);
+        (detail.unwrap_or_default(), throttle.count)
     }
 
     #[tokio::test(start_paused = true)]
@@ -293,7 +312,7 @@ mod tests {
     async fn each_distinct_token_error_is_logged_immediately_and_a_flood_is_throttled() {
         let refusals = Refusals::default();
         let suppressed_after = |reason: &str| {
-            refusals.record_for_user("alice", Cause::TokenClaim, reason);
+            refusals.record_for_user("c1", "alice", Cause::TokenClaim, reason);
             last_line(&refusals, Cause::TokenClaim).1
         };
         // An error that was logged doesn't count toward the next line.

@@ -173,7 +173,7 @@ impl Session {
             0 => CommandRefusal::new(DisconnectCode::BadRequest, reason),
             _ => CommandRefusal::new(ErrorCode::BadRequest, reason),
         };
-        refusal.record(&ctx.rules.refusals, &self.info.user);
+        refusal.record(&ctx.rules.refusals, &self.info);
         if !matches!(self.phase, Phase::Failed) {
             effects.refuse(id, refusal);
         }
@@ -191,7 +191,7 @@ impl Session {
         let max = ctx.rules.bounds.message_max.0;
         let reason = format!("the command has {bytes} bytes; at most {max} are allowed");
         let refusal = CommandRefusal::new(ErrorCode::LimitExceeded, reason);
-        refusal.record(&ctx.rules.refusals, &self.info.user);
+        refusal.record(&ctx.rules.refusals, &self.info);
         if id != 0 && !matches!(self.phase, Phase::Failed) {
             effects.refuse(id, refusal);
         }
@@ -216,7 +216,7 @@ impl Session {
                     reason,
                     Cause::Protocol,
                 );
-                refusal.record(&ctx.rules.refusals, &self.info.user);
+                refusal.record(&ctx.rules.refusals, &self.info);
                 return effects.refuse(id, refusal);
             }
             _ => Some("the first command must be connect"),
@@ -226,7 +226,7 @@ impl Session {
             None => self.execute(id, method, ctx, effects),
         };
         if let Err(refusal) = result {
-            refusal.record(&ctx.rules.refusals, &self.info.user);
+            refusal.record(&ctx.rules.refusals, &self.info);
             effects.refuse(id, refusal);
         }
         self.hooks.clear_current_command();

@@ -32,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use entry::ConnectionState;
 use metrics::ProtocolMetrics;
-use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::log::{LogRateLimiter, span};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks::lock;
 
@@ -186,8 +186,9 @@ impl Ports {
         let Some(count) = lock(&self.0.log_limiter).record(&format!("{protocol} {reason}")) else {
             return;
         };
-        let ConnectionInfo { address: from, name, .. } = state.info();
+        let ConnectionInfo { address, name, .. } = state.info();
+        let _span = span::connection(address).entered();
         let detail = orbweb_runtime::sanitize::single_line(&detail.to_string());
-        tracing::warn!(%protocol, %reason, count, %from, %name, %detail, "port.refused");
+        tracing::warn!(%protocol, %reason, count, %name, %detail, "port.refused");
     }
 }

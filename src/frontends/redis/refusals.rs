@@ -10,6 +10,7 @@ use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use orbweb_ports::{ConnectionEntry, ConnectionInfo};
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks::lock;
 
 /// Maximum number of unknown commands that get their own metric label and log entry.
@@ -52,6 +53,7 @@ impl UnknownCommands {
         let command = if has_label { name } else { OTHER_LABEL };
         if logged.insert(command.to_owned()) {
             let ConnectionInfo { name: client, library, address, .. } = entry.info();
+            let _span = span::connection(&address).entered();
             tracing::warn!(command, client, library, address, "redis.unknown_command");
         }
         self.calls.get_or_create(&UnknownCommandLabel { command: command.to_owned() }).inc();

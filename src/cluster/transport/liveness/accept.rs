@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use super::auth::{self, AuthenticatedDialler, Purpose};
 use super::{AUTH_TIMEOUT, Liveness, monitor};
 use crate::identity::Role;
 use crate::limiter::Permit;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_runtime::log::span;
 
 /// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lifeline::accept";
@@ -54,15 +56,17 @@ async fn handle_incoming(
         Ok(Ok((dialler, Purpose::Liveness))) => {
             drop(permit);
             if let Some(address) = liveness.address(&dialler.node) {
-                monitor(&liveness, stream, &dialler.node, address).await;
+                let span = span::link(&dialler.node);
+                monitor(&liveness, stream, &dialler.node, address).instrument(span).await;
             }
         }
         Ok(Ok((_, Purpose::Probe))) => {}
         Ok(Ok((dialler, Purpose::DirectLink))) => {
             let Some(factory) = &liveness.direct_links else { return };
-            let connection = (stream, Role::Acceptor);
-            if let Err(error) = factory.establish(&liveness.mesh, connection, &dialler.node).await {
-                tracing::debug!(target: LOG, %from, %error, "shortcut.not_made");
+            let (connection, span) = ((stream, Role::Acceptor), span::link(&dialler.node));
+            let established = factory.establish(&liveness.mesh, connection, &dialler.node);
+            if let Err(error) = established.instrument(span.clone()).await {
+                tracing::debug!(target: LOG, parent: &span, %from, %error, "shortcut.not_made");
             }
             drop(permit);
         }

@@ -156,7 +156,7 @@ impl DirectLinkFactory {
         };
         let (socket, codec) =
             timeout(AUTH_TIMEOUT, handshake).await.unwrap_or(Err(DirectLinkError::TimedOut))?;
-        tracing::debug!(target: LOG, %peer, "shortcut.up");
+        tracing::debug!(target: LOG, "shortcut.up");
         // If the receiver is full or gone, the direct link is closed here.
         let _dropped =
             self.config.established.try_send(DirectLink { node: peer.incarnation, socket, codec });
@@ -221,7 +221,7 @@ pub(super) async fn maintain(liveness: &Liveness, peer: &NodeId, address: Socket
                 backoff.record_close(connected_at.elapsed());
             }
             Err(error) => {
-                tracing::debug!(target: LOG, %peer, %address, %error, "shortcut.not_made");
+                tracing::debug!(target: LOG, %address, %error, "shortcut.not_made");
                 backoff.record_failure();
             }
         }

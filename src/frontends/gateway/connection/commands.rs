@@ -11,6 +11,7 @@ use crate::timer_wheel::{TICKS_PER_SECOND, TimerWheel};
 use orbweb_centrifuge::{Commands, Format, json_commands, protobuf_commands};
 use orbweb_config::ClientLimits;
 use orbweb_protocol::codes::DisconnectCode;
+use orbweb_runtime::log::span;
 
 /// After this timeout, the shard replies to a connect command with the subscriptions that are ready. SDKs wait 5 s.
 const CONNECT_WAIT_TICKS: u64 = 3 * TICKS_PER_SECOND;
@@ -58,6 +59,7 @@ impl<S> Connection<S> {
                     .buffer_until_connected(frame.get(stream.byte_offset()..).unwrap_or_default())
                 {
                     let reason = "too many commands arrived before the connect reply";
+                    let _span = span::client(self.session.info.client).entered();
                     rules.refusals.record(Cause::Rate, || reason.to_owned());
                     close_rate_limited(effects, reason.into());
                 }

@@ -180,7 +180,7 @@ impl Session {
                 || client_positions
                     .is_some_and(|client_positions| client_positions.contains_key(channel));
             if let (false, RefusalCode::Error(code)) = (may_be_assigned, refusal.code) {
-                refusal.record(&ctx.rules.refusals, &self.info.user);
+                refusal.record(&ctx.rules.refusals, &self.info);
                 let (channel, reason) = (channel.as_str(), &*refusal.reason);
                 effects.push(&Push::Refused { channel, code, reason });
             }

@@ -17,6 +17,7 @@ use super::{Context, Effects, LastPublication, Session};
 use crate::refusals::Cause;
 use crate::token::{Grant, Lifetime};
 use crate::wire::WireFormat;
+use orbweb_runtime::log::span;
 
 /// Maximum length of the name or version that a client reports, in characters.
 const NAME_CHARS_MAX: usize = 32;
@@ -101,6 +102,7 @@ impl Session {
         effects: &mut Effects,
     ) {
         if self.auth.apply_revocations(revoked) {
+            let _span = span::client(self.info.client).entered();
             ctx.rules.refusals.record(Cause::TokenRevoked, || format!("user {}", self.info.user));
             effects.close = Some(DisconnectCode::InvalidToken);
             effects.close_reason = REVOKED.into();

@@ -32,7 +32,7 @@ impl Session {
             ..
         } = handshake;
         if let Some(rejection) = refused {
-            return effects.reject(rejection, "", ctx);
+            return effects.reject(rejection, &self.info, ctx);
         }
         let limiters = &ctx.rules.quota_tracker;
         if let Err(exceeded) =
@@ -65,11 +65,16 @@ impl Session {
         let result = match dialect.decode(message, &self.info) {
             ClientAction::Reply(response) => return effects.push_raw(&response),
             ClientAction::Refuse { cause, detail: reason, reply: response } => {
-                ctx.rules.refusals.record_for_user(&self.info.user, cause, &reason);
+                ctx.rules.refusals.record_for_user(
+                    self.info.client,
+                    &self.info.user,
+                    cause,
+                    &reason,
+                );
                 return effects.push_raw(&response);
             }
             ClientAction::Close(rejection) => {
-                return effects.reject(rejection, &self.info.user, ctx);
+                return effects.reject(rejection, &self.info, ctx);
             }
             ClientAction::Unsubscribe(channel) => {
                 return self.force_unsubscribe(&channel, ctx, effects);
@@ -92,7 +97,7 @@ impl Session {
             }
         };
         let Err(refusal) = result else { return };
-        refusal.record(&ctx.rules.refusals, &self.info.user);
+        refusal.record(&ctx.rules.refusals, &self.info);
         match refusal.code {
             RefusalCode::Error(code) => effects.push_raw(&dialect.encode_error(
                 requested_channel.as_ref(),

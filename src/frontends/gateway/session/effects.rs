@@ -17,7 +17,7 @@ use orbweb_client::traces::OpenSpan;
 use orbweb_delivery::event::RequestKind;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
-use orbweb_protocol::message::Publication;
+use orbweb_protocol::message::{ClientInfo, Publication};
 
 /// Says how to handle the reply to a request to the state machines.
 #[derive(Debug)]
@@ -174,10 +174,10 @@ impl Effects {
     pub(super) fn reject(
         &mut self,
         Rejection { cause, close }: Rejection,
-        user: &str,
+        info: &ClientInfo,
         ctx: Context<'_>,
     ) {
-        ctx.rules.refusals.record_for_user(user, cause, &close.reason);
+        ctx.rules.refusals.record_for_user(info.client, &info.user, cause, &close.reason);
         self.close_with = Some((close.code, close.reason));
     }
 

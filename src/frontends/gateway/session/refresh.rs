@@ -33,7 +33,7 @@ impl Session {
             // Keep the current subscriptions, because an error reply would disconnect the client.
             Err(reason) => {
                 CommandRefusal::with_cause(ErrorCode::TokenExpired, reason, Cause::TokenClaim)
-                    .record(&ctx.rules.refusals, &self.info.user)
+                    .record(&ctx.rules.refusals, &self.info)
             }
         }
         self.subscriptions.update_presence(&presence_before, &self.info, ctx, effects);

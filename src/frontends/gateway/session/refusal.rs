@@ -7,6 +7,7 @@ use crate::refusals::{Cause, Refusals};
 use orbweb_config::channels::{Namespace, Table};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
+use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::payload::PayloadError;
 
 /// Maximum length of a reason, in characters. A reason may quote client input.
@@ -62,10 +63,10 @@ impl CommandRefusal {
     }
 
     /// Counts and logs the refusal, and records it as an incident of the connection's user.
-    pub(super) fn record(&self, refusals: &Refusals, user: &str) {
-        let token_user = self.token_user.as_deref();
+    pub(super) fn record(&self, refusals: &Refusals, info: &ClientInfo) {
+        let (user, token_user) = (&*info.user, self.token_user.as_deref());
         if let Some(cause) = self.cause {
-            refusals.record_for_user(token_user.unwrap_or(user), cause, &self.reason);
+            refusals.record_for_user(info.client, token_user.unwrap_or(user), cause, &self.reason);
         }
         match (token_user, self.code) {
             (Some(token_user), _) => refusals.record_incident(token_user, || {

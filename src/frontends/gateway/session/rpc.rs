@@ -80,7 +80,7 @@ impl Session {
         };
         let Some(method) = method else { return false };
         if let Err(refusal) = self.call_backend(id, &method, backend, ctx, effects) {
-            refusal.record(&ctx.rules.refusals, &self.info.user);
+            refusal.record(&ctx.rules.refusals, &self.info);
             effects.refuse(id, refusal);
         }
         true
@@ -102,7 +102,7 @@ impl Session {
             ));
         };
         if let Err(refusal) = self.call_hook(0, backend, HookRequest::default(), ctx, effects) {
-            refusal.record(&ctx.rules.refusals, &self.info.user);
+            refusal.record(&ctx.rules.refusals, &self.info);
         }
         Ok(())
     }

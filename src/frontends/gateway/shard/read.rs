@@ -3,6 +3,7 @@ use std::rc::Rc;
 
 use orbweb_centrifuge::{Commands, json_commands, protobuf_commands};
 use orbweb_protocol::codes::DisconnectCode;
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks;
 
 use super::{Accepted, Shard, SharedShard, Transport, WeakShard};
@@ -119,6 +120,7 @@ impl<S: Socket> Shard<S> {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.decoder = decoder;
         if let Err(error) = result {
+            let _span = span::client(connection.session.info.client).entered();
             connection.discard_input = true;
             self.queue.push(connection);
             // The client's close frame can't be parsed after a framing error, so the shard waits for EOF.

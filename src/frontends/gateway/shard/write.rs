@@ -3,6 +3,7 @@ use std::rc::Rc;
 
 use crate::backlog::{Backlog, WRITE_BYTES_MAX};
 use orbweb_protocol::codes::DisconnectCode;
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks;
 
 use super::{Shard, SharedShard, WeakShard, timers};
@@ -142,7 +143,8 @@ impl<S: Socket> Shard<S> {
         reason: &str,
     ) {
         if let Some(connection) = self.connections.get_open(key) {
-            self.rules.refusals.record_for_user(&connection.session.info.user, cause, reason);
+            let info = &connection.session.info;
+            self.rules.refusals.record_for_user(info.client, &info.user, cause, reason);
             self.close(key, code, reason);
         }
     }
@@ -171,7 +173,7 @@ impl<S: Socket> Shard<S> {
             });
         }
         connection.close(code, reason, self.wheel.now() + timers::CLOSE_WAIT_TICKS);
-        tracing::debug!(client = %connection.session.info.client, code, reason, "connection.close");
+        tracing::debug!(parent: &span::client(connection.session.info.client), code, reason, "connection.close");
         connection.arm_timer(&mut self.wheel, &self.rules);
         self.queue.push(connection);
         self.close_session(key);

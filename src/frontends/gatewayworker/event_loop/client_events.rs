@@ -21,6 +21,7 @@ use crate::unauthenticated::UNAUTHENTICATED_MAX;
 use orbweb_gateway::Cause;
 use orbweb_gateway::socket::Socket;
 use orbweb_gateway::ws::{self, Flow, Incoming, SizedDecoder, WsError};
+use orbweb_runtime::log::span;
 use orbweb_runtime::tasks;
 
 /// WebSocket close codes (RFC 6455, section 7.4.1).
@@ -110,7 +111,7 @@ impl EventLoop {
         let id = self.peers.allocate_id();
         self.clients.add(id, socket, from);
         while let Some(evicted) = self.clients.unauthenticated.next_to_evict() {
-            self.admission.record_refusal(Cause::Requests, || {
+            self.record_refusal(evicted, Cause::Requests, || {
                 format!(
                     "{UNAUTHENTICATED_MAX} client handshakes are in progress: closed the oldest one from the address with the most"
                 )
@@ -123,6 +124,12 @@ impl EventLoop {
         Some(id)
     }
 
+    /// Counts and logs a refusal that closes a client's connection.
+    pub(super) fn record_refusal(&self, id: u32, cause: Cause, detail: impl FnOnce() -> String) {
+        let _span = self.clients.by_id.get(&id).map(|it| span::connection(it.from).entered());
+        self.admission.record_refusal(cause, detail);
+    }
+
     /// Sends `onConnect` to a worker. If there is no worker, the client is disconnected.
     fn send_connect_event(&mut self, id: u32) {
         if !self.clients.by_id.contains_key(&id) {
@@ -131,7 +138,7 @@ impl EventLoop {
         self.directory.add(id);
         if !self.send_event(id, ON_CONNECT, BodyFormat::Raw, b"") {
             let reason = "no worker of GatewayWorker is connected to serve clients";
-            self.admission.record_refusal(Cause::NoWorker, || reason.to_owned());
+            self.record_refusal(id, Cause::NoWorker, || reason.to_owned());
             return self.drop_client(id);
         }
         if let Some(client) = self.clients.by_id.get_mut(&id) {
@@ -163,7 +170,7 @@ impl EventLoop {
             Err(_) => return self.drop_client(id),
         };
         if let Err(error) = decoder.feed(bytes, |incoming| self.handle_incoming(id, &incoming)) {
-            self.admission.record_refusal(Cause::Framing, || error.to_string());
+            self.record_refusal(id, Cause::Framing, || error.to_string());
             let code = if error == WsError::TooBig { TOO_BIG } else { error.code() };
             return self.close_client(id, Some(ws::close(code, &error.to_string())));
         }
@@ -199,7 +206,7 @@ impl EventLoop {
         let length = HEADER_BYTES + self.directory.session(id).len() + message.len();
         if length > FRAME_BYTES_MAX {
             let reason = "the message and the session together are too long for a worker";
-            self.admission.record_refusal(Cause::Framing, || format!("{reason}: {length} bytes"));
+            self.record_refusal(id, Cause::Framing, || format!("{reason}: {length} bytes"));
             self.close_client(id, Some(ws::close(TOO_BIG, reason)));
             return Flow::Stop;
         }

@@ -13,6 +13,7 @@ use crate::connect_hook::ConnectHookCall;
 use crate::frame::{BodyFormat, ON_WEBSOCKET_CONNECT};
 use crate::handshake::{self, Handshake, REQUEST_BYTES_MAX};
 use orbweb_gateway::{AdmissionError, Cause};
+use orbweb_runtime::log::span;
 
 /// Reads a client's request and responds. Returns the bytes that followed the request; `None` if the client isn't
 /// admitted.
@@ -97,6 +98,7 @@ impl EventLoop {
         };
         let parsed = handshake::parse(request, resolve_address, self.settings.port)?;
         if let Err(rejection) = &parsed {
+            let _span = span::connection(from).entered();
             self.admission.record_refusal(Cause::Handshake, || rejection.message.clone());
         }
         Some(parsed.and_then(|handshake| {

@@ -21,6 +21,7 @@ use crate::request::PhpHello;
 use crate::router::{Route, WorkerName, WorkerRouter};
 use crate::unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
+use orbweb_runtime::log::span;
 
 /// Maximum number of authenticated connections from PHP processes.
 pub const PHP_CONNECTIONS_MAX: usize = 4096;
@@ -122,7 +123,7 @@ impl PhpConnections {
         let worker: WorkerName =
             format!("{}:{}", connection.from.ip().to_canonical(), hello.worker_key).into();
         connection.worker = Some(worker.clone());
-        tracing::info!(%worker, "gatewayworker.worker_came");
+        tracing::info!(parent: &span::connection(connection.from), %worker, "gatewayworker.worker_came");
         if let Some(replaced) = self.router.add_worker(&worker, id) {
             let reason = || format!("another worker named {worker} has connected");
             self.refuse(replaced, PhpErrorKind::DuplicateWorker, reason, writes);
@@ -154,6 +155,7 @@ impl PhpConnections {
             }
             Ok(RegisterLine::Gateway(address)) => match self.addresses.add(id, address) {
                 Ok(()) => {
+                    let _span = self.by_id.get(&id).map(|it| span::connection(it.from).entered());
                     tracing::info!(%address, "gatewayworker.gateway_came");
                     self.broadcast_addresses(writes);
                 }
@@ -206,7 +208,8 @@ impl PhpConnections {
     pub(super) fn send(&mut self, to: u64, frame: Bytes, writes: &mut PendingWrites) -> bool {
         let Some(connection) = self.by_id.get_mut(&to) else { return false };
         if writes.push(Endpoint::Php(to), &mut connection.output, frame).is_err() {
-            tracing::warn!(from = %connection.from, waiting = connection.output.bytes(), "gatewayworker.worker_stuck");
+            let _span = span::connection(connection.from).entered();
+            tracing::warn!(waiting = connection.output.bytes(), "gatewayworker.worker_stuck");
             self.close(to, writes);
             return false;
         }
@@ -284,10 +287,10 @@ impl PhpConnections {
             // Clients that were waiting for this worker get another one.
             self.state_changed.notify_waiters();
             self.router.remove_worker(worker, id);
-            tracing::info!(%worker, "gatewayworker.worker_left");
+            tracing::info!(parent: &span::connection(connection.from), %worker, "gatewayworker.worker_left");
         }
         if let Some(address) = self.addresses.remove(id) {
-            tracing::info!(%address, "gatewayworker.gateway_left");
+            tracing::info!(parent: &span::connection(connection.from), %address, "gatewayworker.gateway_left");
             self.broadcast_addresses(writes);
         }
         connection.output.shutdown();

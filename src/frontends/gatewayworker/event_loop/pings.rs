@@ -63,7 +63,7 @@ impl EventLoop {
                 IdleAction::Ping => self.clients.send(id, frame.clone(), &mut self.writes),
                 IdleAction::Close => {
                     let reason = "a client was idle for longer than `gatewayworker.pings_unanswered_max` allows";
-                    self.admission.record_refusal(Cause::Silent, || reason.to_owned());
+                    self.record_refusal(id, Cause::Silent, || reason.to_owned());
                     self.drop_client(id);
                 }
             }
