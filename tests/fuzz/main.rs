@@ -28,4 +28,4 @@ macro_rules! tests {
     };
 }
 
-tests! { websocket commands messages payloads tokens names settings gossip links lifelines cores workerman resp }
+tests! { websocket commands messages payloads tokens names settings gossip links lifelines cores workerman php resp }

@@ -8,6 +8,7 @@ mod links;
 mod messages;
 mod names;
 mod payloads;
+mod php;
 mod resp;
 mod seeds;
 mod settings;
@@ -127,6 +128,7 @@ pub(crate) const TARGETS: &[Target] = &[
         seeds: workerman::seeds,
         form: InputFormat::Text,
     },
+    Target { name: "php", run: php::run, seeds: php::seeds, form: InputFormat::Text },
     Target { name: "resp", run: resp::run, seeds: resp::seeds, form: InputFormat::Text },
 ];
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use tokio::sync::oneshot;
 
+use super::frame::FRAME_BYTES_MAX;
 use super::handshake::{Handshake, bad_request};
-use super::php::json::to_json_lossy;
 use orbweb_gateway::{AdmissionControl, AdmissionError};
 use orbweb_hooks::{Backend, BackendError, Decision, HookRequest, HookResult};
+use orbweb_php::to_json_lossy;
 
 /// The error text for a client if the backend doesn't respond.
 const NO_RESPONSE: &str = "the backend that authorizes connections did not respond";
@@ -31,7 +32,7 @@ impl ConnectHookCall {
         let (backend, headers) = admission.connect_hook(from.ip(), headers)?;
         // The format of PHP's `client_id`.
         let client = format!("{:08x}{:04x}{id:08x}", node.ip().to_bits(), node.port());
-        let data = to_json_lossy(request_data);
+        let data = to_json_lossy(request_data, FRAME_BYTES_MAX);
         let request = HookRequest {
             client: &client,
             transport: "gatewayworker",

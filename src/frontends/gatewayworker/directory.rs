@@ -6,9 +6,8 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::php::graph::ParseError;
-use super::php::merge::merge;
 use super::request::{ClientChange, Recipients};
+use orbweb_php::{ParseError, merge};
 
 mod index;
 mod responses;

@@ -4,9 +4,9 @@
 //! - Without I/O: [`frame`] and `request` (the protocol that PHP speaks), [`directory`] (users, groups, and the
 //!   recipients of a message), `router` (which worker gets a client's events), `register` (the addresses of all
 //!   gateways), `handshake` and `query_string` (what workers learn about an HTTP request), `connect_hook` (whether the
-//!   backend admits a client), `php` (serialized PHP values), [`backup`] (`onClose` for the clients of a dead node),
-//!   `peer_gateways` (the nodes that PHP sees as one gateway), `unauthenticated` (limits for new connections),
-//!   `error_log` (rate-limited logging of errors of PHP processes).
+//!   backend admits a client), [`backup`] (`onClose` for the clients of a dead node), `peer_gateways` (the nodes that
+//!   PHP sees as one gateway), `unauthenticated` (limits for new connections), `error_log` (rate-limited logging of
+//!   errors of PHP processes).
 //! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
 //! - [`event_loop`] owns the sockets. `write_buffer` holds pending writes, and `batching` decides when to wait for more
 //!   input. `announce` registers this node with PHP Registers.
@@ -29,7 +29,6 @@ pub mod frame;
 mod handshake;
 mod json_arrays;
 mod peer_gateways;
-mod php;
 mod query_string;
 mod register;
 mod request;

@@ -156,7 +156,8 @@ impl<'a> PhpRequest<'a> {
             5 => Ok(Self::Send(Recipients::One(client), message)),
             6 => Ok(Self::Send(broadcast_recipients(command, ext)?, message)),
             7 => {
-                let is_empty = format == BodyFormat::Serialized && body == b"N;" || body.is_empty();
+                let is_empty =
+                    format == BodyFormat::Serialized && body == orbweb_php::NULL || body.is_empty();
                 Ok(Self::Kick(client, (!is_empty).then_some(message)))
             }
             8 => Ok(Self::Destroy(client)),

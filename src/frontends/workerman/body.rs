@@ -1,5 +1,5 @@
 //! The body of a client frame: a serialized PHP array with known keys.
-use super::value::{PhpValue, ValueScanner, parse_string};
+use orbweb_php::{PhpKey, PhpValue};
 
 /// The fields that the two protocols use. Other fields are ignored.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,10 +19,10 @@ pub(super) struct FrameBody<'a> {
 impl<'a> FrameBody<'a> {
     /// Returns `None` if the body isn't an array that PHP could unserialize.
     pub(super) fn parse(raw: &'a [u8]) -> Option<Self> {
-        let (mut body, mut scanner) = (Self::default(), ValueScanner::new(raw, 0));
-        for _ in 0..scanner.array()? {
-            let (name, value) = (scanner.key()?, scanner.value()?);
-            let field = match parse_string(name).unwrap_or_default() {
+        let mut body = Self::default();
+        PhpValue::parse_entries(raw, |key, value| {
+            let PhpKey::String(name) = key else { return };
+            let field = match name {
                 b"type" => &mut body.kind,
                 b"channels" => &mut body.channels,
                 b"data" => &mut body.data,
@@ -31,10 +31,10 @@ impl<'a> FrameBody<'a> {
                 b"value" => &mut body.value,
                 b"md5" => &mut body.md5,
                 b"step" => &mut body.step,
-                _ => continue,
+                _ => return,
             };
             *field = Some(value);
-        }
-        scanner.cursor.skip(b"}").map(|()| body)
+        })?;
+        Some(body)
     }
 }

@@ -11,10 +11,10 @@ use tokio::time::{Instant, timeout};
 use super::body::FrameBody;
 use super::frame;
 use super::producer::JobProducer;
-use super::value::PhpValue;
 use super::worker::QueueWorker;
 use orbweb_client::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic};
 use orbweb_client::store::Store;
+use orbweb_php::PhpValue;
 use orbweb_ports::{
     BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SocketEvent,
 };
@@ -222,7 +222,7 @@ impl ChannelClient<'_> {
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let name = channel.name().ok_or("the name is neither a string nor a number")?;
         let encode = |kind| {
-            let frame = frame::encode_delivery(kind, channel.raw, data.unwrap_or(PhpValue::NULL));
+            let frame = frame::encode_delivery(kind, channel.raw(), data.unwrap_or(PhpValue::NULL));
             frame.ok_or("`data` references a value outside itself")
         };
         match command {

@@ -1,7 +1,7 @@
 //! Length-prefixed framing: the length of the whole frame as 4 big-endian bytes, followed by the body.
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
-use super::value::PhpValue;
+use orbweb_php::{PhpValue, PhpWriter};
 use orbweb_ports::ConnectionError;
 
 /// Maximum frame size, as in Workerman.
@@ -9,6 +9,8 @@ pub const FRAME_BYTES_MAX: usize = 10 << 20;
 const HEADER_BYTES: usize = 4;
 /// The index of `data` among the values of an event or job. It follows the array, the type and the channel.
 const DATA_INDEX: usize = 4;
+/// The size of an event or job without its type, channel and data.
+const DELIVERY_OVERHEAD_BYTES: usize = HEADER_BYTES + 49;
 
 /// Removes the first frame from `input` and returns its body, or `None` if the frame is incomplete.
 pub(super) fn decode(input: &mut BytesMut) -> Result<Option<BytesMut>, ConnectionError> {
@@ -36,13 +38,18 @@ pub(super) fn encode(output: &mut BytesMut, body: &[u8]) {
 /// Encodes the frame of an event or job. `channel` is already serialized. Returns `None` if `data` references a value
 /// outside itself.
 pub(super) fn encode_delivery(kind: &str, channel: &[u8], data: PhpValue<'_>) -> Option<Vec<u8>> {
-    let header = format!("\0\0\0\0a:3:{{s:4:\"type\";s:{}:\"{kind}\";s:7:\"channel\";", kind.len());
-    let prefix = [header.as_bytes(), channel, b"s:4:\"data\";"];
-    let length = prefix.iter().map(|part| part.len()).sum::<usize>() + data.raw.len() + 1;
-    let mut frame = Vec::with_capacity(length);
-    prefix.iter().for_each(|part| frame.extend_from_slice(part));
-    data.write_at_index(DATA_INDEX, &mut frame)?;
-    frame.push(b'}');
+    let capacity = DELIVERY_OVERHEAD_BYTES + kind.len() + channel.len() + data.raw().len();
+    let mut writer = PhpWriter::with_capacity(capacity);
+    writer.raw(&[0; HEADER_BYTES]);
+    writer.begin(None, 3);
+    writer.string(b"type");
+    writer.string(kind.as_bytes());
+    writer.string(b"channel");
+    writer.raw(channel);
+    writer.string(b"data");
+    data.write_at_index(DATA_INDEX, &mut writer)?;
+    writer.end();
+    let mut frame = writer.finish();
     let length = (frame.len() as u32).to_be_bytes();
     frame[..HEADER_BYTES].copy_from_slice(&length);
     Some(frame)
@@ -61,6 +68,14 @@ mod tests {
         }
         assert_eq!(bodies, [&b""[..], b"ping", b"N;"]);
         assert_eq!(&input[..], b"\0\0");
+    }
+
+    #[test]
+    fn a_delivery_is_encoded_in_one_allocation() {
+        let frame = encode_delivery("event", b"i:1;", PhpValue::NULL).expect("a frame");
+        let body = br#"a:3:{s:4:"type";s:5:"event";s:7:"channel";i:1;s:4:"data";N;}"#;
+        assert_eq!(frame, [&[0, 0, 0, 64][..], &body[..]].concat());
+        assert_eq!(frame.capacity(), frame.len());
     }
 
     #[test]

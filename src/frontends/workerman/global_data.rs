@@ -10,11 +10,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::FrameBody;
 use super::frame;
-use super::number::PhpNumber;
-use super::value::PhpValue;
 use super::variables::SharedVariable;
 use orbweb_client::store::{Store, StoreError};
-use orbweb_php::PhpWriter;
+use orbweb_php::{FALSE, PhpNumber, PhpValue, PhpWriter, TRUE};
 use orbweb_ports::{BufferedSocket, ConnectionError, PortConnection, PortService, SocketEvent};
 use orbweb_protocol::value::{KeySpace, ValueKey};
 
@@ -74,7 +72,7 @@ impl GlobalDataService {
                 variable.compare_and_swap(md5, value()?).await?
             }
             b"increment" => {
-                let step = PhpNumber::parse_operand(body.step.unwrap_or(PhpValue::NULL).raw);
+                let step = PhpNumber::parse_operand(body.step.unwrap_or(PhpValue::NULL).raw());
                 match variable.increment(step.ok_or(BadRequest("`step` is not a number"))?).await? {
                     Some(sum) => return Ok(sum.serialized().into()),
                     None => false,
@@ -82,7 +80,7 @@ impl GlobalDataService {
             }
             other => return Err(CommandError::UnknownCommand(other.to_vec())),
         };
-        Ok(Bytes::from_static(if succeeded { b"b:1;" } else { b"b:0;" }))
+        Ok(Bytes::from_static(if succeeded { TRUE } else { FALSE }))
     }
 }
 

@@ -1,8 +1,7 @@
 //! Serves Workerman's Channel and GlobalData clients, replacing their central PHP server processes.
 //!
-//! - Codecs without I/O: `frame.rs` (the framing of both protocols), `body.rs` (the fields of a frame), `value.rs`
-//!   (serialized PHP values, which are copied and never deserialized) and `number.rs` (PHP's addition and number
-//!   formatting).
+//! - Codecs without I/O: `frame.rs` (the framing of both protocols) and `body.rs` (the fields of a frame). PHP values
+//!   are validated and copied, and never deserialized.
 //! - [`ChannelService`] sends events over the bus. `producer.rs` enqueues jobs in the store, and `worker.rs` fetches
 //!   them. `shared_namespace.rs` converts between events and publications for clients.
 //! - [`GlobalDataService`] keeps variables as values in the store (`variables.rs`).
@@ -13,21 +12,20 @@ mod body;
 mod channel;
 mod frame;
 mod global_data;
-mod number;
 mod producer;
 mod shared_namespace;
-mod value;
 mod variables;
 mod worker;
 
 use orbweb_client::store::StoreError;
+use orbweb_php::{PhpNumber, PhpValue};
 
 pub use channel::ChannelService;
 pub use frame::FRAME_BYTES_MAX;
 pub use global_data::{GlobalDataService, REPLY_TIMEOUT};
+pub use orbweb_php::NESTING_MAX;
 pub use producer::ENQUEUE_TIMEOUT;
 pub use shared_namespace::SHARED_SPACE;
-pub use value::NESTING_MAX;
 pub use worker::WATCHED_MAX;
 
 /// The metric label of a store error.
@@ -52,11 +50,11 @@ pub fn fuzz_decode(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut values = Vec::new();
     while let Ok(Some(frame)) = frame::decode(&mut input) {
         let Some(body) = body::FrameBody::parse(&frame) else { continue };
-        let names = body.channels.and_then(value::PhpValue::elements);
+        let names = body.channels.and_then(PhpValue::elements);
         names.into_iter().flatten().for_each(|name| drop(name.name()));
         for value in [body.data, body.value, body.step].into_iter().flatten() {
             let Some(standalone) = value.to_standalone() else { continue };
-            if let Some(number) = number::PhpNumber::parse(&standalone) {
+            if let Some(number) = PhpNumber::parse(&standalone) {
                 number.plus(number).serialized();
             }
             let event = frame::encode_delivery("event", b"i:1;", value)

@@ -1,9 +1,8 @@
 //! Channel events in the namespace that processes share with clients. PHP sees their data as a string.
 use super::body::FrameBody;
 use super::frame;
-use super::value::ValueScanner;
 use orbweb_client::bus::{BridgedSpace, BusSpace};
-use orbweb_php::PhpWriter;
+use orbweb_php::{PhpValue, PhpWriter};
 
 /// The conversion between Channel events and publications.
 pub const SHARED_SPACE: BridgedSpace =
@@ -20,5 +19,5 @@ fn build_payload(name: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         writer.string(text);
         writer.finish()
     });
-    frame::encode_delivery("event", &name, ValueScanner::new(&data, 0).value()?)
+    frame::encode_delivery("event", &name, PhpValue::parse(&data)?)
 }

@@ -10,14 +10,13 @@ use md5::{Digest as _, Md5};
 use smallvec::smallvec;
 use tokio::time::sleep;
 
-use super::number::PhpNumber;
 use orbweb_client::store::{Store, StoreError, StoreFuture};
+use orbweb_php::{NULL, PhpNumber, PhpScalar, PhpWriter};
 use orbweb_protocol::value::{
     Condition, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueGuard,
     ValueKey, ValueStep,
 };
 
-const NULL: &[u8] = b"N;";
 /// Backoff before retrying a request that the node was too busy to accept.
 const BUSY_BACKOFF: Duration = Duration::from_millis(20);
 
@@ -101,9 +100,9 @@ impl SharedVariable<'_> {
     }
 
     fn set_step(&self, value: Vec<u8>) -> ValueStep {
-        let edit = match &value[..] {
-            NULL => ValueEdit::Delete,
-            [b'i', ..] if let Some(PhpNumber::Integer(integer)) = PhpNumber::parse(&value) => {
+        let edit = match PhpScalar::parse(&value) {
+            Some(PhpScalar::Null) => ValueEdit::Delete,
+            Some(PhpScalar::Number(PhpNumber::Integer(integer))) => {
                 ValueEdit::Set(integer.to_string().into(), Ttl::Infinite)
             }
             _ => ValueEdit::Set(value.into(), Ttl::Infinite),
@@ -130,7 +129,11 @@ fn to_serialized(value: Option<StoredValue>) -> Bytes {
     match value.map(|value| value.bytes) {
         None => Bytes::from_static(NULL),
         Some(stored) if stored.first().is_some_and(u8::is_ascii_alphabetic) => stored,
-        Some(digits) => [b"i:", &digits[..], b";"].concat().into(),
+        Some(digits) => {
+            let mut writer = PhpWriter::with_capacity(digits.len() + 3);
+            writer.decimal(&digits);
+            writer.finish().into()
+        }
     }
 }
 

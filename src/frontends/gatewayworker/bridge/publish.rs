@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::text::to_data;
 use super::{Bridge, ORIGIN_TAG, inbox};
-use crate::frame::BodyFormat;
-use crate::php::json::to_json;
+use crate::frame::{BodyFormat, FRAME_BYTES_MAX};
 use crate::request::{PhpMessage, Recipients};
 use orbweb_client::mailbox::Busy;
 use orbweb_delivery::event::RequestKind;
 use orbweb_gateway::Cause;
+use orbweb_php::to_json;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::payload::PayloadError;
@@ -115,7 +115,9 @@ fn publication_data(
 ) -> Result<Bytes, PublishError> {
     let text = match format {
         BodyFormat::Raw => Cow::Borrowed(body),
-        BodyFormat::Serialized => Cow::Owned(to_json(body).ok_or(PublishError::UnsupportedFormat)?),
+        BodyFormat::Serialized => {
+            Cow::Owned(to_json(body, FRAME_BYTES_MAX).ok_or(PublishError::UnsupportedFormat)?)
+        }
         BodyFormat::Framed => return Err(PublishError::UnsupportedFormat),
     };
     // JSON escaping can make a message up to six times as large, so the size is checked before and after.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClientEntry, Directory, Name};
 use crate::request::{PhpQuery, Select, SelectFilter, SelectedField};
 use orbweb_gateway::backlog::REPLY_BYTES_MAX;
-use orbweb_php::PhpWriter;
+use orbweb_php::{EMPTY_ARRAY, NULL, PhpWriter};
 
 /// Maximum size of one chunk of a response that is sent to another node.
 const CHUNK_BYTES: usize = 512 * 1024;
@@ -216,9 +216,9 @@ impl Directory {
                 sessions(self.groups.clients(group).map(|member| (member, self.session(member))))
             }
             PhpQuery::Session(client) => PhpResponse::Value(match self.clients.get(client) {
-                None => Bytes::from_static(b"N;"),
+                None => Bytes::from_static(NULL),
                 Some(ClientEntry { session, .. }) if session.is_empty() => {
-                    Bytes::from_static(b"a:0:{}")
+                    Bytes::from_static(EMPTY_ARRAY)
                 }
                 Some(ClientEntry { session, .. }) => Bytes::copy_from_slice(session),
             }),

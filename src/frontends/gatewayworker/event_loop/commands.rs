@@ -13,9 +13,9 @@ use super::php_connection::PhpConnection;
 use super::{EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::error_log::PhpErrorKind;
 use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
-use crate::php::json::to_json;
 use crate::request::ClientChange::{SetSession, UpdateSession};
 use crate::request::{PhpMessage, PhpRequest};
+use orbweb_php::{EMPTY_ARRAY, to_json};
 use orbweb_runtime::tasks;
 
 /// Maximum number of bytes read from one connection before other tasks get a turn.
@@ -209,7 +209,7 @@ impl EventLoop {
                 let from = connections.by_id.get(&id).map(|connection| connection.from.ip());
                 connections.errors.record(PhpErrorKind::InvalidCommand, from, || error.to_string());
                 if error.expects_response() {
-                    connections.reply(id, b"a:0:{}", writes);
+                    connections.reply(id, EMPTY_ARRAY, writes);
                 }
             }
         }
@@ -257,7 +257,7 @@ impl EventLoop {
         let body = match format {
             BodyFormat::Framed => return Some(Bytes::copy_from_slice(body)),
             BodyFormat::Raw => Cow::Borrowed(body),
-            BodyFormat::Serialized => match to_json(body) {
+            BodyFormat::Serialized => match to_json(body, FRAME_BYTES_MAX) {
                 Some(json) => Cow::Owned(json),
                 None => {
                     let reason =

@@ -1,45 +1,47 @@
 //! Parses, adds and serializes numbers as PHP does.
-use super::value::parse_string;
+use crate::PhpScalar;
 
 /// PHP writes a float in fixed notation if its decimal exponent is in this range.
 const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..17;
 
 /// A PHP integer or float.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) enum PhpNumber {
+pub enum PhpNumber {
+    /// PHP's `int`.
     Integer(i64),
+    /// PHP's `float`.
     Float(f64),
 }
 
 impl PhpNumber {
     /// Parses a serialized value for which PHP's `is_numeric` is true.
-    pub(super) fn parse(serialized: &[u8]) -> Option<Self> {
-        let text = |bytes| str::from_utf8(bytes).ok();
-        match serialized {
-            [b'i', b':', digits @ .., b';'] => text(digits)?.parse().ok().map(Self::Integer),
-            b"d:INF;" => Some(Self::Float(f64::INFINITY)),
-            b"d:-INF;" => Some(Self::Float(f64::NEG_INFINITY)),
-            b"d:NAN;" => Some(Self::Float(f64::NAN)),
-            [b'd', b':', digits @ .., b';'] => parse_float(text(digits)?),
-            _ => {
+    pub fn parse(serialized: &[u8]) -> Option<Self> {
+        match PhpScalar::parse(serialized)? {
+            PhpScalar::Number(number) => Some(number),
+            PhpScalar::String(string) => {
                 let whitespace = [' ', '\t', '\n', '\r', '\x0b', '\x0c'];
-                let digits = text(parse_string(serialized)?)?.trim_matches(whitespace);
-                digits.parse().ok().map(Self::Integer).or_else(|| parse_float(digits))
+                let digits = str::from_utf8(string).ok()?.trim_matches(whitespace);
+                digits
+                    .parse()
+                    .ok()
+                    .map(Self::Integer)
+                    .or_else(|| parse_float(digits).map(Self::Float))
             }
+            _ => None,
         }
     }
 
     /// Like [`Self::parse`], for the operand of an addition, where null and booleans are numbers, too.
-    pub(super) fn parse_operand(serialized: &[u8]) -> Option<Self> {
-        match serialized {
-            b"N;" | b"b:0;" => Some(Self::Integer(0)),
-            b"b:1;" => Some(Self::Integer(1)),
+    pub fn parse_operand(serialized: &[u8]) -> Option<Self> {
+        match PhpScalar::parse(serialized)? {
+            PhpScalar::Null => Some(Self::Integer(0)),
+            PhpScalar::Bool(flag) => Some(Self::Integer(flag.into())),
             _ => Self::parse(serialized),
         }
     }
 
     /// Returns the sum. An integer overflow yields a float.
-    pub(super) fn plus(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         let integer = match (self, other) {
             (Self::Integer(left), Self::Integer(other)) => left.checked_add(other),
             _ => None,
@@ -48,7 +50,7 @@ impl PhpNumber {
     }
 
     /// Returns the integer part.
-    pub(super) fn truncated(self) -> i64 {
+    pub(crate) fn truncated(self) -> i64 {
         match self {
             Self::Integer(integer) => integer,
             Self::Float(float) => float as i64,
@@ -56,7 +58,7 @@ impl PhpNumber {
     }
 
     /// Formats the number as PHP's `serialize` does.
-    pub(super) fn serialized(self) -> String {
+    pub fn serialized(self) -> String {
         match self {
             Self::Integer(integer) => format!("i:{integer};"),
             Self::Float(float) if float.is_nan() => "d:NAN;".to_owned(),
@@ -84,9 +86,9 @@ impl PhpNumber {
 }
 
 /// Rust parses the same floats as PHP, but also names such as `inf`, which this function rejects.
-fn parse_float(text: &str) -> Option<PhpNumber> {
+pub(crate) fn parse_float(text: &str) -> Option<f64> {
     let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-    text.parse().ok().filter(|_| is_numeric).map(PhpNumber::Float)
+    text.parse().ok().filter(|_| is_numeric)
 }
 
 #[cfg(test)]
