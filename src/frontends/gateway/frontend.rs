@@ -218,13 +218,11 @@ impl<L: Listener> Frontend<L> {
     pub(super) async fn hijack_and_dispatch(
         self: Arc<Self>,
         hijack: Hijack<L::Io>,
-        response: Response,
+        head: Vec<u8>,
         setup: ClientSetup,
     ) -> Response {
         match hijack
-            .take_over(response, move |io, early_data| {
-                self.dispatch_to_shard(io, &early_data, setup)
-            })
+            .take_over(head, move |io, early_data| self.dispatch_to_shard(io, &early_data, setup))
             .await {}
     }
 

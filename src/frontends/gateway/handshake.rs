@@ -2,9 +2,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::response::Builder;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
@@ -27,6 +25,9 @@ pub const PATH: &str = "/connection/websocket";
 const UNI_PATH: &str = "/connection/uni_websocket";
 const PROTOCOL_JSON: &str = "centrifuge-json";
 const PROTOCOL_PROTOBUF: &str = "centrifuge-protobuf";
+
+/// An accepted handshake: the encoded response, and the setup of the connection.
+type Upgrade = (Vec<u8>, ClientSetup);
 
 /// The routes for handshakes.
 pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
@@ -60,7 +61,7 @@ async fn handle_dialect<L: Listener>(
 
 async fn finish<L: Listener>(
     frontend: Arc<Frontend<L>>,
-    accepted: Result<(Response, ClientSetup), RefusedRequest>,
+    accepted: Result<Upgrade, RefusedRequest>,
     request: Request,
 ) -> Response {
     match accepted {
@@ -77,7 +78,7 @@ fn accept<L: Listener>(
     frontend: &Frontend<L>,
     wire: WireFormat,
     request: &Request,
-) -> Result<(Response, ClientSetup), RefusedRequest> {
+) -> Result<Upgrade, RefusedRequest> {
     let headers = request.headers();
     let key = handshake_key(headers)?;
     frontend.check_host_and_origin(headers)?;
@@ -108,20 +109,14 @@ fn accept<L: Listener>(
         headers,
         ..ClientSetup::new(wire, permit, quota)
     };
-    let mut response = switching_protocols(key);
-    if let Some(protocol) = protocol {
-        response = response.header(header::SEC_WEBSOCKET_PROTOCOL, protocol);
-    }
-    if let Some((_, extensions)) = compression {
-        response = response.header(header::SEC_WEBSOCKET_EXTENSIONS, extensions);
-    }
-    Ok((response.body(Body::empty()).expect("every header is valid"), setup))
+    let extensions = compression.as_ref().map(|(_, extensions)| extensions.as_str());
+    Ok((upgrade::response(key, protocol, extensions), setup))
 }
 
 fn accept_dialect<L: Listener>(
     frontend: &Frontend<L>,
     request: &Request,
-) -> Result<(Response, ClientSetup), RefusedRequest> {
+) -> Result<Upgrade, RefusedRequest> {
     let (headers, rules) = (request.headers(), frontend.rules.load());
     let key = handshake_key(headers)?;
     let not_found =
@@ -141,16 +136,7 @@ fn accept_dialect<L: Listener>(
         dialect_handshake: handshake,
         ..ClientSetup::new(WireFormat::Dialect, permit, quota)
     };
-    Ok((switching_protocols(key).body(Body::empty()).expect("every header is valid"), setup))
-}
-
-/// The 101 response to a handshake with this key.
-fn switching_protocols(key: &str) -> Builder {
-    Response::builder()
-        .status(StatusCode::SWITCHING_PROTOCOLS)
-        .header(header::UPGRADE, "websocket")
-        .header(header::CONNECTION, "upgrade")
-        .header(header::SEC_WEBSOCKET_ACCEPT, upgrade::accept_key(key))
+    Ok((upgrade::response(key, None, None), setup))
 }
 
 impl<L: Listener> Frontend<L> {

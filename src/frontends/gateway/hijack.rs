@@ -42,21 +42,20 @@ impl<Io> Hijack<Io> {
     /// callback. Never returns: the connection's task drops the calling future.
     pub(super) async fn take_over(
         &self,
-        response: Response,
+        head: Vec<u8>,
         on_hijacked: impl FnOnce(Io, Bytes) + Send + 'static,
     ) -> Infallible {
         let tx = lock(&self.0).take();
         if let Some(tx) = tx {
             // An error means that the connection is closed.
-            let _closed = tx
-                .send(Handoff { head: encode_head(&response), on_hijacked: Box::new(on_hijacked) });
+            let _closed = tx.send(Handoff { head, on_hijacked: Box::new(on_hijacked) });
         }
         std::future::pending().await
     }
 }
 
 /// Serializes the status line and the headers of a response.
-fn encode_head(response: &Response) -> Vec<u8> {
+pub(super) fn encode_head(response: &Response) -> Vec<u8> {
     let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
     for (name, value) in response.headers() {
         let line = [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"];

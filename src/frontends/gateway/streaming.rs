@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::frontend::{
     Frontend, RefusedRequest, UrlParameters, header_str, hijack_handle, preflight, request_address,
 };
+use super::hijack::encode_head;
 use super::origin::with_cors;
 use super::overload::is_event_source;
 use super::refusals::Cause;
@@ -71,7 +72,7 @@ async fn open<L: Listener>(
     }
     match accept(&frontend, wire, &head, body).await {
         Ok(setup) => {
-            let response = with_cors(&head.headers, response_head(wire));
+            let response = encode_head(&with_cors(&head.headers, response_head(wire)));
             frontend
                 .hijack_and_dispatch(hijack_handle::<L>(&head.extensions), response, setup)
                 .await

@@ -7,8 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{Header, Request, Status};
 
 use super::query_string::Parameters;
-use orbweb_gateway::AdmissionError;
-use orbweb_gateway::upgrade::{self, UpgradeError};
+use orbweb_gateway::{AdmissionError, upgrade};
 use orbweb_php::PhpWriter;
 
 /// Maximum request size. It leaves space for browser cookies.
@@ -80,27 +79,15 @@ fn accept(
         let (name, value) = pair.ok_or_else(|| bad_request("the request has an invalid header"))?;
         headers.append(name, value);
     }
-    let key = key(&headers).map_err(|error| AdmissionError {
-        status: error.status,
-        message: error.message.to_owned(),
-    })?;
-    let protocol = match subprotocol(&headers) {
-        Some(protocol) => format!("sec-websocket-protocol: {protocol}\r\n"),
-        None => String::new(),
-    };
-    let response = format!(
-        "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\
-        sec-websocket-accept: {}\r\n{protocol}\r\n",
-        upgrade::accept_key(key)
-    );
+    let response = upgrade::response(key(&headers)?, subprotocol(&headers), None);
     let from = from(&headers);
     let request_data = serialize_request(request, &headers, from, port);
-    Ok(Handshake { headers, from, response: response.into_bytes(), request_data, length })
+    Ok(Handshake { headers, from, response, request_data, length })
 }
 
 /// The WebSocket key of the request. GatewayWorker requires only the key and the version, and hand-written clients rely
 /// on that.
-fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
+fn key(headers: &HeaderMap) -> Result<&str, AdmissionError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     match (text(SEC_WEBSOCKET_KEY), text(SEC_WEBSOCKET_VERSION)) {
         (Some(key), Some("13")) if !key.is_empty() => Ok(key),
