@@ -360,6 +360,8 @@ impl PeerGateways {
             }
             self.block_owners.insert(*block, from);
         }
+        // The reserved block may be among the retired ones. Peers learn of a block only when it is reserved.
+        self.reserve_id_block();
         lost
     }
 

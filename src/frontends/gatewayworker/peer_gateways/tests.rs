@@ -190,3 +190,24 @@ fn one_of_two_nodes_releases_a_conflicting_block() {
     assert_eq!(second.command_targets(&request).to_vec(), [node(0)]);
     assert!(first.command_targets(&request).is_empty());
 }
+
+#[test]
+fn a_node_that_loses_its_reserved_block_advertises_another_before_it_uses_it() {
+    let (all, now) = ([node(0), node(1)].into(), Instant::now());
+    let [mut first, mut second] = [0, 1].map(|index| {
+        let mut peers = PeerGateways::new(node(index));
+        peers.ids = IdAllocator::starting_at(7);
+        peers.set_nodes(&all, &mut Directory::default());
+        peers
+    });
+    for _ in 0..3 {
+        for (_, packet) in first.due_packets(now, |_| false) {
+            second.handle_packet(node(0), packet, now);
+        }
+        for (_, packet) in second.due_packets(now, |_| false) {
+            first.handle_packet(node(1), packet, now);
+        }
+    }
+    let block = block_of(second.allocate_id());
+    assert_eq!(first.block_owners.get(&block), Some(&node(1)));
+}
