@@ -3,12 +3,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use ring::hmac;
 
 use super::reload::changes::{changes, compare_namespace};
 use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
-use orbweb_config::{Config, Namespace};
+use orbweb_config::{Config, Namespace, SecretString};
 use orbweb_gateway::ConnectionLimits;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_protocol::time::WallClock;
@@ -43,6 +43,7 @@ pub(super) struct SelfCheck {
     clients_effective_max: u64,
     certificate: Option<Arc<Certificate>>,
     fingerprints: ArcSwap<BTreeMap<String, String>>,
+    api_keys_fingerprint: ArcSwapOption<String>,
 }
 
 impl SelfCheck {
@@ -61,12 +62,14 @@ impl SelfCheck {
             clients_effective_max: limits.connections_max as u64,
             certificate,
             fingerprints: ArcSwap::from_pointee(fingerprints(config)),
+            api_keys_fingerprint: ArcSwapOption::from_pointee(api_keys_fingerprint(config)),
         }
     }
 
     /// Recomputes the fingerprints after a reload.
     pub(super) fn update_config(&self, config: &Config) {
         self.fingerprints.store(Arc::new(fingerprints(config)));
+        self.api_keys_fingerprint.store(api_keys_fingerprint(config).map(Arc::new));
     }
 
     /// Records the arrival time in another node's report, so that the two clocks can be compared.
@@ -102,6 +105,7 @@ impl SelfCheck {
             lifelines: peers.map_or(0, |peers| peers.stats().liveness_connections),
             unreached: unreachable.iter().take(UNREACHABLE_MAX).map(ToString::to_string).collect(),
             settings: BTreeMap::clone(&self.fingerprints.load()),
+            api_keys_fingerprint: self.api_keys_fingerprint.load_full().as_deref().cloned(),
         }
     }
 
@@ -145,18 +149,29 @@ fn fingerprints(config: &Config) -> BTreeMap<String, String> {
         writeln!(tables.entry(table).or_default(), "{key} = {value}")
             .expect("writing to a string never fails");
     }
-    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes());
-    let fingerprint = |text: String| {
-        let tag = hmac::sign(&key, text.as_bytes());
-        tag.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
-    };
-    tables.into_iter().map(|(table, text)| (table, fingerprint(text))).collect()
+    tables.into_iter().map(|(table, text)| (table, fingerprint(secret, text.as_bytes()))).collect()
+}
+
+/// Returns one fingerprint for the names and hashes of all API keys. The order of the keys doesn't count.
+fn api_keys_fingerprint(config: &Config) -> Option<String> {
+    let mut keys = config.api.keys.all();
+    keys.sort_by_key(|key| key.hash);
+    let mut data = b"api.keys\n".to_vec();
+    for key in keys {
+        data.extend([&key.hash[..], key.name.as_bytes(), b"\n"].concat());
+    }
+    Some(fingerprint(config.secret.as_ref()?, &data))
+}
+
+/// Returns a truncated HMAC. Nobody can test a guess of the data against it without the cluster secret.
+fn fingerprint(secret: &SecretString, data: &[u8]) -> String {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes()), data);
+    tag.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use orbweb_config::SecretString;
 
     fn config(secret: &str, token: &str) -> Config {
         let mut config = Config { secret: Some(SecretString::new(secret)), ..Config::default() };
@@ -182,5 +197,20 @@ mod tests {
             fingerprints(&Config::default()).is_empty(),
             "a standalone node needs no fingerprints"
         );
+    }
+
+    #[test]
+    fn the_same_number_of_different_api_keys_changes_only_their_own_fingerprint() {
+        let with_keys = |secret: &str, keys: [&str; 2]| {
+            let mut config = config(secret, "t");
+            config.api.keys = keys.map(SecretString::new).to_vec().into();
+            (fingerprints(&config), api_keys_fingerprint(&config).expect("it has a secret"))
+        };
+        let (tables, keys) = with_keys("s", ["a", "b"]);
+        let (other_tables, other_keys) = with_keys("s", ["a", "c"]);
+        assert_ne!(keys, other_keys);
+        assert_eq!(tables, other_tables, "older nodes compute the tables from masked keys");
+        assert_eq!(keys, with_keys("s", ["b", "a"]).1, "the order doesn't count");
+        assert_ne!(keys, with_keys("s2", ["a", "b"]).1, "it depends on the cluster secret");
     }
 }

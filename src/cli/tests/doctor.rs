@@ -133,6 +133,21 @@ fn a_one_way_firewall_rule_is_reported_with_its_direction() {
 }
 
 #[test]
+fn api_keys_are_compared_between_the_nodes_that_report_them() {
+    // n2 runs an older version.
+    let mut nodes = healthy_cluster();
+    nodes[0]["checkup"]["api_keys_fingerprint"] = "a1".into();
+    nodes[2]["checkup"]["api_keys_fingerprint"] = "a1".into();
+    assert_eq!(doctor_problems(&nodes), [""; 0]);
+    nodes[2]["checkup"]["api_keys_fingerprint"] = "a2".into();
+    assert_eq!(doctor_problems(&nodes), ["settings: `api.keys` differs between nodes: n1 / n3"]);
+    nodes[2]["checkup"]["settings"]["api"] = "b2".into();
+    assert_eq!(doctor_problems(&nodes), ["settings: `api` differs between nodes: n1, n2 / n3"]);
+    nodes[2]["checkup"]["settings"] = json!({"secret": "5f"});
+    assert_eq!(doctor_problems(&nodes), ["settings: nodes have different secrets: n1, n2 / n3"]);
+}
+
+#[test]
 fn other_settings_are_not_compared_during_a_secret_rotation() {
     let mut nodes = healthy_cluster();
     nodes[2]["checkup"]["settings"] = json!({"secret": "5f", "token": "aa"});

@@ -30,6 +30,10 @@ pub struct Diagnostics {
     /// A fingerprint of each table of settings that must match on all nodes. Different settings give different
     /// fingerprints, and nobody can brute-force the settings from them without the cluster secret.
     pub settings: BTreeMap<String, String>,
+    /// A fingerprint of the API keys, which `settings` covers only in masked form. Older versions send none. It is a
+    /// separate field, because an entry of `settings` that only some nodes have counts as a difference.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_keys_fingerprint: Option<String>,
 }
 
 /// One link, as seen by the reporting node.

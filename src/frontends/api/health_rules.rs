@@ -278,7 +278,17 @@ fn settings_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
         let description = format!("`{table}` differs between nodes: {}", differing(table)?);
         Some(Problem::diagnosis(description, remedy))
     };
-    tables.into_iter().filter_map(problem).collect()
+    // A different number of keys also changes the table `api`, and is reported only once.
+    let api_keys = api_keys_mismatch(nodes).filter(|_| differing("api").is_none());
+    tables.into_iter().filter_map(problem).chain(api_keys).collect()
+}
+
+fn api_keys_mismatch(nodes: &[NodeReport]) -> Option<Problem> {
+    let groups = disagreement(nodes, |node| node.checkup.as_ref()?.api_keys_fingerprint.as_ref())?;
+    Some(Problem::diagnosis(
+        format!("`api.keys` differs between nodes: {}", join(groups.into_values(), " / ")),
+        "give all nodes the same keys, and reload (SIGHUP)",
+    ))
 }
 
 fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
