@@ -9,51 +9,13 @@ use self::changes::changes;
 use super::settings::{BackendHandles, reloadable_gateway_config};
 use super::wiring::routes;
 use super::{Node, certificates};
+use orbweb_config::settings::{Setting, find_setting};
 use orbweb_config::{Config, HookName, SettingOrigin};
 use orbweb_gateway::socket::Listener;
 use orbweb_ports::PortSettings;
 use orbweb_runtime::log::SetLevel;
 
 pub(super) mod changes;
-
-/// The keys and tables that apply without a restart. Channel options also do.
-const RELOADABLE: &[&str] = &[
-    "hooks",
-    "client.connect_hook",
-    "client.refresh_hook",
-    "client.rpc_hook",
-    "client.send_hook",
-    "gatewayworker.connect_hook",
-    "client.allow_anonymous",
-    "client.allow_sessions",
-    "client.allow_status",
-    "client.allowed_origins",
-    "client.channels_max",
-    "client.commands_per_second",
-    "client.connects_per_second",
-    "client.requests_max",
-    "client.trusted_proxies",
-    "client.user_bytes_max",
-    "client.even_out",
-    "client.history_max",
-    "client.recovery_max",
-    "client.unread_max",
-    "client.compression",
-    "client.compression_min",
-    "pusher.",
-    "redis.password",
-    "redis.password_file",
-    "redis.api_keys",
-    "redis.connections_max",
-    "redis.unread_max",
-    "workerman.connections_max",
-    "per_user.",
-    "per_address.",
-    "token.",
-    "api.",
-    "log.level",
-    "message_max",
-];
 
 /// The callbacks that the CLI provides for a reload.
 pub struct ConfigSource {
@@ -229,12 +191,9 @@ fn webhooks(config: &Config) -> BTreeMap<&str, (&HookName, &HookName, bool)> {
     apps.map(|app| (&*app.id, (&app.webhooks, &app.user_webhooks, app.webman_names))).collect()
 }
 
+/// Whether a changed key applies without a restart. A key that isn't a setting belongs to the channel options.
 fn is_reloadable(key: &str) -> bool {
-    let channel_tables = ["channels.", "inbox.", "namespaces."];
-    RELOADABLE.iter().chain(&channel_tables).any(|entry| match entry.ends_with('.') {
-        true => key.starts_with(entry),
-        false => key == *entry,
-    })
+    find_setting(key).is_none_or(Setting::is_reloadable)
 }
 
 fn append_setting(list: &mut String, key: &str, value: &str) {

@@ -1,10 +1,10 @@
-//! Checks that the settings and limits tables in docs/configuration.md match the code. `ORBWEB_WRITE_MANUAL=1 cargo
-//! test manual` regenerates them.
+//! Checks that the generated tables in docs/configuration.md and docs/run.md match the code.
+//! `ORBWEB_WRITE_MANUAL=1 cargo test manual` regenerates them.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use orbweb_api as api;
-use orbweb_config::settings::{CHANNEL_SETTINGS, settings};
+use orbweb_config::settings::{CHANNEL_SETTINGS, Setting, settings};
 use orbweb_config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
 use orbweb_delivery as delivery;
 use orbweb_gateway as gateway;
@@ -15,23 +15,22 @@ use orbweb_runtime::request_body;
 use orbweb_transport as peers;
 use orbweb_workerman as workerman;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
-
-/// Compares the text between the markers with this name to `expected`.
-fn check_table(name: &str, expected: &str) {
-    let text = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
+/// Compares the text between the markers with this name on a page to `expected`.
+fn check_table(page: &str, name: &str, expected: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let text = std::fs::read_to_string(&path).expect(page);
     let (begin, end) = (format!("<!-- {name} -->\n"), format!("<!-- end of {name} -->"));
     let from = text.find(&begin).expect("the marker before the table") + begin.len();
     let to = from + text[from..].find(&end).expect("the marker after the table");
     if std::env::var_os("ORBWEB_WRITE_MANUAL").is_some() {
-        std::fs::write(PAGE, format!("{}{expected}{}", &text[..from], &text[to..]))
-            .expect("docs/configuration.md can be written");
+        std::fs::write(&path, format!("{}{expected}{}", &text[..from], &text[to..]))
+            .expect("the page can be written");
         return;
     }
     assert_eq!(
         &text[from..to],
         expected,
-        "docs/configuration.md, {name}: run `ORBWEB_WRITE_MANUAL=1 cargo test manual`"
+        "{page}, {name}: run `ORBWEB_WRITE_MANUAL=1 cargo test manual`"
     );
 }
 
@@ -41,9 +40,10 @@ fn escape_cell(text: &str) -> String {
 
 #[test]
 fn the_tables_in_the_manual_match_the_code() {
-    check_table("configuration", &settings_table());
-    check_table("channel options", &channel_options_table());
-    check_table("limits", &limits_table());
+    check_table("docs/configuration.md", "configuration", &settings_table());
+    check_table("docs/configuration.md", "channel options", &channel_options_table());
+    check_table("docs/configuration.md", "limits", &limits_table());
+    check_table("docs/run.md", "reloadable settings", &reloadable_table());
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn channel_options_table() -> String {
     let mut table = String::from(
         "| key | allowed values | default | in `[inbox]` | meaning |\n| --- | --- | --- | --- | --- |\n",
     );
-    for setting in CHANNEL_SETTINGS {
+    for setting in CHANNEL_SETTINGS.iter() {
         let default_in =
             |group| setting.get(group).map(|value| format!("`{value}`")).unwrap_or_default();
         writeln!(
@@ -107,6 +107,26 @@ fn channel_options_table() -> String {
         .expect("a string");
     }
     table
+}
+
+/// Lists the reloadable settings, one row per table. A table whose settings are all reloadable is listed by its name.
+fn reloadable_table() -> String {
+    let table_of = |setting: &Setting<Config>| setting.key.split_once('.').map(|(table, _)| table);
+    let mut text = String::from(
+        "| applies at once |\n| --- |\n| `[channels]`, `[inbox]`, `[namespaces.…]` |\n",
+    );
+    let all: Vec<_> = settings().collect();
+    for group in all.chunk_by(|one, other| table_of(one) == table_of(other)) {
+        let reloadable = group.iter().filter(|setting| setting.is_reloadable());
+        let keys: Vec<_> = reloadable.map(|setting| format!("`{}`", setting.key)).collect();
+        let cell = match table_of(group[0]) {
+            _ if keys.is_empty() => continue,
+            Some(table) if keys.len() == group.len() => format!("`[{table}]`"),
+            _ => keys.join(", "),
+        };
+        writeln!(text, "| {cell} |").expect("a string");
+    }
+    text
 }
 
 fn limits_table() -> String {

@@ -17,7 +17,7 @@ fn config() -> Config {
 }
 
 fn set(config: &mut Config, key: &str, text: &str) {
-    let setting = settings().find(|setting| setting.key == key).expect("a key");
+    let setting = find_setting(key).expect("a key");
     assert!(setting.set(config, Raw::Text(text)), "{key}");
 }
 
@@ -51,22 +51,6 @@ fn each_changed_key_is_logged_and_secrets_are_masked() {
     let again = logged_changes(&old, &new, &new);
     assert_eq!(again, (String::new(), "copies = 3".to_owned()), "it still needs a restart");
     assert_eq!(logged_changes(&old, &new, &old).0.matches("namespaces.chat = removed").count(), 1);
-}
-
-#[test]
-fn the_manual_lists_each_reloadable_setting() {
-    let manual = include_str!("../../../docs/run.md");
-    let (_, rest) = manual.split_once("| applies at once |").expect("the table");
-    let (table, _) = rest.split_once("\n\n").expect("the end of the table");
-    for entry in RELOADABLE {
-        let is_table = entry.ends_with('.') || !entry.contains('.') && *entry != "message_max";
-        let name = if is_table {
-            format!("`[{}]`", entry.trim_end_matches('.'))
-        } else {
-            format!("`{entry}`")
-        };
-        assert!(table.contains(&name), "{name}");
-    }
 }
 
 #[test]

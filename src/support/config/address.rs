@@ -92,6 +92,13 @@ pub(crate) fn parse_ip_and_port(text: &str, port_default: u16) -> Option<SocketA
     with_port.or_else(|| text.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, port_default)))
 }
 
+/// Whether two listen addresses can't be bound at the same time.
+pub(super) fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let (a, b) = (one.ip(), other.ip());
+    let same_host = a == b || a.is_unspecified() || b.is_unspecified();
+    same_host && one.port() == other.port() && one.port() != 0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,11 +7,16 @@ use subtle::{ConditionallySelectable as _, ConstantTimeEq as _};
 use toml::{Table, Value};
 
 use super::secret::{MASK, SecretString};
-use super::settings::has_only_key_chars;
 use super::value::{Raw, SettingValue, parse_toml_lists};
 
 /// Maximum length of a key's name in bytes. The name appears in logs and metrics.
 const NAME_BYTES_MAX: usize = 64;
+/// Minimum length of an API key: it grants full access, and guesses aren't rate-limited.
+const API_KEY_BYTES_MIN: usize = 16;
+/// Describes a valid API key.
+pub(super) const API_KEY_ALLOWED: &str = "a key of at least 16 printable characters, none of them a space, a comma, a quote or a bracket";
+/// Describes a valid list of API keys.
+pub(super) const API_KEYS_ALLOWED: &str = "a list of strings of at least 16 printable characters each, none of them a comma, a quote or a bracket, or of tables with `name`, `rights`, and `secret` or `sha256`";
 
 orbweb_protocol::named_enum! {
     /// A right that an API key can grant.
@@ -280,6 +285,17 @@ pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
     let name = table.get("name").and_then(Value::as_str).filter(|name| is_valid_name(name));
     let key = name.map_or_else(|| format!("key {}", index + 1), |name| format!("the key `{name}`"));
     Some(format!("{key} is invalid: {reason}"))
+}
+
+pub(super) fn is_api_key(key: &str) -> bool {
+    key.len() >= API_KEY_BYTES_MIN && has_only_key_chars(key)
+}
+
+/// Whether a key is free of list separators and quotes. This keeps a malformed list from being parsed as one key.
+fn has_only_key_chars(key: &str) -> bool {
+    let is_key_char =
+        |b: u8| b.is_ascii_graphic() && !matches!(b, b',' | b'"' | b'\'' | b'[' | b']');
+    !key.is_empty() && key.bytes().all(is_key_char)
 }
 
 #[cfg(test)]

@@ -5,52 +5,78 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::declaration::declare_settings;
+use super::grants::Permissions;
 use super::hook::HookName;
-use super::permissions::Permissions;
+use super::value::keywords;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 
-/// The options of a group of channels: what clients may do, and what the cluster stores. The defaults allow nothing and
-/// store nothing.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Namespace {
-    /// How many publications each channel retains; 0 (default) = no history, and at-most-once delivery.
-    pub history_size: u32,
-    /// How long publications are retained; requires `history_size`.
-    #[serde(with = "humantime_serde")]
-    pub history_ttl: Duration,
-    /// Whether clients can resume from a position; requires history.
-    pub recovery: bool,
-    /// Whether the owner tracks who is subscribed.
-    pub presence: bool,
-    /// Whether subscribers are notified when others join and leave.
-    pub join_leave: bool,
-    /// Whether clients may subscribe.
-    pub allow_subscribe: bool,
-    /// Whether clients may publish; they must be subscribed to the channel.
-    pub allow_publish: bool,
-    /// Whether subscribed clients may query presence; requires `presence`.
-    pub allow_presence: bool,
-    /// Whether subscribed clients may read history; requires history.
-    pub allow_history: bool,
-    /// Whether subscribers may filter publications by tags.
-    pub allow_tags_filter: bool,
-    /// Whether clients may request delta compression of payloads.
-    pub delta: bool,
-    /// Further permissions, from the options with Centrifugo's names.
-    pub rights: Permissions,
-    /// The policy for a slow consumer.
-    pub slow_reader: SlowConsumerPolicy,
-    /// Maximum commands per second for these channels, across all clients of a node; 0 (default) = no limit.
-    pub commands_per_second: u32,
-    /// The same limit for publications only.
-    pub publications_per_second: u32,
-    /// The hook for clients that subscribe without a token.
-    pub subscribe_hook: HookName,
-    /// The hook for expired subscriptions.
-    pub sub_refresh_hook: HookName,
-    /// The hook for client publications.
-    pub publish_hook: HookName,
+/// Upper limit of `history_size`; it bounds a stream's memory.
+const HISTORY_SIZE_MAX: u32 = 100_000;
+/// Upper limit of `history_ttl`: streams live in memory and aren't an archive.
+const HISTORY_TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The default name prefix of private channels, as in Centrifugo.
+pub(super) const PRIVATE_PREFIX_DEFAULT: &str = "$";
+
+declare_settings! {
+    /// The options of a group of channels: what clients may do, and what the cluster stores. The defaults allow nothing and
+    /// store nothing.
+    #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Namespace in "" {
+        /// How many publications each channel retains. 0 = no history: a publication is delivered at most once, which
+        /// is fastest. Requires `history_ttl`.
+        pub history_size: u32 = 0 =>
+            allowed("a whole number from 0 to 100000"), check(|n| *n <= HISTORY_SIZE_MAX);
+        /// How long a channel retains publications. Requires `history_size`. A longer TTL lets clients recover after a
+        /// longer disconnect, but costs memory.
+        #[serde(with = "humantime_serde")]
+        pub history_ttl: Duration = Duration::ZERO =>
+            allowed("a duration from 0s to 30days"), check(|ttl| *ttl <= HISTORY_TTL_MAX);
+        /// Whether reconnecting clients receive the publications that they missed. Requires `history_size`.
+        pub recovery: bool = false;
+        /// Whether the channel's owner tracks who is subscribed. Adds a small cost to every subscribe.
+        pub presence: bool = false;
+        /// Whether subscribers are notified when others join and leave. Every subscriber receives a message each time,
+        /// so use it for small channels.
+        pub join_leave: bool = false;
+        /// Whether clients may subscribe.
+        pub allow_subscribe: bool = false;
+        /// Whether clients may publish to channels that they are subscribed to. In `[inbox]`: whether every user may
+        /// publish to any inbox.
+        pub allow_publish: bool = false;
+        /// Whether subscribed clients may query presence. Requires `presence`.
+        pub allow_presence: bool = false;
+        /// Whether subscribed clients may read history. Requires `history_size`.
+        pub allow_history: bool = false;
+        /// Further permissions, from the options with Centrifugo's names.
+        pub rights: Permissions => table(Permissions::settings());
+        /// Whether subscribers may filter publications by tags. Adds a small cost per filtered subscriber and
+        /// publication.
+        pub allow_tags_filter: bool = false;
+        /// Whether clients may request delta compression (Fossil delta), and receive only the difference from the
+        /// previous publication. Saves bandwidth when large payloads change little, and costs CPU. Requires
+        /// `slow_reader = "disconnect"`.
+        pub delta: bool = false;
+        /// What happens to a slow consumer: a client that reads publications more slowly than they arrive. disconnect:
+        /// the node disconnects it; after reconnecting it receives what it missed, if the channel has `recovery`.
+        /// drop_oldest: the node drops the oldest publications queued for it. latest: only the channel's latest
+        /// publication stays queued for it.
+        pub slow_reader: SlowConsumerPolicy;
+        /// Commands per second that all clients of a node together may send for these channels; 0 = no limit. Excess
+        /// commands get error 111; the client may retry them.
+        pub commands_per_second: u32 = 0;
+        /// Publications per second that all clients of a node together may send to these channels; 0 = no limit. Excess
+        /// publications get error 111; the client may retry them.
+        pub publications_per_second: u32 = 0;
+        /// The hook that authorizes subscriptions, instead of the options above. It isn't called for clients with a
+        /// subscription token, or for channels whose names list users.
+        pub subscribe_hook: HookName;
+        /// When a subscription expires, the node asks this hook, instead of the client, whether to extend it.
+        pub sub_refresh_hook: HookName;
+        /// The hook that authorizes client publications, instead of the options above. It may modify the payload.
+        pub publish_hook: HookName;
+    }
 }
 
 /// The policy for a client that reads publications more slowly than they arrive.
@@ -64,6 +90,12 @@ pub enum SlowConsumerPolicy {
     DropOldest,
     /// Keep only the channel's latest publication queued for it.
     Latest,
+}
+
+keywords! {
+    SlowConsumerPolicy: "disconnect, drop_oldest or latest" {
+        "disconnect" = Disconnect, "drop_oldest" = DropOldest, "latest" = Latest
+    }
 }
 
 impl Namespace {

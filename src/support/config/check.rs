@@ -1,14 +1,20 @@
 //! Validation across several settings. Contradictions are errors; likely mistakes are warnings.
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use humantime_serde::re::humantime::format_duration;
 
+use super::address::addresses_overlap;
 use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
 use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
 use super::{Config, GatewayWorkerConfig, Namespace, SlowConsumerPolicy};
+
+mod events;
+mod hooks;
+mod jwks;
+mod ports;
+mod pusher;
 
 impl Config {
     /// The contradictions between settings; empty if there are none.
@@ -240,13 +246,6 @@ impl GatewayWorkerConfig {
             "`gatewayworker.registers` has {register}, whose workers may be on other machines and can't reach this one at {advertised}: set `gatewayworker.{key}` to its private address"
         ))
     }
-}
-
-/// Whether two listen addresses can't be bound at the same time.
-pub(super) fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    let (a, b) = (one.ip(), other.ip());
-    let same_host = a == b || a.is_unspecified() || b.is_unspecified();
-    same_host && one.port() == other.port() && one.port() != 0
 }
 
 fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String>) {

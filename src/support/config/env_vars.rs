@@ -1,11 +1,10 @@
 //! Maps environment variables to setting keys, and warns about variables that set nothing.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::hints::match_inexact_key;
-use super::layers::KEEP_QUOTES;
 use super::settings::{CHANNEL_SETTINGS, ENV_PREFIX, settings};
 use super::similarity::most_similar;
-use super::{Config, ProcessEnv, aliases};
+use super::{Config, aliases};
 use orbweb_runtime::files::text::{CURLY_QUOTES, unquoted};
 
 /// Variables that the CLI reads, although they set no key.
@@ -24,7 +23,36 @@ pub(super) enum Resolved {
     Unknown,
 }
 
+/// The environment variables and hostname of a process. The caller passes them in, so that tests can supply their own.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProcessEnv {
+    /// Environment variables.
+    pub environment: BTreeMap<String, String>,
+    /// The hostname.
+    pub hostname: String,
+}
+
 impl ProcessEnv {
+    /// The environment of this process.
+    pub fn current() -> Self {
+        let utf8_vars = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        Self { environment: utf8_vars.collect(), hostname: host }
+    }
+
+    /// A variable's value, unless it is blank: Compose files use empty variables to mean "unset".
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.get(name).map(String::as_str).filter(|value| !value.trim().is_empty())
+    }
+
+    /// The non-blank variables that have the `ORBWEB_` prefix.
+    pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        let prefixed = self.environment.keys().filter(|name| name.starts_with(ENV_PREFIX));
+        prefixed.filter_map(|name| Some((name.as_str(), self.variable(name)?)))
+    }
+
     /// Warnings about `ORBWEB_` variables that set nothing, or probably not what the operator intended.
     pub fn warnings(&self, config: &Config) -> Vec<String> {
         let none = BTreeSet::new();
@@ -53,9 +81,9 @@ impl ProcessEnv {
             format!("the variable {name} sets nothing{hint}")
         };
         let mut warnings: Vec<String> = unknown.map(warn).collect();
-        let quoted = KEEP_QUOTES
-            .map(variable_name)
-            .into_iter()
+        let quoted = settings()
+            .filter(|setting| setting.keeps_quotes())
+            .map(|setting| setting.env_name())
             .filter(|name| self.variable(name).is_some_and(|value| unquoted(value).is_some()));
         warnings.extend(quoted.map(|name| {
             format!("the quotes around the value of {name} are part of the secret: remove them, here and wherever else the secret is used")

@@ -1,10 +1,8 @@
 //! Configuration errors. When one is returned, nothing has been started.
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use thiserror::Error;
-
-use super::import::has_centrifugo_keys;
 
 /// The origin of a value: the layer that set it. Later variants override earlier ones.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -110,22 +108,4 @@ pub enum ConfigError {
     /// All problems with the values.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Invalid(Vec<Problem>),
-}
-
-impl ConfigError {
-    /// Adds a hint about `config import` if the file looks like a Centrifugo configuration.
-    pub(super) fn with_import_hint(mut self, path: &Path) -> Self {
-        if has_centrifugo_keys(path) {
-            let path = path.display();
-            let hint = format!(
-                "{path} contains Centrifugo keys: `orbweb config import {path} orbweb.toml` translates them"
-            );
-            match &mut self {
-                Self::Unreadable { .. } => {}
-                Self::Syntax { reason, .. } => *reason = format!("{reason}\n{hint}"),
-                Self::Invalid(problems) => problems.push(Problem::Conflict(hint)),
-            }
-        }
-        self
-    }
 }

@@ -1,41 +1,35 @@
 //! Settings for the webhook events that the backend receives.
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::Config;
-use super::channels::Channels;
+use super::declaration::declare_settings;
 use super::hook::HookName;
-use super::pusher::PusherApp;
 use orbweb_protocol::backend::EventFilter;
 
-/// Maximum `timeout` of a hook that receives events: unacknowledged events are redelivered soon afterwards.
-const TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// Stands for channels without a namespace.
-const NO_NAMESPACE: &str = "";
+pub(super) const NO_NAMESPACE: &str = "";
+const NAMESPACES_ALLOWED: &str = "a list of namespace names, such as [\"chat\"]";
 
-/// The `[events]` settings: which events go to which hook.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct EventsConfig {
-    /// The hook that receives the events; none = no events are sent.
-    pub hook: HookName,
-    /// Whether to report users coming online or going offline.
-    pub users: bool,
-    /// Whether to report each connection of a user.
-    pub connections: bool,
-    /// Namespaces for which to report whether a channel has subscribers.
-    pub namespaces: Vec<String>,
-    /// Namespaces for which to report every publication.
-    pub publications: Vec<String>,
-    /// Namespaces for which to report every user who joins or leaves.
-    pub members: Vec<String>,
-}
-
-impl Default for EventsConfig {
-    fn default() -> Self {
-        let (hook, connections) = (HookName::default(), false);
-        let (namespaces, publications, members) = (vec![], vec![], vec![]);
-        Self { hook, users: true, connections, namespaces, publications, members }
+declare_settings! {
+    /// The `[events]` settings: which events go to which hook.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct EventsConfig in "events." {
+        /// The name of the hook that [receives events](hooks.md#events): users coming online or going offline, and the
+        /// events that the other `[events]` settings select. Must be the same on all nodes. Default: none.
+        pub hook: HookName => cluster_wide;
+        /// Whether the hook receives events about users. Must be the same on all nodes.
+        pub users: bool = true => cluster_wide;
+        /// Whether the hook receives events for each connection of a user. Must be the same on all nodes.
+        pub connections: bool = false => cluster_wide;
+        /// Namespaces for whose channels the hook is notified whether they have subscribers; "" means channels without
+        /// a namespace. Must be the same on all nodes.
+        pub namespaces: Vec<String> => allowed(NAMESPACES_ALLOWED), cluster_wide;
+        /// Namespaces for whose channels the hook receives every publication; they require `history_size` and
+        /// `history_ttl`. Must be the same on all nodes.
+        pub publications: Vec<String> => allowed(NAMESPACES_ALLOWED), cluster_wide;
+        /// Namespaces for whose channels the hook is notified of every user who joins or leaves; they require
+        /// `presence` and `join_leave`. Must be the same on all nodes.
+        pub members: Vec<String> => allowed(NAMESPACES_ALLOWED), cluster_wide;
     }
 }
 
@@ -57,67 +51,6 @@ impl EventsConfig {
     }
 }
 
-impl Config {
-    /// The events that the state machines record: those for `events.hook`, and those for the webhooks of Pusher apps.
-    pub fn wanted_events(&self) -> EventFilter {
-        let mut wanted = self.events.wanted(&self.channels.private_prefix);
-        let apps = self.pusher.apps.0.iter().filter(|app| app.has_webhooks());
-        let watched: BTreeSet<String> = apps.map(|app| app.namespace.clone()).collect();
-        if !watched.is_empty() {
-            for all in [&mut wanted.namespaces, &mut wanted.members] {
-                let known = all.iter().flat_map(|known| known.iter());
-                *all = Some(Arc::new(known.chain(&watched).cloned().collect()));
-            }
-        }
-        wanted
-    }
-
-    /// Whether any backend receives events.
-    pub fn has_webhooks(&self) -> bool {
-        self.events.hook.get().is_some() || self.pusher.apps.0.iter().any(PusherApp::has_webhooks)
-    }
-
-    pub(super) fn event_conflicts(&self, problems: &mut Vec<String>) {
-        let apps = self.pusher.apps.0.iter().flat_map(|app| [&app.webhooks, &app.user_webhooks]);
-        let event_hooks: BTreeSet<&str> =
-            [&self.events.hook].into_iter().chain(apps).filter_map(HookName::get).collect();
-        let hooks = self.hooks.0.iter().filter(|hook| event_hooks.contains(&*hook.name));
-        for hook in hooks.filter(|hook| hook.timeout > TIMEOUT_MAX) {
-            problems.push(format!(
-                "`timeout` of the hook {:?} must be at most 4s, because it receives events",
-                hook.name
-            ));
-        }
-        let Channels { without_namespace, namespaces, .. } = &self.channels;
-        let options = |name: &str| {
-            if name == NO_NAMESPACE { Some(without_namespace) } else { namespaces.get(name) }
-        };
-        let EventsConfig { namespaces: watched, publications, members, .. } = &self.events;
-        for (key, names) in
-            [("namespaces", watched), ("publications", publications), ("members", members)]
-        {
-            for name in names.iter().filter(|name| options(name).is_none()) {
-                problems.push(format!(
-                    "`events.{key}` has {name:?}, but there is no table `[namespaces.{name}]`"
-                ));
-            }
-        }
-        let tracks_members =
-            |name: &str| options(name).is_none_or(|it| it.presence && it.join_leave);
-        for name in members.iter().filter(|name| !tracks_members(name)) {
-            problems.push(format!(
-                "`events.members` has {name:?}, but its channels don't track members: enable `presence` and `join_leave`"
-            ));
-        }
-        let has_history = |name: &str| options(name).is_none_or(|it| it.options().is_stream());
-        for name in publications.iter().filter(|name| !has_history(name)) {
-            problems.push(format!(
-                "`events.publications` has {name:?}, whose channels have no history: set `history_size` and `history_ttl`"
-            ));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,59 +66,5 @@ mod tests {
         };
         assert!(has("chat:a", "") && has("chat:a", "$") && has("$chat:a", "$"));
         assert!(!has("$chat:a", "") && !has("a", "$") && !has("#chat", "$"));
-    }
-
-    #[test]
-    fn webhooks_of_apps_have_their_own_events() {
-        let app = "[[pusher.apps]]\nid = 1\nkey = \"k\"\nsecret = \"s3cret\"\nnamespace = \"a\"\n";
-        let hook = "[[hooks]]\nname = \"h\"\nurl = \"http://127.0.0.1:1\"\n";
-        let rest = "[namespaces.a]\n[namespaces.b]\npresence = true\njoin_leave = true\n";
-        let events = "[events]\nhook = \"h\"\nmembers = [\"b\"]\n";
-        let wanted = |more: &str| {
-            let config = Config::from_toml(&format!("{app}{more}\n{hook}{rest}")).expect("valid");
-            config.wanted_events()
-        };
-        assert_eq!(wanted(""), EventFilter::default());
-        let names = |names: &[&str]| {
-            Some(Arc::new(names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>()))
-        };
-        let events_wanted = wanted(&format!("webhooks = \"h\"\n{events}"));
-        assert_eq!(
-            (events_wanted.namespaces, events_wanted.members),
-            (names(&["a"]), names(&["$b", "a", "b"]))
-        );
-        let invalid = Config::from_toml(&format!("{app}webhooks = \"other\"\n{hook}{rest}"));
-        let invalid = invalid.expect_err("no such hook").to_string();
-        assert!(invalid.contains("none of the `hooks` has this name"), "{invalid}");
-    }
-
-    #[test]
-    fn member_events_require_presence() {
-        let mut config = Config::default();
-        config.events.members = vec![NO_NAMESPACE.to_owned()];
-        let mut problems = Vec::new();
-        config.event_conflicts(&mut problems);
-        assert!(problems.len() == 1 && problems[0].contains("join_leave"), "{problems:?}");
-    }
-
-    #[test]
-    fn publication_events_require_history() {
-        let mut config = Config::default();
-        config.events.publications = vec![NO_NAMESPACE.to_owned(), "chat".to_owned()];
-        let conflicts = |config: &Config| {
-            let mut problems = Vec::new();
-            config.event_conflicts(&mut problems);
-            problems
-        };
-        let problems = conflicts(&config);
-        assert_eq!(problems.len(), 2, "{problems:?}");
-        assert!(
-            problems[0].contains("no table") && problems[1].contains("history_size"),
-            "{problems:?}"
-        );
-        let without_namespace = &mut config.channels.without_namespace;
-        (without_namespace.history_size, without_namespace.history_ttl) =
-            (1, Duration::from_secs(1));
-        assert_eq!(conflicts(&config).len(), 1);
     }
 }

@@ -2,49 +2,59 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
-use super::{HookName, SecretString};
+use super::declaration::declare_settings;
+use super::hook::HookName;
+use super::secret::SecretString;
 
-/// The `[gatewayworker]` settings. This node replaces the application's Register and Gateway processes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GatewayWorkerConfig {
-    /// The listen address for clients; `None` = disabled.
-    pub listen: Option<SocketAddr>,
-    /// The listen address for workers and GatewayClients.
-    pub workers_listen: SocketAddr,
-    /// The address at which workers reach `workers_listen`, if it differs.
-    pub workers_advertise: Option<SocketAddrV4>,
-    /// The secret that workers and GatewayClients must present.
-    pub secret: Option<SecretString>,
-    /// PHP Register processes with which this node registers.
-    pub registers: Vec<SocketAddr>,
-    /// The hook that authorizes client connections.
-    pub connect_hook: HookName,
-    /// Whether clients receive messages in binary frames.
-    pub binary: bool,
-    /// Interval at which idle clients are pinged; zero = never.
-    pub ping_interval: Duration,
-    /// The ping message.
-    pub ping_message: String,
-    /// Number of intervals after which an idle client is disconnected; 0 = never.
-    pub pings_unanswered_max: u32,
-    /// The namespace whose channels serve as groups; `None` = these clients are isolated from all others.
-    pub namespace: Option<String>,
-}
-
-impl Default for GatewayWorkerConfig {
-    fn default() -> Self {
-        Self {
-            listen: None,
-            workers_listen: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1236),
-            workers_advertise: None,
-            secret: None,
-            registers: Vec::new(),
-            connect_hook: HookName::default(),
-            binary: false,
-            ping_interval: Duration::ZERO,
-            ping_message: String::new(),
-            pings_unanswered_max: 0,
-            namespace: None,
-        }
+declare_settings! {
+    /// The `[gatewayworker]` settings. This node replaces the application's Register and Gateway processes.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct GatewayWorkerConfig in "gatewayworker." {
+        /// Address and TCP port for clients of PHP applications built on [GatewayWorker](from-gatewayworker.md).
+        /// Default: none, which disables all of `[gatewayworker]`.
+        pub listen: Option<SocketAddr>;
+        /// Address and TCP port for BusinessWorkers and GatewayClients: their `registerAddress`. By default they use
+        /// [their local node](from-gatewayworker.md#shared-address-or-per-node-addresses). Their protocol is
+        /// unencrypted and gives full control over all clients, so make this address reachable only for them.
+        pub workers_listen: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1236);
+        /// The address at which BusinessWorkers and GatewayClients reach this node. Client ids contain it. Nodes that
+        /// share one address appear to PHP as one gateway. Default: `gatewayworker.workers_listen`; if that is 0.0.0.0,
+        /// its port on the address advertised to other nodes.
+        pub workers_advertise: Option<SocketAddrV4> =>
+            allowed("an IPv4 address with a port, such as 10.0.0.1:1236"),
+            check(|address| address.is_none_or(|address| !address.ip().is_unspecified()));
+        /// The secret that BusinessWorkers and GatewayClients must present: their `secretKey`. Must be the same on all
+        /// nodes.
+        pub secret: Option<SecretString> =>
+            // GatewayWorker inserts the secret into JSON without escaping it.
+            allowed("a string without quotes or backslashes"),
+            check(|secret| secret.as_ref().is_none_or(|it| !it.expose().contains(['"', '\\']))),
+            secret, keeps_quotes;
+        /// PHP Register processes with which this node registers as a gateway, so that their workers also serve its
+        /// clients. Only needed [during a migration](from-gatewayworker.md#rolling-migration-without-downtime).
+        pub registers: Vec<SocketAddr> =>
+            allowed("a list of IP addresses with ports, such as 10.0.0.9:1236");
+        /// The [hook](hooks.md) that the node calls before it answers a client's handshake. It [replaces
+        /// `onWebSocketConnect` in `start_gateway.php`](from-gatewayworker.md#authentication-and-allowed-origins).
+        pub connect_hook: HookName => reloadable;
+        /// Whether clients receive messages in binary frames, as with `websocketType` set to `BINARY_TYPE_ARRAYBUFFER`.
+        pub binary: bool = false;
+        /// GatewayWorker's `pingInterval`: the node pings clients that have sent nothing for this long. 0s = never.
+        pub ping_interval: Duration = Duration::ZERO =>
+            allowed("a duration of at least 1s, or 0s"),
+            check(|interval| interval.is_zero() || *interval >= Duration::from_secs(1));
+        /// GatewayWorker's `pingData`: the message sent as a ping. With "", idle clients receive no ping, but can still
+        /// be disconnected.
+        pub ping_message: String;
+        /// GatewayWorker's `pingNotResponseLimit`: the node disconnects a client that has sent nothing for about this
+        /// number of intervals plus one. 0 = never.
+        pub pings_unanswered_max: u32 = 0;
+        /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
+        /// namespace, and a client with a uid has that user's inbox. See [shared
+        /// rooms](from-gatewayworker.md#bridging-gatewayworker-and-sdk-clients) for details. Must be the same on all
+        /// nodes. Default: none, and the two kinds of clients are isolated from each other.
+        pub namespace: Option<String> =>
+            allowed("the name of a namespace, such as chat"),
+            check(|name| name.as_ref().is_none_or(|name| !name.is_empty()));
     }
 }

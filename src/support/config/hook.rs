@@ -10,15 +10,14 @@ use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::secret::SecretString;
-use super::value::{Raw, SettingValue};
+use super::value::{Raw, SettingValue, keywords};
 
 mod parse;
-mod references;
 #[cfg(test)]
 mod tests;
 
-pub(super) use parse::hint;
 use parse::parse_hooks;
+pub(super) use parse::{check_secret, hint};
 
 /// Maximum length of a hook's name, which appears in logs and metrics.
 const NAME_BYTES_MAX: usize = 64;
@@ -57,6 +56,8 @@ pub enum OnFailure {
     /// The node decides as if there were no hook.
     Skip,
 }
+
+keywords! { OnFailure: "deny or skip" { "deny" = Deny, "skip" = Skip } }
 
 /// One entry of `hooks`.
 #[derive(Clone, PartialEq, Eq, Debug)]

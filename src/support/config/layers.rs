@@ -8,13 +8,14 @@ use toml::{Table, Value};
 use super::address;
 use super::aliases::canonical_key;
 use super::channels::table_header;
-use super::env_vars::{Resolved, resolve_variable};
+use super::env_vars::{ProcessEnv, Resolved, resolve_variable};
 use super::error::{ConfigError, Problem, SettingOrigin};
 use super::hints::{self, closest_key, is_centrifugo_only_option, misplaced_top_level_key};
+use super::schema::SettingsSchema;
 use super::secret::MASK;
-use super::settings::{CHANNEL_SETTINGS, ENV_PREFIX, Setting, settings};
+use super::settings::{CHANNEL_SETTINGS, Setting, find_setting, settings};
 use super::value::{Raw, SettingValue as _, split_list};
-use super::{Config, Namespace, TokenKey, api_key, hook, log_level, pusher};
+use super::{Channels, Config, Namespace, TokenKey, api_key, hook, log_level, pusher};
 use orbweb_protocol::ids::NODE_NAME_BYTES_MAX;
 use orbweb_runtime::files::text::{describe_position, explain_parse_error, read_text, unquoted};
 
@@ -23,11 +24,6 @@ const DEFAULT_LISTEN_PORT: u16 = 8000;
 
 /// Maximum number of reported problems. Each unknown key is costly, because it is compared with all known keys.
 const PROBLEMS_MAX: usize = 100;
-
-/// Secrets whose quotes aren't stripped in environment variables: other programs use the variable's exact value, and
-/// the secret is compared as a whole.
-pub(super) const KEEP_QUOTES: [&str; 4] =
-    ["secret", "previous_secret", "token.keys", "gatewayworker.secret"];
 
 /// The configuration sources from the command line.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -47,37 +43,6 @@ pub struct Flag {
     pub flag: String,
     /// The value.
     pub value: String,
-}
-
-/// The environment variables and hostname of a process. The caller passes them in, so that tests can supply their own.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ProcessEnv {
-    /// Environment variables.
-    pub environment: BTreeMap<String, String>,
-    /// The hostname.
-    pub hostname: String,
-}
-
-impl ProcessEnv {
-    /// The environment of this process.
-    pub fn current() -> Self {
-        let utf8_vars = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self { environment: utf8_vars.collect(), hostname: host }
-    }
-
-    /// A variable's value, unless it is blank: Compose files use empty variables to mean "unset".
-    pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        self.environment.get(name).map(String::as_str).filter(|value| !value.trim().is_empty())
-    }
-
-    /// The non-blank variables that have the `ORBWEB_` prefix.
-    pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
-        let prefixed = self.environment.keys().filter(|name| name.starts_with(ENV_PREFIX));
-        prefixed.filter_map(|name| Some((name.as_str(), self.variable(name)?)))
-    }
 }
 
 impl Config {
@@ -105,6 +70,35 @@ impl Config {
         let table = parse_toml(text, path)?;
         loader.apply_table("", &table, &SettingOrigin::File(path.to_owned()));
         loader.finish("")
+    }
+
+    /// Derives channel options from other settings. Development mode allows everything, and adds a `chat` namespace
+    /// unless one exists.
+    fn derive_channel_options(&mut self) {
+        self.channels.dev = self.dev;
+        self.channels.private_prefix = self.private_prefix().unwrap_or_default().to_owned();
+        self.channels.status.allow_subscribe = self.client.allow_status;
+        if self.dev {
+            self.channels.namespaces.entry("chat".to_owned()).or_insert_with(Channels::dev_chat);
+        }
+    }
+}
+
+impl ConfigError {
+    /// Adds a hint about `config import` if the file looks like a Centrifugo configuration.
+    fn with_import_hint(mut self, path: &Path) -> Self {
+        if orbweb_import::has_centrifugo_keys(path, &SettingsSchema) {
+            let path = path.display();
+            let hint = format!(
+                "{path} contains Centrifugo keys: `orbweb config import {path} orbweb.toml` translates them"
+            );
+            match &mut self {
+                Self::Unreadable { .. } => {}
+                Self::Syntax { reason, .. } => *reason = format!("{reason}\n{hint}"),
+                Self::Invalid(problems) => problems.push(Problem::Conflict(hint)),
+            }
+        }
+        self
     }
 }
 
@@ -175,7 +169,8 @@ impl Loader {
             match resolve_variable(name, &namespaces) {
                 Resolved::Key(key) => {
                     let origin = SettingOrigin::Environment(name.to_owned());
-                    let bare = unquoted(value).filter(|_| !KEEP_QUOTES.contains(&&*key));
+                    let keeps_quotes = find_setting(&key).is_some_and(Setting::keeps_quotes);
+                    let bare = unquoted(value).filter(|_| !keeps_quotes);
                     self.set(&key, Raw::Text(bare.unwrap_or(value)), origin);
                     if bare.is_some() && key == "token.hmac_secret" {
                         // The backend may use the secret with its quotes.
@@ -220,9 +215,7 @@ impl Loader {
             )));
             return;
         }
-        let (accepted, allowed, secret) = if let Some(setting) =
-            settings().find(|setting| setting.key == key)
-        {
+        let (accepted, allowed, secret) = if let Some(setting) = find_setting(key) {
             (setting.set(&mut self.config, raw), setting.allowed, setting.has_secrets())
         } else if let Some((setting, group)) = self.channel_setting(key) {
             (setting.set(group, raw), setting.allowed, false)
@@ -270,8 +263,7 @@ impl Loader {
 
     /// Names the first invalid entry of a list, or explains TOML's list syntax.
     fn list_hint(&self, key: &str, raw: Raw<'_>) -> Option<String> {
-        let setting = settings()
-            .find(|setting| setting.key == key && setting.allowed.starts_with("a list"))?;
+        let setting = find_setting(key).filter(|setting| setting.allowed.starts_with("a list"))?;
         let is_invalid = |entry: Raw<'_>| !setting.set(&mut self.config.clone(), entry);
         match raw {
             Raw::Toml(Value::Array(entries)) if entries.len() > 1 => {
@@ -368,7 +360,7 @@ fn is_section(key: &str) -> bool {
 
 /// Whether a key takes a list.
 fn is_list(key: &str) -> bool {
-    let setting = settings().find(|setting| setting.key == key);
+    let setting = find_setting(key);
     matches!(setting.and_then(|setting| setting.get(&Config::default())), Some(Value::Array(_)))
 }
 

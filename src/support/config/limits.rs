@@ -1,5 +1,6 @@
 //! Per-client limits. Applications can run into them, so they are configurable. The top of each range is what the rest
 //! of the node is designed for; the descriptions of the settings state the cost.
+use super::declaration::declare_settings;
 use super::size::ByteSize;
 
 /// Bytes of commands that may be buffered until the connect reply, in addition to one publication.
@@ -7,39 +8,57 @@ const BUFFERED_EXTRA_BYTES: usize = 64 << 10;
 /// Size of a subscribe command with a typical channel name and position.
 const SUBSCRIBE_BYTES: usize = 256;
 
-/// The limits per connection and per publication.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClientLimits {
-    /// Subscriptions per connection, including server-side ones.
-    pub channels_max: u32,
-    /// In-flight requests per connection; see [`ClientLimits::requests`].
-    pub requests_max: u32,
-    /// Command rate per connection; see [`ClientLimits::commands_burst`].
-    pub commands_per_second: u32,
-    /// Length of a user id in bytes.
-    pub user_bytes_max: u32,
-    /// Publications in one `history` reply.
-    pub history_max: u32,
-    /// Missed publications per channel that a client can recover.
-    pub recovery_max: u32,
-    /// Bytes queued for a client; see [`ClientLimits::unread_bytes`].
-    pub unread_max: ByteSize,
-    /// Size of a client command, and of a publication through the server API.
-    pub message_max: ByteSize,
+declare_settings! {
+    /// The limits per connection and per publication.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct ClientLimits in "client.", const defaults {
+        /// Maximum number of subscriptions per connection, including the user's inbox; excess subscriptions get
+        /// error 106. A client resubscribes to all its channels whenever it connects, so thousands of clients with
+        /// hundreds of channels take long to reconnect.
+        pub channels_max: u32 = 128 =>
+            allowed("a whole number from 2 to 1000"), check(|n| (2..=1000).contains(n)), reloadable;
+        /// Maximum number of in-flight requests per connection, but at least `client.channels_max`; the node executes
+        /// further requests when earlier ones complete. All clients of a node share a total of 65536, so with a high
+        /// limit a few busy clients can starve the others.
+        pub requests_max: u32 = 256 =>
+            allowed("a whole number from 16 to 4096"), check(|n| (16..=4096).contains(n)),
+            reloadable;
+        /// Commands per second that the node executes for one connection; excess commands wait. The burst size is twice
+        /// this rate, and at least 2000. A thread handles about 100,000 commands per second.
+        pub commands_per_second: u32 = 1000 =>
+            allowed("a whole number from 1 to 100000"), check(|n| (1..=100_000).contains(n)),
+            reloadable;
+        /// Maximum length of a user id in bytes; a client with a longer id is disconnected with close code 3500. An id
+        /// of more than 254 bytes doesn't fit into a channel name, so such a user has no inbox: no status, no
+        /// attributes, and no subscriptions through the server API.
+        pub user_bytes_max: u32 = 254 =>
+            allowed("a whole number from 1 to 1024"), check(|n| (1..=1024).contains(n)), reloadable;
+        /// Maximum number of publications in one history reply to a client; the client fetches the next page with
+        /// `since`.
+        pub history_max: u32 = 300 =>
+            allowed("a whole number from 1 to 300"), check(|n| (1..=300).contains(n)), reloadable;
+        /// Maximum number of missed publications per channel that a reconnecting client can recover. If it missed more,
+        /// it receives none and `recovered: false`, and reloads its state.
+        pub recovery_max: u32 = 300 =>
+            allowed("a whole number from 1 to 300"), check(|n| (1..=300).contains(n)), reloadable;
+        /// Maximum bytes of publications queued for a slow consumer, but at least twice `message_max`; the channel
+        /// option `slow_reader` decides what happens beyond that. A lower limit saves memory when many clients are
+        /// slow, but disconnects briefly stalled clients sooner. A change applies only to new connections.
+        pub unread_max: ByteSize = ByteSize(1 << 20) =>
+            allowed("a size from 64KiB to 1MiB"),
+            check(|size| (64 << 10..=1 << 20).contains(&size.0)), reloadable;
+        /// Maximum size of a publication through the server API and of a client command; a client's publication is part
+        /// of a command. Larger ones get error 106. Many queues for clients and other nodes are limited in bytes, so
+        /// they hold fewer publications if these are larger; a reconnecting client recovers at most 22 MiB.
+        pub message_max: ByteSize = ByteSize(64 << 10) =>
+            key("message_max"), allowed("a size from 1KiB to 256KiB, or a number of bytes"),
+            check(|size| (1 << 10..=256 << 10).contains(&size.0)), reloadable, cluster_wide;
+    }
 }
 
 impl ClientLimits {
     /// The default limits.
-    pub const DEFAULT: Self = Self {
-        channels_max: 128,
-        requests_max: 256,
-        commands_per_second: 1000,
-        user_bytes_max: 254,
-        history_max: 300,
-        recovery_max: 300,
-        unread_max: ByteSize(1 << 20),
-        message_max: ByteSize(64 << 10),
-    };
+    pub const DEFAULT: Self = Self::defaults();
 
     /// Maximum number of subscriptions per connection.
     pub fn channels(&self) -> usize {
@@ -80,12 +99,6 @@ impl ClientLimits {
     /// the connect command.
     pub fn buffered_command_bytes(&self) -> usize {
         (self.message_bytes() + BUFFERED_EXTRA_BYTES).max(self.channels() * SUBSCRIBE_BYTES)
-    }
-}
-
-impl Default for ClientLimits {
-    fn default() -> Self {
-        Self::DEFAULT
     }
 }
 

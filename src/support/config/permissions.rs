@@ -1,9 +1,8 @@
 //! Channel permissions of clients. Sessions call [`Namespace::permits`] before they execute a command. Options that end
 //! in `_for_client`, `_for_subscriber` and `_for_anonymous` have the same meaning as in Centrifugo. The short options,
 //! such as `allow_publish`, apply to all subscribers, including anonymous ones.
-use serde::{Deserialize, Serialize};
-
-use super::Namespace;
+use super::channels::Namespace;
+pub use super::grants::{Grantees, Permissions};
 use orbweb_protocol::channel::Channel;
 
 /// An operation on a channel that a client needs permission for.
@@ -17,34 +16,6 @@ pub enum Permission {
     Presence,
     /// Read history.
     History,
-}
-
-/// The clients to which a permission is granted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Grantees {
-    /// All clients, whether subscribed or not.
-    pub clients: bool,
-    /// The clients that are subscribed to the channel.
-    pub subscribers: bool,
-    /// Whether the two fields above also apply to anonymous clients.
-    pub anonymous: bool,
-}
-
-/// The permission options that have Centrifugo's names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Permissions {
-    /// The clients that may subscribe.
-    pub subscribe: Grantees,
-    /// The clients that may publish.
-    pub publish: Grantees,
-    /// The clients that may query presence.
-    pub presence: Grantees,
-    /// The clients that may read history.
-    pub history: Grantees,
-    /// Whether the users listed in a channel's name may subscribe to it.
-    pub named_users: bool,
 }
 
 /// The client that requests an operation.

@@ -5,12 +5,15 @@ use std::path::PathBuf;
 
 use toml::Value;
 
-use super::check::addresses_overlap;
+use super::address::{HostPort, addresses_overlap};
+use super::declaration::declare_settings;
+use super::secret::SecretString;
+use super::size::ByteSize;
 use super::value::{Raw, SettingValue};
-use super::{ByteSize, Config, GatewayWorkerConfig, HostPort, SecretString};
 
 /// Minimum password length for a port that other machines can reach. They can try very many passwords per second.
 const PASSWORD_BYTES_MIN: usize = 16;
+const CONNECTIONS_ALLOWED: &str = "a whole number from 1";
 
 orbweb_protocol::named_enum! {
     /// A protocol for application processes.
@@ -64,47 +67,68 @@ pub enum PortAddress {
     Unix(PathBuf),
 }
 
-/// The settings of all ports for application processes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PortsConfig {
-    /// The Redis-compatible port.
-    pub redis: RedisConfig,
+declare_settings! {
+    /// The settings of all ports for application processes.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct PortsConfig in "processes." {
+        /// The Redis-compatible port.
+        pub redis: RedisConfig => table(RedisConfig::settings());
+        /// The ports for Workerman's Channel and GlobalData.
+        pub workerman: WorkermanConfig => table(WorkermanConfig::settings());
+        /// A namespace whose channels your processes share with clients. A message that a process publishes to
+        /// `NAMESPACE:x` on these ports also reaches the clients of that channel, and the channel's publications reach
+        /// the processes that are subscribed to its name. Must be the same on all nodes. Default: none.
+        pub shared_namespace: Option<String> => cluster_wide;
+    }
+}
+
+declare_settings! {
+    /// The settings of the Redis-compatible port.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct RedisConfig in "redis." {
+        /// Listen address of the Redis-compatible port for your processes, such as 6379. An address that other machines
+        /// can reach requires `redis.password` or `redis.api_keys`. A Unix socket is accessible to the node's user and
+        /// group. Default: none, the port is closed.
+        pub listen: Option<PortAddress>;
+        /// The address that is advertised to clients that query a node as their Sentinel. Default: `redis.listen`; if
+        /// that is 0.0.0.0, its port on the address advertised to other nodes.
+        pub advertise: Option<AdvertisedAddress>;
+        /// The password for the Redis port; it grants all rights. At least 16 characters if other machines can reach
+        /// the port. It is sent unencrypted. Default: none.
+        pub password: Option<SecretString> =>
+            allowed("a non-empty string"),
+            check(|password| password.as_ref().is_none_or(|it| !it.expose().is_empty())), secret,
+            reloadable;
+        /// A file that contains this password, instead of `redis.password`.
+        pub password_file: Option<PathBuf> => reloadable;
+        /// Whether each key in `api.keys` is also a password for the Redis port. The right `publish` allows publishing,
+        /// `read` allows subscribing and reading values, and `manage` allows writing values.
+        pub api_keys: bool = false => reloadable;
+        /// The master name that clients query a Sentinel for. Must be the same on all nodes.
+        pub sentinel_name: String = "mymaster".to_owned() =>
+            allowed("a string without spaces"),
+            check(|name| !name.is_empty() && !name.contains(char::is_whitespace)), cluster_wide;
+        /// Connection limits.
+        pub limits: PortLimits => table(PortLimits::redis());
+    }
+}
+
+declare_settings! {
     /// The ports for Workerman's Channel and GlobalData.
-    pub workerman: WorkermanConfig,
-    /// The namespace whose channels processes share with clients.
-    pub shared_namespace: Option<String>,
-}
-
-/// The settings of the Redis-compatible port.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RedisConfig {
-    /// The listen address; `None` = disabled.
-    pub listen: Option<PortAddress>,
-    /// The address at which processes reach the port, if it differs from the listen address.
-    pub advertise: Option<AdvertisedAddress>,
-    /// A password that grants all rights.
-    pub password: Option<SecretString>,
-    /// A file that contains the password.
-    pub password_file: Option<PathBuf>,
-    /// Whether API keys are accepted as passwords.
-    pub api_keys: bool,
-    /// The master name that clients query a Sentinel for.
-    pub sentinel_name: String,
-    /// Connection limits.
-    pub limits: PortLimits,
-}
-
-/// The ports for Workerman's Channel and GlobalData.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct WorkermanConfig {
-    /// The listen address for Channel; `None` = disabled.
-    pub channel_listen: Option<PortAddress>,
-    /// The listen address for GlobalData; `None` = disabled.
-    pub global_data_listen: Option<PortAddress>,
-    /// Whether these may be addresses that other machines can reach.
-    pub listen_anywhere: bool,
-    /// Connection limits for each of the two ports.
-    pub limits: PortLimits,
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct WorkermanConfig in "workerman." {
+        /// Listen address at which this node acts as a Workerman Channel server for PHP processes, such as 2206.
+        /// Default: none, the port is closed.
+        pub channel_listen: Option<PortAddress>;
+        /// Listen address at which this node acts as a GlobalData server, such as 2207. Default: none, the port is
+        /// closed.
+        pub global_data_listen: Option<PortAddress>;
+        /// Allows the Channel and GlobalData ports on addresses that other machines can reach. Their protocols have no
+        /// authentication, and PHP unserializes what it receives, so make them reachable only from your own machines.
+        pub listen_anywhere: bool = false;
+        /// Connection limits for each of the two ports.
+        pub limits: PortLimits => table(PortLimits::workerman());
+    }
 }
 
 /// Connection limits of one port.
@@ -116,23 +140,29 @@ pub struct PortLimits {
     pub unread_max: ByteSize,
 }
 
-impl Default for RedisConfig {
-    fn default() -> Self {
-        Self {
-            listen: None,
-            advertise: None,
-            password: None,
-            password_file: None,
-            api_keys: false,
-            sentinel_name: "mymaster".to_owned(),
-            limits: PortLimits::default(),
-        }
-    }
-}
-
 impl Default for PortLimits {
     fn default() -> Self {
         Self { connections_max: 10_000, unread_max: ByteSize(32 << 20) }
+    }
+}
+
+declare_settings! {
+    /// The limits in `[redis]`.
+    fn redis() for PortLimits in "redis." {
+        /// Maximum number of connections on the Redis port. Each counts as 20 KiB towards `memory_max`.
+        connections_max => allowed(CONNECTIONS_ALLOWED), check(|count| *count > 0), reloadable;
+        /// Maximum bytes queued for a process that reads slowly. Beyond that, its connection is closed.
+        unread_max =>
+            allowed("a size from 1MiB to 1GiB, or a number of bytes"),
+            check(|size| (1 << 20..=1 << 30).contains(&size.0)), reloadable;
+    }
+}
+
+declare_settings! {
+    /// The limits in `[workerman]`.
+    fn workerman() for PortLimits in "workerman." {
+        /// Maximum number of connections on each of the Channel and GlobalData ports.
+        connections_max => allowed(CONNECTIONS_ALLOWED), check(|count| *count > 0), reloadable;
     }
 }
 
@@ -142,7 +172,8 @@ impl PortAddress {
         matches!(self, Self::Tcp(address) if !address.ip().to_canonical().is_loopback())
     }
 
-    fn collides_with(&self, other: &Self) -> bool {
+    /// Whether the two addresses can't be bound at the same time.
+    pub(super) fn collides_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Tcp(one), Self::Tcp(other)) => addresses_overlap(*one, *other),
             _ => self == other,
@@ -220,66 +251,9 @@ impl PortsConfig {
     }
 }
 
-impl Config {
-    pub(super) fn port_conflicts(&self, problems: &mut Vec<String>) {
-        let PortsConfig { redis, workerman, shared_namespace } = &self.ports;
-        if let Some(name) = shared_namespace
-            && !self.channels.namespaces.contains_key(name)
-        {
-            problems.push(format!(
-                "`processes.shared_namespace` is {name:?}, but there is no such namespace: add the table `[namespaces.{name}]`"
-            ));
-        }
-        problems.extend(redis.exposure_error(redis.listen.as_ref()));
-        if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
-            problems.push(
-                "`redis.api_keys` accepts API keys as passwords, but there are none: set `api.keys`"
-                    .to_owned(),
-            );
-        }
-        let GatewayWorkerConfig { listen, workers_listen, .. } = self.gatewayworker;
-        let others = [
-            ("listen", Some(self.listen)),
-            ("admin_listen", self.admin_listen),
-            ("gatewayworker.listen", listen),
-            ("gatewayworker.workers_listen", listen.and(Some(workers_listen))),
-        ];
-        let mut taken: Vec<_> = others
-            .into_iter()
-            .filter_map(|(key, addr)| Some((key, PortAddress::Tcp(addr?))))
-            .collect();
-        for (protocol, address) in self.ports.enabled() {
-            let key = protocol.listen_key();
-            if protocol != PortProtocol::Redis && address.is_public() && !workerman.listen_anywhere
-            {
-                problems.push(format!(
-                    "`{key}` is {address}, and the protocol has no password: anyone who can reach it can instantiate objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines can reach that address"
-                ));
-            }
-            if let Some((other, _)) = taken.iter().find(|(_, other)| other.collides_with(address)) {
-                problems
-                    .push(format!("`{key}` ({address}) needs a different address than `{other}`"));
-            }
-            taken.push((key, address.clone()));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::settings;
-
-    fn conflicts(pairs: &[(&str, &str)]) -> String {
-        let mut config = Config::default();
-        for (key, value) in pairs {
-            let setting = settings().find(|setting| setting.key == *key).expect(key);
-            assert!(setting.set(&mut config, Raw::Text(value)), "{key} = {value}");
-        }
-        let mut problems = Vec::new();
-        config.port_conflicts(&mut problems);
-        problems.join("\n")
-    }
 
     #[test]
     fn a_bare_port_is_on_loopback() {
@@ -296,36 +270,5 @@ mod tests {
         ] {
             assert_eq!(displayed(Raw::Text(text)).as_deref(), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn a_public_port_needs_a_password_or_an_explicit_opt_in() {
-        let (redis, key) = (("redis.listen", "0.0.0.0:6379"), "0123456789abcdef");
-        assert!(conflicts(&[redis]).contains("set `redis.password` or `redis.api_keys`"));
-        assert!(conflicts(&[redis, ("redis.password", "short")]).contains("at least 16"));
-        assert!(conflicts(&[redis, ("redis.api_keys", "true")]).contains("set `api.keys`"));
-        assert_eq!(conflicts(&[redis, ("redis.password", key)]), "");
-        assert_eq!(conflicts(&[redis, ("redis.api_keys", "true"), ("api.keys", key)]), "");
-        assert_eq!(conflicts(&[("redis.listen", "6379"), ("redis.password", "short")]), "");
-        for key in ["workerman.channel_listen", "workerman.global_data_listen"] {
-            let public = (key, "10.0.0.1:2206");
-            assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
-            assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
-        }
-    }
-
-    #[test]
-    fn the_shared_namespace_must_exist() {
-        assert!(
-            conflicts(&[("processes.shared_namespace", "chat")]).ends_with("`[namespaces.chat]`")
-        );
-    }
-
-    #[test]
-    fn each_port_needs_its_own_address() {
-        let duplicate = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
-        assert!(conflicts(&duplicate).ends_with("a different address than `redis.listen`"));
-        assert!(conflicts(&[("redis.listen", "8000")]).ends_with("than `listen`"));
-        assert_eq!(conflicts(&[("redis.listen", "0"), ("workerman.channel_listen", "0")]), "");
     }
 }

@@ -1,15 +1,13 @@
 //! Private channels: their names have a prefix, and clients need a subscription token for them.
+use super::channels::PRIVATE_PREFIX_DEFAULT;
 use super::permissions::Permissions;
 use super::{Channels, Config, Namespace};
-
-/// Centrifugo's default prefix.
-pub(super) const DEFAULT_PREFIX: &str = "$";
 
 impl Config {
     /// The name prefix of private channels, if there is one. Applications migrating from Centrifugo rely on its default
     /// prefix, so that applies unless one is set. In development mode, there is no default prefix.
     pub fn private_prefix(&self) -> Option<&str> {
-        let default = (!self.dev).then_some(DEFAULT_PREFIX);
+        let default = (!self.dev).then_some(PRIVATE_PREFIX_DEFAULT);
         self.token.private_prefix.as_deref().or(default).filter(|prefix| !prefix.is_empty())
     }
 
@@ -21,7 +19,7 @@ impl Config {
                 || namespaces.values().any(allows_subscribe_without_token));
         (relevant && self.token.private_prefix.is_none()).then(|| {
             format!(
-                "`token.private_prefix` isn't set, so clients need a subscription token for each channel whose name begins with {DEFAULT_PREFIX:?}: set it to {DEFAULT_PREFIX:?} to confirm this, or to \"\" to let the other options decide"
+                "`token.private_prefix` isn't set, so clients need a subscription token for each channel whose name begins with {PRIVATE_PREFIX_DEFAULT:?}: set it to {PRIVATE_PREFIX_DEFAULT:?} to confirm this, or to \"\" to let the other options decide"
             )
         })
     }

@@ -1,12 +1,14 @@
-//! Reads secrets from files: the cluster secrets, the token secret, the API keys, the Redis password and the outbox
-//! database URL. The CLI reads them at startup.
+//! Reads secrets from files: the cluster secrets, the token keys, the API keys, the hook secrets, the Redis password
+//! and the outbox database URL. The CLI reads them at startup.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::access::{HMAC_SECRET_ALLOWED, is_hmac_secret};
+use super::api_key::{API_KEY_ALLOWED, is_api_key};
 use super::error::{ConfigError, Problem};
+use super::hook::check_secret;
 use super::secret::{MASK, SecretString};
-use super::settings::{API_KEY_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
 use super::{Config, SettingOrigin};
 use orbweb_runtime::files::text::read_text;
 use orbweb_runtime::secret::Secret;
@@ -59,6 +61,30 @@ impl Config {
             .keys
             .duplicate_error()
             .map_or(Ok(()), |duplicate| Err(Problem::Conflict(duplicate)))
+    }
+
+    /// Reads the token keys that are in files.
+    pub fn read_token_keys(&mut self) -> Result<(), Problem> {
+        for key in &mut self.token.keys {
+            let Some(path) = &key.file else { continue };
+            let unusable =
+                |reason| Problem::UnusableFile { key: "token.keys", path: path.clone(), reason };
+            key.key = Some(SecretString::new(&read_text(path).map_err(unusable)?));
+        }
+        Ok(())
+    }
+
+    /// Reads the hook secrets that are in files.
+    pub fn read_hook_secrets(&mut self) -> Result<(), Problem> {
+        for hook in &mut self.hooks.0 {
+            let Some(path) = &hook.secret_file else { continue };
+            let unusable =
+                |reason| Problem::UnusableFile { key: "hooks", path: path.clone(), reason };
+            let secret = SecretString::new(&read_text(path).map_err(unusable)?);
+            check_secret(&secret).map_err(unusable)?;
+            hook.secret = Some(secret);
+        }
+        Ok(())
     }
 
     fn read_redis_password(&mut self) -> Result<(), Problem> {

@@ -29,7 +29,7 @@ impl Config {
 
     fn write_channel_options(&self, file: &mut TomlWriter, table: &str, group: &Namespace) {
         file.table(table);
-        for setting in CHANNEL_SETTINGS {
+        for setting in CHANNEL_SETTINGS.iter() {
             let value = setting.get(group).expect("channel options always have a value");
             let origin = self.origins.get(&format!("{table}.{}", setting.key));
             file.value(setting.key, &masked(&value), origin);

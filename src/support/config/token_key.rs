@@ -3,13 +3,9 @@
 use std::path::PathBuf;
 
 use toml::{Table, Value};
-use url::{Host, Url};
 
-use super::Config;
-use super::error::Problem;
-use super::secret::{MASK, SecretString, masked_url};
+use super::secret::{MASK, SecretString};
 use super::value::{Raw, SettingValue};
-use orbweb_runtime::files::text::read_text;
 
 /// Maximum length of a key id in bytes. Ids are names or hashes.
 pub const KEY_ID_BYTES_MAX: usize = 256;
@@ -123,33 +119,6 @@ impl SettingValue for TokenKey {
     }
 }
 
-impl Config {
-    /// Warns that a man in the middle could replace the keys that the node fetches.
-    pub(super) fn jwks_warning(&self) -> Option<String> {
-        let url = Url::parse(self.token.jwks_url.as_ref()?).ok()?;
-        let is_local = match url.host()? {
-            Host::Domain(name) => name == "localhost",
-            Host::Ipv4(address) => address.is_loopback(),
-            Host::Ipv6(address) => address.is_loopback(),
-        };
-        (url.scheme() == "http" && !is_local).then(|| format!(
-            "`token.jwks_url` is {}, so anyone on the network path can inject their own key and act as any user: use https://",
-            masked_url(url.as_str())
-        ))
-    }
-
-    /// Reads the token keys that are in files.
-    pub fn read_token_keys(&mut self) -> Result<(), Problem> {
-        for key in &mut self.token.keys {
-            let Some(path) = &key.file else { continue };
-            let unusable =
-                |reason| Problem::UnusableFile { key: "token.keys", path: path.clone(), reason };
-            key.key = Some(SecretString::new(&read_text(path).map_err(unusable)?));
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -174,24 +143,6 @@ mod tests {
             "7",
         ] {
             assert_eq!(read(invalid), None, "{invalid}");
-        }
-    }
-
-    #[test]
-    fn a_remote_jwks_url_without_tls_causes_a_warning() {
-        for (url, warned) in [
-            ("http://login.internal/jwks", true),
-            ("http://10.0.0.1/jwks", true),
-            ("https://login.internal/jwks", false),
-            ("http://localhost:1/jwks", false),
-            ("http://127.0.0.2/jwks", false),
-            ("http://[::1]/jwks", false),
-        ] {
-            let mut config = Config::default();
-            config.token.jwks_url = Some(url.to_owned());
-            let warnings = config.warnings();
-            let has_warning = warnings.iter().any(|warning| warning.contains("`token.jwks_url`"));
-            assert_eq!(has_warning, warned, "{url}");
         }
     }
 

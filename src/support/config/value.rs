@@ -6,13 +6,12 @@ use std::time::Duration;
 use humantime_serde::re::humantime;
 use toml::Value;
 
-use super::address::{HostPort, parse_ip_and_port};
-use super::hook::OnFailure;
+use super::address::{HostPort, MESH_PORT_DEFAULT, parse_ip_and_port};
 use super::network::Network;
 use super::secret::{MASK, SecretString, masked, masked_url};
-use super::{DegradedMode, LogFormat, MESH_PORT_DEFAULT, Partition, SlowConsumerPolicy};
 use orbweb_protocol::ids::NodeName;
 use orbweb_runtime::files::text::unquoted;
+use orbweb_runtime::log::LogFormat;
 
 /// An unparsed value.
 #[derive(Clone, Copy, Debug)]
@@ -168,33 +167,27 @@ texts! {
 }
 
 /// Implements `SettingValue` for enums with one keyword per variant.
-macro_rules! words {
+macro_rules! keywords {
     ($($kind:ty: $allowed:literal { $($keyword:literal = $value:ident),+ })+) => { $(
-        impl SettingValue for $kind {
+        impl $crate::value::SettingValue for $kind {
             const ALLOWED: &'static str = $allowed;
 
-            fn read(raw: Raw<'_>) -> Option<Self> {
+            fn read(raw: $crate::value::Raw<'_>) -> Option<Self> {
                 match raw.text()? {
                     $($keyword => Some(Self::$value),)+
                     _ => None,
                 }
             }
 
-            fn show(&self) -> Option<Value> {
+            fn show(&self) -> Option<toml::Value> {
                 Some(match self { $(Self::$value => $keyword),+ }.into())
             }
         }
     )+ };
 }
-words! {
-    DegradedMode: "half, refuse or accept" { "half" = Half, "refuse" = Refuse, "accept" = Accept }
-    Partition: "serve or majority" { "serve" = Serve, "majority" = Majority }
-    SlowConsumerPolicy: "disconnect, drop_oldest or latest" {
-        "disconnect" = Disconnect, "drop_oldest" = DropOldest, "latest" = Latest
-    }
-    LogFormat: "text or json" { "text" = Text, "json" = Json }
-    OnFailure: "deny or skip" { "deny" = Deny, "skip" = Skip }
-}
+pub(super) use keywords;
+
+keywords! { LogFormat: "text or json" { "text" = Text, "json" = Json } }
 
 /// The listen address for peers. The port is optional.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,8 @@
 //! Detects insecure secrets: examples copied from the documentation, and secrets that are short enough to guess.
+use super::access::{HMAC_SECRET_ALLOWED, is_hmac_secret};
+use super::api_key::{API_KEYS_ALLOWED, is_api_key};
 use super::error::Problem;
 use super::secret::MASK;
-use super::settings::{API_KEYS_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
 use super::{Config, SecretString};
 
 /// Example values of `token.hmac_secret` and `api.keys` from earlier manuals.

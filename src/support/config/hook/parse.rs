@@ -103,7 +103,7 @@ impl Hook {
     }
 }
 
-pub(super) fn check_secret(secret: &SecretString) -> Result<(), String> {
+pub(crate) fn check_secret(secret: &SecretString) -> Result<(), String> {
     let long_enough = secret.expose().len() >= SECRET_BYTES_MIN;
     let invalid = || format!("`secret` must have at least {SECRET_BYTES_MIN} bytes");
     long_enough.then_some(()).ok_or_else(invalid)

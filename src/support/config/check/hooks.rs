@@ -1,18 +1,7 @@
-//! Resolves and validates the references from settings to hooks.
-use super::parse::check_secret;
-use super::{Hook, HookName};
-use crate::Config;
-use crate::error::Problem;
-use crate::secret::SecretString;
-use orbweb_runtime::files::text::read_text;
+//! Validates the references from settings to hooks.
+use crate::{Config, HookName};
 
 impl Config {
-    /// The hook that a setting refers to.
-    pub fn hook(&self, name: &HookName) -> Option<&Hook> {
-        let name = name.get()?;
-        self.hooks.0.iter().find(|hook| hook.name == name)
-    }
-
     /// All settings that refer to a hook, with their keys.
     fn hook_names(&self) -> Vec<(String, &HookName)> {
         let client = &self.client;
@@ -47,7 +36,7 @@ impl Config {
     }
 
     /// Contradictions between hooks and the settings that refer to them.
-    pub(crate) fn hook_conflicts(&self, problems: &mut Vec<String>) {
+    pub(super) fn hook_conflicts(&self, problems: &mut Vec<String>) {
         for (key, name) in self.hook_names() {
             if name.get().is_some() && self.hook(name).is_none() {
                 problems
@@ -75,7 +64,7 @@ impl Config {
     }
 
     /// Warns of cross-site WebSocket hijacking: browsers send cookies regardless of which site the page is from.
-    pub(crate) fn hook_warning(&self) -> Option<String> {
+    pub(super) fn hook_warning(&self) -> Option<String> {
         let hook = self.hook(&self.client.connect_hook)?;
         let has_cookies = hook.http_headers.iter().any(|header| header == "cookie");
         let allows_all_origins = self.client.allowed_origins.iter().any(|origin| origin == "*");
@@ -85,18 +74,5 @@ impl Config {
                 hook.name
             )
         })
-    }
-
-    /// Reads the hook secrets that are in files.
-    pub fn read_hook_secrets(&mut self) -> Result<(), Problem> {
-        for hook in &mut self.hooks.0 {
-            let Some(path) = &hook.secret_file else { continue };
-            let unusable =
-                |reason| Problem::UnusableFile { key: "hooks", path: path.clone(), reason };
-            let secret = SecretString::new(&read_text(path).map_err(unusable)?);
-            check_secret(&secret).map_err(unusable)?;
-            hook.secret = Some(secret);
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,96 @@
+//! Validates the ports for application processes: their addresses, their passwords and the shared namespace.
+use crate::{Config, GatewayWorkerConfig, PortAddress, PortProtocol, PortsConfig};
+
+impl Config {
+    pub(super) fn port_conflicts(&self, problems: &mut Vec<String>) {
+        let PortsConfig { redis, workerman, shared_namespace } = &self.ports;
+        if let Some(name) = shared_namespace
+            && !self.channels.namespaces.contains_key(name)
+        {
+            problems.push(format!(
+                "`processes.shared_namespace` is {name:?}, but there is no such namespace: add the table `[namespaces.{name}]`"
+            ));
+        }
+        problems.extend(redis.exposure_error(redis.listen.as_ref()));
+        if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
+            problems.push(
+                "`redis.api_keys` accepts API keys as passwords, but there are none: set `api.keys`"
+                    .to_owned(),
+            );
+        }
+        let GatewayWorkerConfig { listen, workers_listen, .. } = self.gatewayworker;
+        let others = [
+            ("listen", Some(self.listen)),
+            ("admin_listen", self.admin_listen),
+            ("gatewayworker.listen", listen),
+            ("gatewayworker.workers_listen", listen.and(Some(workers_listen))),
+        ];
+        let mut taken: Vec<_> = others
+            .into_iter()
+            .filter_map(|(key, addr)| Some((key, PortAddress::Tcp(addr?))))
+            .collect();
+        for (protocol, address) in self.ports.enabled() {
+            let key = protocol.listen_key();
+            if protocol != PortProtocol::Redis && address.is_public() && !workerman.listen_anywhere
+            {
+                problems.push(format!(
+                    "`{key}` is {address}, and the protocol has no password: anyone who can reach it can instantiate objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines can reach that address"
+                ));
+            }
+            if let Some((other, _)) = taken.iter().find(|(_, other)| other.collides_with(address)) {
+                problems
+                    .push(format!("`{key}` ({address}) needs a different address than `{other}`"));
+            }
+            taken.push((key, address.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::find_setting;
+    use crate::value::Raw;
+
+    fn conflicts(pairs: &[(&str, &str)]) -> String {
+        let mut config = Config::default();
+        for (key, value) in pairs {
+            let setting = find_setting(key).expect(key);
+            assert!(setting.set(&mut config, Raw::Text(value)), "{key} = {value}");
+        }
+        let mut problems = Vec::new();
+        config.port_conflicts(&mut problems);
+        problems.join("\n")
+    }
+
+    #[test]
+    fn a_public_port_needs_a_password_or_an_explicit_opt_in() {
+        let (redis, key) = (("redis.listen", "0.0.0.0:6379"), "0123456789abcdef");
+        assert!(conflicts(&[redis]).contains("set `redis.password` or `redis.api_keys`"));
+        assert!(conflicts(&[redis, ("redis.password", "short")]).contains("at least 16"));
+        assert!(conflicts(&[redis, ("redis.api_keys", "true")]).contains("set `api.keys`"));
+        assert_eq!(conflicts(&[redis, ("redis.password", key)]), "");
+        assert_eq!(conflicts(&[redis, ("redis.api_keys", "true"), ("api.keys", key)]), "");
+        assert_eq!(conflicts(&[("redis.listen", "6379"), ("redis.password", "short")]), "");
+        for key in ["workerman.channel_listen", "workerman.global_data_listen"] {
+            let public = (key, "10.0.0.1:2206");
+            assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
+            assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
+        }
+    }
+
+    #[test]
+    fn the_shared_namespace_must_exist() {
+        assert!(
+            conflicts(&[("processes.shared_namespace", "chat")]).ends_with("`[namespaces.chat]`")
+        );
+    }
+
+    #[test]
+    fn each_port_needs_its_own_address() {
+        let duplicate = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
+        assert!(conflicts(&duplicate).ends_with("a different address than `redis.listen`"));
+        assert!(conflicts(&[("redis.listen", "8000")]).ends_with("than `listen`"));
+        assert_eq!(conflicts(&[("redis.listen", "0"), ("workerman.channel_listen", "0")]), "");
+    }
+}
