@@ -8,31 +8,13 @@ use ring::hmac;
 
 use super::reload::changes::{changes, compare_namespace};
 use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
+use orbweb_config::settings::find_setting;
 use orbweb_config::{Config, Namespace, SecretString};
 use orbweb_gateway::ConnectionLimits;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_protocol::time::WallClock;
 use orbweb_transport::{LinkStatus, Peers};
 
-/// The tables and settings that must be equal on all nodes, in addition to the channel options.
-const CLUSTER_WIDE: &[&str] = &[
-    "session.",
-    "token.",
-    "api.",
-    "hooks",
-    "events.",
-    "pusher.",
-    "redis.sentinel_name",
-    "processes.shared_namespace",
-    "message_max",
-    "degraded",
-    "partition",
-    "client.allow",
-    "client.connect_hook",
-    "client.refresh_hook",
-    "client.rpc_hook",
-    "client.send_hook",
-];
 /// The maximum number of unreachable addresses to report. The first few are enough for a diagnosis.
 const UNREACHABLE_MAX: usize = 8;
 
@@ -127,10 +109,9 @@ fn link_diagnostics(link: &LinkStatus) -> LinkDiagnostics {
 fn fingerprints(config: &Config) -> BTreeMap<String, String> {
     let Some(secret) = &config.secret else { return BTreeMap::new() };
     let mut entries: Vec<(String, String)> = changes(&Config::default(), config);
-    let is_cluster_wide =
-        |key: &str| CLUSTER_WIDE.iter().any(|it| key.starts_with(it)) && !key.ends_with("_file");
-    entries.retain(|(key, _)| {
-        is_cluster_wide(key) || key.starts_with("channels.") || key.starts_with("inbox.")
+    entries.retain(|(key, _)| match find_setting(key) {
+        Some(setting) => setting.is_cluster_wide(),
+        None => key.starts_with("channels.") || key.starts_with("inbox."),
     });
     for (name, namespace) in &config.channels.namespaces {
         entries.push((format!("namespaces.{name}"), String::new()));
