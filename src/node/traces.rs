@@ -15,7 +15,7 @@ use orbweb_config::Config;
 use orbweb_config::secret::masked_url;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::WallClock;
-use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::root_cas::{explain_error, http_agent};
 
 /// The maximum number of spans per request.
@@ -49,7 +49,7 @@ async fn export_loop(
     node: NodeName,
     stats: Arc<TraceStats>,
 ) {
-    let (mut batch, mut unlogged, mut log_limiter) = (Vec::new(), 0, LogRateLimiter::default());
+    let (mut batch, mut unlogged, mut log_limiter) = (Vec::new(), 0, LogThrottle::default());
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
         sleep(BATCH_DELAY).await;
         while let Some(span) =

@@ -2,7 +2,7 @@
 //! IPv6 /64 network.
 use std::collections::{HashMap, VecDeque};
 use std::mem::Discriminant;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::identity::CertError;
 use orbweb_protocol::link::Refusal;
+use orbweb_runtime::address::client_network;
 use orbweb_runtime::tasks::lock;
 
 /// Maximum concurrent handshakes for one source; several nodes may share a host.
@@ -39,7 +40,7 @@ struct HandshakeCounts {
 impl HandshakeLimiter {
     /// Returns a permit for one handshake, if the limits allow it.
     pub(super) fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
-        let source = source(address);
+        let source = client_network(address);
         let mut counts = lock(&self.0);
         let source_count = counts.sources.get(&source).copied();
         let too_many_sources = source_count.is_none() && counts.sources.len() >= SOURCES_MAX;
@@ -86,16 +87,6 @@ impl Drop for Permit {
                 counts.sources.remove(&self.source);
             }
         }
-    }
-}
-
-fn source(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(v6) => {
-            let s = v6.segments();
-            Ipv6Addr::new(s[0], s[1], s[2], s[3], 0, 0, 0, 0).into()
-        }
-        v4 => v4,
     }
 }
 
@@ -166,14 +157,6 @@ mod tests {
         assert_eq!(lock(&limiter.0).sources.len(), 1);
         penalty.await.unwrap();
         assert_eq!(lock(&limiter.0).sources.len(), 0);
-    }
-
-    #[test]
-    fn addresses_of_one_ipv6_network_are_one_source() {
-        let [a, b, c]: [IpAddr; 3] =
-            ["2001:db8::1", "2001:db8::2:3", "2001:db8:0:1::1"].map(|ip| ip.parse().unwrap());
-        assert_eq!(source(a), source(b));
-        assert_ne!(source(a), source(c));
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,12 +7,12 @@ use axum::http::{HeaderMap, Uri, header};
 
 use super::error::ApiError;
 use orbweb_config::{ApiKey, ApiRight};
-use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::tasks::lock;
 
 /// Logs calls whose key is missing or invalid, or lacks the required right.
 #[derive(Debug, Default)]
-pub(super) struct RefusedCallers(Mutex<LogRateLimiter>);
+pub(super) struct RefusedCallers(Mutex<LogThrottle>);
 
 impl RefusedCallers {
     pub(super) fn log(&self, error: &ApiError) {

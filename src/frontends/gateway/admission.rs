@@ -32,85 +32,58 @@ pub struct AdmissionError {
 }
 
 /// The backend that authorizes a client, and the client's headers that are forwarded to it.
-type ConnectHook = (Arc<Backend>, Option<Box<ClientHeaders>>);
+pub type ConnectHook = (Arc<Backend>, Option<Box<ClientHeaders>>);
 
-/// Admits clients of other protocols under the gateway's limits.
-#[derive(Clone)]
-pub struct AdmissionControl {
-    admit: Arc<AdmitFn>,
-    address: Arc<AddressFn>,
-    connect_hook: Arc<ConnectHookFn>,
-    refusals: Arc<Refusals>,
-}
+/// A shared handle to an [`AdmissionPolicy`].
+pub type AdmissionControl = Arc<dyn AdmissionPolicy>;
 
-type AddressFn = dyn Fn(IpAddr, &HeaderMap) -> IpAddr + Send + Sync;
-type AdmitFn = dyn Fn(IpAddr, &HeaderMap) -> Result<AdmissionPermit, AdmissionError> + Send + Sync;
-type ConnectHookFn = dyn Fn(IpAddr, &HeaderMap) -> Option<ConnectHook> + Send + Sync;
-
-impl AdmissionControl {
-    pub(super) fn new<L: Listener>(frontend: &Arc<Frontend<L>>) -> Self {
-        let refusals = frontend.stats.refusals.clone();
-        let (for_address, for_hook) = (frontend.clone(), frontend.clone());
-        let address = move |from, headers: &HeaderMap| {
-            client_address(from, headers, &for_address.rules.load().proxies)
-        };
-        let connect_hook = move |address, headers: &HeaderMap| {
-            let rules = for_hook.rules.load();
-            Some((
-                rules.hooks.gatewayworker()?.clone(),
-                rules.hooks.capture_headers(headers, address),
-            ))
-        };
-        let frontend = frontend.clone();
-        let admit = move |from, headers: &HeaderMap| {
-            let rules = frontend.rules.load();
-            let checked = check_listed_origin(&rules, headers);
-            let admitted = checked
-                .and_then(|()| frontend.admit(client_address(from, headers, &rules.proxies)));
-            admitted.map(|permit| AdmissionPermit { _permit: Some(permit) }).map_err(|refused| {
-                frontend.stats.handshakes_refused.add(1);
-                if let Some(cause) = refused.cause {
-                    frontend.stats.refusals.record(cause, || refused.message.clone());
-                }
-                AdmissionError { status: refused.status, message: refused.message }
-            })
-        };
-        let (admit, address) = (Arc::new(admit), Arc::new(address));
-        Self { admit, address, connect_hook: Arc::new(connect_hook), refusals }
-    }
-
-    /// Admits every client, for the tests of other frontends.
-    pub fn allow_all() -> Self {
-        Self {
-            admit: Arc::new(|_, _| Ok(AdmissionPermit::default())),
-            address: Arc::new(|from, _| from),
-            connect_hook: Arc::new(|_, _| None),
-            refusals: Arc::default(),
-        }
-    }
-
+/// Admits clients of other protocols. The gateway implements it with its own limits.
+pub trait AdmissionPolicy: Send + Sync {
     /// The client's address: the socket's peer address, or the one that a trusted proxy reports.
-    pub fn address(&self, from: IpAddr, headers: &HeaderMap) -> IpAddr {
-        (self.address)(from, headers)
-    }
+    fn address(&self, from: IpAddr, headers: &HeaderMap) -> IpAddr;
 
     /// Admits the client with this peer address and these request headers.
-    pub fn admit(
-        &self,
-        from: IpAddr,
-        headers: &HeaderMap,
-    ) -> Result<AdmissionPermit, AdmissionError> {
-        (self.admit)(from, headers)
-    }
+    fn admit(&self, from: IpAddr, headers: &HeaderMap) -> Result<AdmissionPermit, AdmissionError>;
 
     /// The backend that must authorize a client with this address and these headers, if one is configured.
-    pub fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook> {
-        (self.connect_hook)(address, headers)
-    }
+    fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook>;
 
+    /// The counters and the log of refusals.
+    fn refusals(&self) -> &Refusals;
+}
+
+impl dyn AdmissionPolicy {
     /// Counts a refusal, and logs why.
     pub fn record_refusal(&self, cause: Cause, detail: impl FnOnce() -> String) {
-        self.refusals.record(cause, detail);
+        self.refusals().record(cause, detail);
+    }
+}
+
+impl<L: Listener> AdmissionPolicy for Frontend<L> {
+    fn address(&self, from: IpAddr, headers: &HeaderMap) -> IpAddr {
+        client_address(from, headers, &self.rules.load().proxies)
+    }
+
+    fn admit(&self, from: IpAddr, headers: &HeaderMap) -> Result<AdmissionPermit, AdmissionError> {
+        let rules = self.rules.load();
+        let admitted = check_listed_origin(&rules, headers)
+            .and_then(|()| Frontend::admit(self, client_address(from, headers, &rules.proxies)));
+        admitted.map(|permit| AdmissionPermit { _permit: Some(permit) }).map_err(|refused| {
+            self.stats.handshakes_refused.add(1);
+            if let Some(cause) = refused.cause {
+                self.stats.refusals.record(cause, || refused.message.clone());
+            }
+            AdmissionError { status: refused.status, message: refused.message }
+        })
+    }
+
+    fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook> {
+        let rules = self.rules.load();
+        Some((rules.hooks.gatewayworker()?.clone(), rules.hooks.capture_headers(headers, address)))
+    }
+
+    fn refusals(&self) -> &Refusals {
+        &self.stats.refusals
     }
 }
 
@@ -123,8 +96,8 @@ fn check_listed_origin(rules: &Rules, headers: &HeaderMap) -> Result<(), Refused
     }
 }
 
-impl fmt::Debug for AdmissionControl {
+impl fmt::Debug for dyn AdmissionPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AdmissionControl")
+        f.write_str("AdmissionPolicy")
     }
 }

@@ -16,12 +16,12 @@ use super::timer_wheel::ticks;
 use super::wire::WireFormat;
 use super::ws::Decoder;
 use orbweb_protocol::ids::ClientId;
+use orbweb_runtime::rate_limit::TokenBucket;
 
 mod commands;
 mod deadlines;
 mod writing;
 
-use commands::TokenBucket;
 pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use deadlines::Deadlines;
 pub(super) use writing::WriteOutcome;
@@ -48,7 +48,10 @@ pub(super) struct Connection<S> {
     pub(super) pre_connect: Option<Box<PreConnectBuffer>>,
     /// Commands that wait for the replies to earlier ones.
     pub(super) deferred: DeferredCommands,
+    /// Limits the rate of commands.
     bucket: TokenBucket,
+    /// The tick of the last command, or else of the handshake.
+    last_command_at: u64,
     pub(super) queue_flags: QueueFlags,
     pub(super) closing: bool,
     /// Set when a draining node has selected the connection for closing. It may stay open briefly for outstanding
@@ -117,7 +120,8 @@ impl<S: Socket> Connection<S> {
             large_reads: None,
             pre_connect: None,
             deferred: DeferredCommands::default(),
-            bucket: TokenBucket::new(now, &rules.bounds),
+            bucket: TokenBucket::default(),
+            last_command_at: now,
             queue_flags: QueueFlags::default(),
             closing: false,
             draining: None,
@@ -148,7 +152,7 @@ impl<S> Connection<S> {
     /// Whether the client is connected, has nothing outstanding, and has sent nothing since this tick.
     pub(super) fn is_inactive_since(&self, tick: u64) -> bool {
         let is_busy = self.closing || self.session.has_pending_requests() || self.is_backlogged();
-        self.session.is_connected() && !is_busy && self.bucket.last_used_at < tick
+        self.session.is_connected() && !is_busy && self.last_command_at < tick
     }
 
     /// Whether requests for large replies are delayed until the client has read earlier ones.

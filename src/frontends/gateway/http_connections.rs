@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use orbweb_runtime::address::client_network;
 use orbweb_runtime::tasks::lock;
 
-use super::limits::client_network;
 use super::permits::{ConnectionPermit, ConnectionPermits};
 
 /// How often a new connection without a permit tries to evict another one, and how long it waits each time. Most

@@ -62,16 +62,18 @@ use orbweb_delivery::event::ShardId;
 use orbweb_runtime::linger;
 use orbweb_runtime::tasks;
 
-pub use admission::{AdmissionControl, AdmissionError, AdmissionPermit};
+pub use admission::{
+    AdmissionControl, AdmissionError, AdmissionPermit, AdmissionPolicy, ConnectHook,
+};
 pub use connection::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub use emulation::{AckCallback, CommandForwarder, CommandSink, ForwardedCommands};
 pub use handshake::PATH;
 pub use hosts::AllowedHosts;
 pub use http::ClientAddress;
 pub use large_reads::UNREAD_REPLY_BYTES_MAX;
-pub use limits::{ConnectionQuota, LimitExceeded, QuotaTracker, Quotas, client_network};
+pub use limits::{ConnectionQuota, LimitExceeded, QuotaTracker, Quotas};
 pub use rebalance::Rebalancer;
-pub use refusals::{Cause, Incident, LogThrottle, Refusals, ThrottledLine, excerpt};
+pub use refusals::{Cause, Incident, Refusals, excerpt};
 pub use request_head::HEAD_BYTES_MAX;
 pub use rules::{
     CHANNELS_MAX, COMMAND_BYTES_MAX, ClientPermissions, ConnectionLimits, GatewayConfig,
@@ -293,7 +295,7 @@ impl<L: Listener> Gateway<L> {
 
     /// Admission control for clients of other protocols, with the limits of this gateway.
     pub fn admission_control(&self) -> AdmissionControl {
-        AdmissionControl::new(&self.frontend)
+        self.frontend.clone()
     }
 
     /// The counters.

@@ -28,16 +28,16 @@ use orbweb_centrifuge::command::Method;
 use orbweb_config::channels::Channels;
 use orbweb_config::quota::Quota;
 use orbweb_protocol::channel::Channel;
+use orbweb_runtime::address::client_network;
+use orbweb_runtime::rate_limit::{Rate, SharedTokenBucket};
 use orbweb_runtime::tasks::lock;
 
 mod exceeded;
 mod namespaces;
-mod rate;
 
 pub use exceeded::LimitExceeded;
 use exceeded::{LimitKind, LimitScope};
 use namespaces::NamespaceLimits;
-use rate::{RateLimiter, TrafficLimiters};
 
 /// Idle entries aren't swept while the table is smaller than this.
 const SWEEP_LEN_MIN: usize = 1024;
@@ -58,7 +58,7 @@ pub struct Quotas {
 pub struct QuotaTracker {
     limits: ArcSwap<ActiveLimits>,
     started: Instant,
-    connects: RateLimiter,
+    connects: SharedTokenBucket,
     refusals: Arc<Refusals>,
     subjects: Mutex<UsageTable>,
 }
@@ -84,8 +84,15 @@ struct UsageTable {
 struct Usage {
     subject: Subject,
     connections: AtomicU32,
-    connects: RateLimiter,
+    connects: SharedTokenBucket,
     rates: TrafficLimiters,
+}
+
+/// The rate limiters for incoming commands and publications.
+#[derive(Debug, Default)]
+struct TrafficLimiters {
+    commands: SharedTokenBucket,
+    publications: SharedTokenBucket,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -114,7 +121,7 @@ impl QuotaTracker {
         Self {
             limits: ArcSwap::from_pointee(limits),
             started: Instant::now(),
-            connects: RateLimiter::default(),
+            connects: SharedTokenBucket::default(),
             refusals,
             subjects: Mutex::default(),
         }
@@ -131,7 +138,7 @@ impl QuotaTracker {
     pub fn admit(self: &Arc<Self>, from: IpAddr) -> Result<ConnectionQuota, LimitExceeded> {
         let limits = self.limits.load();
         let Quotas { user, address, connects_per_second: max } = &limits.quotas;
-        if !self.connects.try_acquire(self.now(), *max) {
+        if !self.connects.try_take(self.now(), Rate::per_second(*max)) {
             let exceeded =
                 LimitExceeded { scope: LimitScope::Node, kind: LimitKind::Connects, max: *max };
             return Err(self.refuse(exceeded, &"all clients"));
@@ -178,7 +185,7 @@ impl QuotaTracker {
     fn acquire(&self, subject: Subject, quota: &Quota) -> Result<Arc<Usage>, LimitExceeded> {
         let now = self.now();
         let usage = lock(&self.subjects).get_or_insert(subject, now);
-        if !usage.connects.try_acquire(now, quota.connects_per_second) {
+        if !usage.connects.try_take(now, Rate::per_second(quota.connects_per_second)) {
             return Err(self.exceeded(&usage, LimitKind::Connects, quota.connects_per_second));
         }
         let max = Some(quota.connections_max).filter(|max| *max > 0);
@@ -249,27 +256,15 @@ impl UsageTable {
     }
 }
 
-/// The address to which a client's limits apply. An IPv6 client can use any address in its /64 network, so only the
-/// network counts.
-pub fn client_network(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        IpAddr::V6(v6) => {
-            let [a, b, c, d, ..] = v6.segments();
-            std::net::Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
-        }
-        v4 => v4,
-    }
-}
-
 /// Whether no connection uses the entry, and its rate limiters have fully refilled.
 fn is_idle(usage: &Arc<Usage>, now: u64) -> bool {
     let rates = [&usage.connects, &usage.rates.commands, &usage.rates.publications];
-    Arc::strong_count(usage) == 1 && rates.iter().all(|rate| rate.is_refilled(now))
+    Arc::strong_count(usage) == 1 && rates.iter().all(|rate| rate.is_full(now))
 }
 
 impl Usage {
     fn new(subject: Subject) -> Self {
-        let (connects, rates) = (RateLimiter::default(), TrafficLimiters::default());
+        let (connects, rates) = (SharedTokenBucket::default(), TrafficLimiters::default());
         Self { subject, connections: AtomicU32::new(0), connects, rates }
     }
 }
@@ -339,13 +334,13 @@ impl UsageHandles {
     fn count(
         &self,
         kind: LimitKind,
-        rate: fn(&TrafficLimiters) -> &RateLimiter,
+        rate: fn(&TrafficLimiters) -> &SharedTokenBucket,
         per_second: fn(&Quota) -> u32,
     ) -> Result<(), LimitExceeded> {
         let Quotas { user, address, .. } = self.tracker.limits.load().quotas;
         for (usage, quota) in [(&self.address, &address), (&self.user, &user)] {
             let (Some(usage), max) = (usage, per_second(quota)) else { continue };
-            if max > 0 && !rate(&usage.rates).try_acquire(self.tracker.now(), max) {
+            if max > 0 && !rate(&usage.rates).try_take(self.tracker.now(), Rate::per_second(max)) {
                 return Err(self.tracker.exceeded(usage, kind, max));
             }
         }

@@ -7,16 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::Span;
 
-use orbweb_runtime::log::{LogRateLimiter, span};
+use orbweb_runtime::log::{LogThrottle, ThrottledLine, span};
 use orbweb_runtime::tasks::lock;
 
 mod descriptions;
 mod incidents;
-mod log_throttle;
 
 pub use incidents::Incident;
 use incidents::Incidents;
-pub use log_throttle::{LogThrottle, ThrottledLine};
 
 /// Maximum length of a logged detail, parts of which are client input.
 const DETAIL_BYTES_MAX: usize = 500;
@@ -119,17 +117,13 @@ causes! {
 /// Counts refusals and logs them.
 #[derive(Debug)]
 pub struct Refusals {
-    causes: Vec<CauseCount>,
+    /// The number of refusals, indexed by cause.
+    counts: Vec<AtomicU64>,
+    throttle: Mutex<LogThrottle<Cause, Sample>>,
     incidents: Incidents,
-    unused_claims: Mutex<LogRateLimiter>,
+    unused_claims: Mutex<LogThrottle>,
     /// The error patterns that have been logged, for any user.
-    error_patterns: Mutex<LogRateLimiter>,
-}
-
-#[derive(Debug, Default)]
-struct CauseCount {
-    count: AtomicU64,
-    throttle: Mutex<LogThrottle<Sample>>,
+    error_patterns: Mutex<LogThrottle>,
 }
 
 /// One refusal that may be logged. It keeps the span of its connection, because its line can be delayed.
@@ -165,9 +159,9 @@ pub fn excerpt(mut detail: String) -> String {
 
 impl Default for Refusals {
     fn default() -> Self {
-        let causes = Cause::ALL.iter().map(|_| CauseCount::default()).collect();
         Self {
-            causes,
+            counts: Cause::ALL.iter().map(|_| AtomicU64::new(0)).collect(),
+            throttle: Mutex::new(LogThrottle::unbounded()),
             incidents: Incidents::default(),
             unused_claims: Mutex::default(),
             error_patterns: Mutex::default(),
@@ -184,13 +178,9 @@ impl Refusals {
 
     /// Like [`Self::record`], but returns whether a line was logged.
     fn record_and_log(&self, cause: Cause, sample: impl FnOnce() -> Sample) -> bool {
-        let entry = &self.causes[cause as usize];
-        entry.count.fetch_add(1, Ordering::Relaxed);
-        let mut throttle = lock(&entry.throttle);
-        let line = throttle.record(sample);
-        let was_logged = line.is_some();
-        line.into_iter().for_each(|line| log(cause, line));
-        was_logged
+        self.counts[cause as usize].fetch_add(1, Ordering::Relaxed);
+        let line = lock(&self.throttle).record_with(&cause, sample);
+        line.map(|line| log(cause, line)).is_some()
     }
 
     /// Counts and logs a refusal for a client of this user; an empty `user` is anonymous.
@@ -205,8 +195,7 @@ impl Refusals {
         let count = patterns.record(&error_pattern(cause, reason));
         if let Some(count) = count.filter(|_| !was_logged) {
             log(cause, ThrottledLine { count, detail: sample() });
-            let entry = &self.causes[cause as usize];
-            lock(&entry.throttle).discount(count);
+            lock(&self.throttle).discount(&cause, count);
         }
     }
 
@@ -234,17 +223,12 @@ impl Refusals {
     /// Logs a line for each cause that has suppressed refusals and whose interval has elapsed. A shard calls this
     /// several times per minute.
     pub fn flush_log(&self) {
-        for (cause, entry) in Cause::ALL.iter().zip(&self.causes) {
-            let mut throttle = lock(&entry.throttle);
-            if let Some(line) = throttle.flush() {
-                log(*cause, line);
-            }
-        }
+        lock(&self.throttle).flush().for_each(|(cause, line)| log(*cause, line));
     }
 
     /// The log label of each cause, with its number of refusals.
     pub fn by_cause(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counts = self.causes.iter().map(|entry| entry.count.load(Ordering::Relaxed));
+        let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         Cause::ALL.iter().map(|cause| cause.label()).zip(counts)
     }
 
@@ -256,15 +240,15 @@ impl Refusals {
 
     /// The last recorded detail of a cause; empty if there is none.
     pub fn last_detail(&self, cause: &str) -> String {
-        let known = Cause::ALL.iter().position(|known| known.label() == cause);
-        let Some(entry) = known.and_then(|at| self.causes.get(at)) else { return String::new() };
-        let throttle = lock(&entry.throttle);
-        throttle.last_detail().map(|sample| sample.detail.clone()).unwrap_or_default()
+        let known = Cause::ALL.iter().find(|known| known.label() == cause);
+        let throttle = lock(&self.throttle);
+        let sample = known.and_then(|cause| throttle.last_detail(cause));
+        sample.map(|sample| sample.detail.clone()).unwrap_or_default()
     }
 
     /// The number of refusals for each cause, under the names that metrics use.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counts = self.causes.iter().map(|entry| entry.count.load(Ordering::Relaxed));
+        let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         Cause::ALL.iter().map(|cause| cause.counter_name()).zip(counts)
     }
 
@@ -280,65 +264,52 @@ impl Refusals {
 mod tests {
     use std::time::Duration;
 
-    use super::log_throttle::LOG_INTERVAL;
     use super::*;
 
-    /// The detail of a cause's last log line, and the number of refusals since.
-    fn last_line(refusals: &Refusals, cause: Cause) -> (String, u64) {
-        let throttle = refusals.causes[cause as usize].throttle.lock().expect("no panic");
-        let detail = throttle.previous_detail.clone().map(|sample| sample.detail);
-        (detail.unwrap_or_default(), throttle.count)
+    /// Waits until the next lines are due, and returns their causes and counts.
+    async fn next_lines(refusals: &Refusals) -> Vec<(Cause, u64)> {
+        tokio::time::advance(Duration::from_secs(60)).await;
+        lock(&refusals.throttle).flush().map(|(cause, line)| (*cause, line.count)).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_line_is_logged_per_cause_and_minute() {
         let refusals = Refusals::default();
-        for n in 0..100 {
-            refusals.record(Cause::Origin, || n.to_string());
-        }
-        refusals.record(Cause::Rate, || "other".to_owned());
-        assert_eq!(last_line(&refusals, Cause::Origin), ("0".to_owned(), 99));
-        assert_eq!(last_line(&refusals, Cause::Rate), ("other".to_owned(), 0));
+        let is_logged = |cause, detail| {
+            refusals.record_and_log(cause, || Sample { detail, span: Span::none() })
+        };
+        let logged = (0..100).filter(|n| is_logged(Cause::Origin, n.to_string()));
+        assert_eq!(logged.collect::<Vec<_>>(), [0]);
+        assert!(is_logged(Cause::Rate, "other".to_owned()));
+        assert_eq!(refusals.last_detail("rate"), "other");
         refusals.flush_log();
-        assert_eq!(last_line(&refusals, Cause::Origin).1, 99, "the interval hasn't elapsed");
-        tokio::time::advance(LOG_INTERVAL).await;
-        refusals.flush_log();
-        assert_eq!(last_line(&refusals, Cause::Origin).1, 0);
+        assert_eq!(next_lines(&refusals).await, [(Cause::Origin, 99)]);
         let counts: Vec<_> = refusals.counts().filter(|(_, count)| *count > 0).collect();
         assert_eq!(counts, [("refused_origin", 100), ("refused_rate", 1)]);
+        refusals.record(Cause::Origin, String::new);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        refusals.flush_log();
+        assert!(next_lines(&refusals).await.is_empty(), "the flush has logged it");
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_distinct_token_error_is_logged_immediately_and_a_flood_is_throttled() {
-        let refusals = Refusals::default();
-        let suppressed_after = |reason: &str| {
-            refusals.record_for_user("c1", "alice", Cause::TokenClaim, reason);
-            last_line(&refusals, Cause::TokenClaim).1
-        };
+        let errors = [
+            "exp was 5 s ago",
+            "aud is \"one\", and must be \"app\"",
+            "exp was 7 s ago",
+            "aud is \"other\", and must be \"app\"",
+        ];
+        let flood = ('a'..='z').map(String::from);
+        let reasons: Vec<_> = errors.map(String::from).into_iter().chain(flood).collect();
         // An error that was logged doesn't count toward the next line.
-        assert_eq!(suppressed_after("exp was 5 s ago"), 0);
-        assert_eq!(suppressed_after("aud is \"one\", and must be \"app\""), 0);
-        assert_eq!(suppressed_after("exp was 7 s ago"), 1);
-        assert_eq!(suppressed_after("aud is \"other\", and must be \"app\""), 2);
-        let mut suppressed = 0;
-        for c in b'a'..=b'z' {
-            suppressed = suppressed_after(&char::from(c).to_string());
+        for (sent, suppressed) in [(1, 0), (2, 0), (3, 1), (4, 2), (4 + 26, 2 + 26 - 8)] {
+            let refusals = Refusals::default();
+            for reason in &reasons[..sent] {
+                refusals.record_for_user("c1", "alice", Cause::TokenClaim, reason);
+            }
+            let count: u64 = next_lines(&refusals).await.iter().map(|(_, count)| count).sum();
+            assert_eq!(count, suppressed, "after {sent} errors");
         }
-        assert_eq!(suppressed, 2 + 26 - 8);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn two_different_errors_of_one_cause_are_both_logged() {
-        let refusals = Refusals::default();
-        let mut lines = Vec::new();
-        for second in 0..200 {
-            let reason = if second % 2 == 1 || second < 20 { "sub" } else { "exp" };
-            refusals.record(Cause::TokenClaim, || reason.to_owned());
-            refusals.flush_log();
-            lines.push(last_line(&refusals, Cause::TokenClaim).0);
-            tokio::time::advance(Duration::from_secs(1)).await;
-        }
-        lines.dedup();
-        assert_eq!(lines, ["sub", "exp", "sub", "exp"]);
     }
 }

@@ -15,7 +15,6 @@ mod jwks;
 mod key;
 mod lifetime;
 mod parse;
-mod rate_limiter;
 mod signing;
 #[cfg(test)]
 mod tests;
@@ -24,14 +23,15 @@ pub use claims::{ConnectClaims, Credentials, Grant, SubscriptionClaims};
 pub use jwks::{KEYS_MAX, KeySet, KeySetError};
 pub use key::{Key, KeyError};
 pub use lifetime::Lifetime;
-pub use rate_limiter::TOKENS_PER_SECOND;
-pub(super) use rate_limiter::TokenRateLimiter;
 pub use signing::{SigningError, SigningKey};
 
 use claims::RawClaims;
 use jwks::SignatureCheck;
 use parse::{decode_part, excerpt, parse_part};
 
+/// The sustained number of tokens that one client may send per second. Some signatures take a millisecond to verify,
+/// which blocks the thread.
+pub const TOKENS_PER_SECOND: u32 = 20;
 /// The tolerated clock skew between the token issuer and this node, in seconds. Connections and subscriptions stay open
 /// this long after their token expires.
 pub const LEEWAY_SECONDS: u64 = 30;

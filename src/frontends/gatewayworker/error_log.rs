@@ -1,13 +1,13 @@
 //! Logs errors of PHP processes, limited to one line a minute for each kind, so that nobody can fill the disk.
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tracing::field::display;
 
-use orbweb_gateway::{LogThrottle, ThrottledLine, excerpt};
+use orbweb_gateway::excerpt;
+use orbweb_runtime::log::{LogThrottle, ThrottledLine};
 
 /// The kind of an error. Each kind has its own rate limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PhpErrorKind {
     /// A connection limit was reached.
     ConnectionLimit,
@@ -31,9 +31,13 @@ pub(super) enum PhpErrorKind {
 type Detail = (Option<IpAddr>, String);
 
 /// A rate-limited log of errors of PHP processes.
-#[derive(Debug, Default)]
-pub(super) struct ErrorLog {
-    limiters: BTreeMap<PhpErrorKind, LogThrottle<Detail>>,
+#[derive(Debug)]
+pub(super) struct ErrorLog(LogThrottle<PhpErrorKind, Detail>);
+
+impl Default for ErrorLog {
+    fn default() -> Self {
+        Self(LogThrottle::unbounded())
+    }
 }
 
 impl ErrorLog {
@@ -43,19 +47,14 @@ impl ErrorLog {
         from: Option<IpAddr>,
         reason: impl FnOnce() -> String,
     ) {
-        let limiter = self.limiters.entry(kind).or_default();
-        if let Some(line) = limiter.record(|| (from, excerpt(reason()))) {
+        if let Some(line) = self.0.record_with(&kind, || (from, excerpt(reason()))) {
             log(kind, line);
         }
     }
 
     /// Logs how many errors were suppressed since the last line of each kind. Call it periodically.
     pub(super) fn flush(&mut self) {
-        for (kind, limiter) in &mut self.limiters {
-            if let Some(line) = limiter.flush() {
-                log(*kind, line);
-            }
-        }
+        self.0.flush().for_each(|(kind, line)| log(*kind, line));
     }
 }
 

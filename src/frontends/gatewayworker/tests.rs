@@ -11,7 +11,10 @@ use tungstenite::{Message, WebSocket};
 use super::frame::php_frame;
 use super::*;
 
+mod allow_all;
 mod nodes;
+
+pub(crate) use allow_all::AllowAll;
 
 /// Longer than any step takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -84,7 +87,7 @@ fn fixture_with_cluster(
     let (cluster, cluster_rx) = watch::channel(cluster);
     let (envelopes, envelope_rx) = mpsc::unbounded_channel();
     let transport = Arc::new(TestTransport { local_node, envelopes, network: network.clone() });
-    let admission = AdmissionControl::allow_all();
+    let admission = Arc::new(AllowAll::default());
     let direct_links = mpsc::channel(1).1;
     let (gateways, cluster_in) = (watch::Sender::default(), cluster_rx);
     let dependencies = Dependencies {

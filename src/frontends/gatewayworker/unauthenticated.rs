@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use orbweb_gateway::client_network;
+use orbweb_runtime::address::client_network;
 
 /// Maximum number of unauthenticated clients. The same limit applies separately to PHP processes.
 pub const UNAUTHENTICATED_MAX: usize = 1024;

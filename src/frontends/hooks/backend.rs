@@ -22,7 +22,7 @@ use super::stats::{HookMetrics, HookStats};
 use super::transport::{HookResponse, HookTransport};
 use orbweb_client::traces::TRACEPARENT;
 use orbweb_config::{Hook, OnFailure, SecretString};
-use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::tasks::{self, lock};
 
 /// Maximum number of concurrent calls to one hook. It is reached only if the backend responds in time.
@@ -82,7 +82,7 @@ pub struct Backend {
     pending_bytes: AtomicUsize,
     pending_bytes_max: usize,
     metrics: HookMetrics,
-    logged_errors: Mutex<LogRateLimiter>,
+    logged_errors: Mutex<LogThrottle>,
 }
 
 impl Backend {

@@ -32,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use entry::ConnectionState;
 use metrics::ProtocolMetrics;
-use orbweb_runtime::log::{LogRateLimiter, span};
+use orbweb_runtime::log::{LogThrottle, span};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks::lock;
 
@@ -81,7 +81,7 @@ struct Inner {
     connections: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     last_id: AtomicU64,
     metrics: [ProtocolMetrics; PortProtocol::ALL.len()],
-    log_limiter: Mutex<LogRateLimiter>,
+    log_limiter: Mutex<LogThrottle>,
     /// Cancelled when the node first becomes ready.
     opened: CancellationToken,
     /// Cancelled when the node announces that it is leaving.

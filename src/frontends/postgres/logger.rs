@@ -1,11 +1,11 @@
 //! Rate-limited logging of rows that aren't published: each cause is logged immediately, and then once a minute.
-use orbweb_runtime::log::LogRateLimiter;
+use orbweb_runtime::log::LogThrottle;
 
 /// Logs the state of the outbox reader and its failures.
 #[derive(Debug, Default)]
 pub struct OutboxLogger {
-    retry_limiter: LogRateLimiter,
-    refusal_limiter: LogRateLimiter,
+    retry_limiter: LogThrottle,
+    refusal_limiter: LogThrottle,
     /// Number of rows refused since the last log line about a refusal.
     refused_count: usize,
     /// Whether the last logged state is that this node is reading.

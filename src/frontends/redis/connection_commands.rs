@@ -36,7 +36,7 @@ pub(super) fn hello(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, 
         };
     }
     if session.rights.is_none() {
-        session.throttle.record();
+        session.throttle.record(session.service.started_at);
         return Err(Resp::static_error(
             "NOAUTH HELLO must be called with the client already authenticated; or send HELLO 3 AUTH default PASSWORD",
         ));
@@ -73,7 +73,7 @@ fn authenticate(session: &mut RedisSession, user: &[u8], password: &[u8]) -> Res
         false => (user == b"default").then_some(PortRights::ALL),
     };
     if rights.is_none() {
-        session.throttle.record();
+        session.throttle.record(session.service.started_at);
         return Err(Resp::static_error(
             "WRONGPASS invalid username-password pair or user is disabled.",
         ));

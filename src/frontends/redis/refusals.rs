@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use orbweb_ports::{ConnectionEntry, ConnectionInfo};
 use orbweb_runtime::log::span;
+use orbweb_runtime::rate_limit::{Rate, TokenBucket};
 use orbweb_runtime::tasks::lock;
 
 /// Maximum number of unknown commands that get their own metric label and log entry.
@@ -19,10 +20,8 @@ const NAMES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 32;
 /// The label of all other unknown commands.
 const OTHER_LABEL: &str = "other";
-/// The sustained rate limit: one refusal per client in this interval.
-const REFUSAL_INTERVAL: Duration = Duration::from_millis(10);
-/// The number of refusals allowed in a burst, without delay.
-const REFUSAL_BURST: u32 = 200;
+/// A client that is refused more often than this is delayed.
+const REFUSAL_RATE: Rate = Rate::per_second(100);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct UnknownCommandLabel {
@@ -60,21 +59,20 @@ impl UnknownCommands {
     }
 }
 
-/// A leaky-bucket rate limiter for the refusals of one client.
+/// Delays a client that exceeds [`REFUSAL_RATE`].
 #[derive(Debug, Default)]
 pub(super) struct RefusalThrottle {
-    /// When the bucket will be empty, at one refusal per interval.
-    drained_at: Option<Instant>,
+    bucket: TokenBucket,
+    /// Stored, so that accepted commands don't read the clock.
     delay: Option<Duration>,
 }
 
 impl RefusalThrottle {
-    pub(super) fn record(&mut self) {
-        let now = Instant::now();
-        let drained_at =
-            self.drained_at.map_or(now, |previous| previous.max(now)) + REFUSAL_INTERVAL;
-        self.drained_at = Some(drained_at);
-        self.delay = (drained_at - now).checked_sub(REFUSAL_INTERVAL * REFUSAL_BURST);
+    /// Counts a refusal. `started_at` is the start of the service.
+    pub(super) fn record(&mut self, started_at: Instant) {
+        let now_ns = started_at.elapsed().as_nanos() as u64;
+        self.bucket.take(now_ns, REFUSAL_RATE);
+        self.delay = self.bucket.delay(now_ns, REFUSAL_RATE);
     }
 
     /// Returns how long the client's next command must wait.
@@ -92,13 +90,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_client_that_is_constantly_refused_is_throttled() {
         let (mut throttle, start) = (RefusalThrottle::default(), Instant::now());
-        for _ in 0..REFUSAL_BURST + 100 {
-            throttle.record();
+        // The burst is 200.
+        for _ in 0..300 {
+            throttle.record(start);
             advance(throttle.take_delay().unwrap_or_default()).await;
         }
         assert_eq!(start.elapsed(), Duration::from_secs(1));
         advance(Duration::from_secs(1)).await;
-        throttle.record();
+        throttle.record(start);
         assert_eq!(throttle.take_delay(), None);
     }
 }

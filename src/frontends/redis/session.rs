@@ -300,13 +300,13 @@ impl RedisSession {
 
     fn count_rejection(&mut self, reason: &'static str, error: Resp) -> Resp {
         self.entry.count_refusal(reason);
-        self.throttle.record();
+        self.throttle.record(self.service.started_at);
         error
     }
 
     fn record_unknown_command(&mut self, name: &str) {
         self.entry.count_refusal("unknown_command");
-        self.throttle.record();
+        self.throttle.record(self.service.started_at);
         // Unauthenticated clients must not fill the log or use up the metric labels.
         if self.rights.is_some() {
             self.service.unknown_commands.record(name, &self.entry);

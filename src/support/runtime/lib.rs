@@ -1,8 +1,10 @@
-//! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], [`mod@metrics`], and
-//! bounded readers of [`files`] and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
+//! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], [`mod@metrics`], token
+//! buckets for a [`rate_limit`], and bounded readers of [`files`] and of a [`request_body`]. Nothing here knows a
+//! client protocol or the state machines.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod address;
 pub mod files;
 pub mod latency;
 pub mod linger;
@@ -10,6 +12,7 @@ pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod nonblocking_writer;
+pub mod rate_limit;
 pub mod request_body;
 pub mod root_cas;
 pub mod sanitize;

@@ -21,13 +21,13 @@ use format::SpanFieldsLayer;
 
 mod fields;
 mod format;
-mod rate_limiter;
 pub mod span;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
-pub use rate_limiter::LogRateLimiter;
+pub use throttle::{LogThrottle, ThrottledLine};
 
 /// How long the process waits at exit for buffered lines to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,11 +1,12 @@
 //! Rate-limits login attempts on the admin page.
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use orbweb_runtime::address::client_network;
 use orbweb_runtime::tasks::lock;
 
 /// Maximum number of failed logins per address within [`WINDOW`].
@@ -26,7 +27,7 @@ impl LoginLimiter {
         if counters.len() >= ADDRESSES_MAX {
             counters.retain(|_, (_, since)| since.elapsed() < WINDOW);
         }
-        let address = network(address);
+        let address = client_network(address);
         if counters.len() >= ADDRESSES_MAX && !counters.contains_key(&address) {
             return false;
         }
@@ -40,15 +41,7 @@ impl LoginLimiter {
 
     /// Resets the counter of an address after a successful login.
     pub(super) fn reset(&self, address: IpAddr) {
-        lock(&self.0).remove(&network(address));
-    }
-}
-
-/// Maps an IPv6 address to its /64 network, because one user can control all addresses in it.
-fn network(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-        IpAddr::V4(_) => address,
+        lock(&self.0).remove(&client_network(address));
     }
 }
 

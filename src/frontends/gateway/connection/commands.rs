@@ -12,6 +12,7 @@ use orbweb_centrifuge::{Commands, Format, json_commands, protobuf_commands};
 use orbweb_config::ClientLimits;
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_runtime::log::span;
+use orbweb_runtime::rate_limit::Rate;
 
 /// After this timeout, the shard replies to a connect command with the subscriptions that are ready. SDKs wait 5 s.
 const CONNECT_WAIT_TICKS: u64 = 3 * TICKS_PER_SECOND;
@@ -76,9 +77,7 @@ impl<S> Connection<S> {
             // A command that is replayed with its hook response has already been counted.
             if self.session.hooks.has_response() {
                 processed.has_uncounted = true;
-            } else if !self.session.requests.has_capacity(bounds)
-                || !self.bucket.has_tokens(now, bounds)
-            {
+            } else if !self.session.requests.has_capacity(bounds) || !self.has_tokens(now, bounds) {
                 (processed.has_uncounted, processed.bytes) = (true, start);
                 break;
             } else {
@@ -120,8 +119,19 @@ impl<S> Connection<S> {
         now: u64,
         bounds: &ClientLimits,
     ) -> Result<(), LimitExceeded> {
-        self.bucket.take(now, bounds);
+        self.bucket.take(tick_ns(now), command_rate(bounds));
+        self.last_command_at = now;
         self.session.quota.count_command()
+    }
+
+    /// Whether the connection's rate limit allows another command.
+    fn has_tokens(&self, now: u64, bounds: &ClientLimits) -> bool {
+        self.bucket.delay(tick_ns(now), command_rate(bounds)).is_none()
+    }
+
+    /// Applies a reloaded command rate.
+    pub(crate) fn change_command_rate(&mut self, now: u64, old: &ClientLimits, new: &ClientLimits) {
+        self.bucket.change_rate(tick_ns(now), command_rate(old), command_rate(new));
     }
 
     /// Buffers commands until after the connect reply. Returns false if the buffer is over its limit.
@@ -137,24 +147,24 @@ impl<S> Connection<S> {
     }
 
     /// Whether there are deferred commands that can be processed now.
-    pub(crate) fn can_resume(&mut self, now: u64, bounds: &ClientLimits) -> bool {
+    pub(crate) fn can_resume(&self, now: u64, bounds: &ClientLimits) -> bool {
         let has_pending = !self.deferred.is_empty() && !self.session.hooks.has_queued();
         let is_ready = has_pending
             && !self.has_too_many_unread_replies()
             && self.session.requests.is_at_most_half_full(bounds);
-        is_ready && self.bucket.has_tokens(now, bounds)
+        is_ready && self.has_tokens(now, bounds)
     }
 
     /// Whether the shard must pause reading from the socket: the client must read its replies first, or some of its
     /// commands are still pending.
-    pub(crate) fn must_pause(&mut self, now: u64, bounds: &ClientLimits) -> bool {
+    pub(crate) fn must_pause(&self, now: u64, bounds: &ClientLimits) -> bool {
         if self.has_too_many_unread_replies() || self.closing {
             return self.has_too_many_unread_replies();
         }
         let has_pending = !self.deferred.is_empty()
             || self.blocked_command_bytes() > bounds.buffered_command_bytes();
         // If input is discarded, commands arrive through the emulation endpoint.
-        (has_pending && !self.discard_input) || !self.bucket.has_tokens(now, bounds)
+        (has_pending && !self.discard_input) || !self.has_tokens(now, bounds)
     }
 
     /// Whether so many replies are queued that the client must read some before its commands are read.
@@ -180,58 +190,27 @@ fn close_rate_limited(effects: &mut Effects, reason: Cow<'static, str>) {
     (effects.close, effects.close_reason) = (Some(DisconnectCode::TooManyRequests), reason);
 }
 
-/// A token bucket that measures time in shard ticks.
-#[derive(Debug)]
-pub(super) struct TokenBucket {
-    /// Commands multiplied by ticks per second, so that no fraction is lost to rounding. If negative, the client has
-    /// exceeded its rate and must wait.
-    tokens: i64,
-    refilled_at: u64,
-    /// The tick at which the last token was taken.
-    pub(super) last_used_at: u64,
+fn command_rate(bounds: &ClientLimits) -> Rate {
+    Rate::per_second(bounds.commands_per_second).with_burst(bounds.commands_burst().into())
 }
 
-impl TokenBucket {
-    pub(super) fn new(now: u64, bounds: &ClientLimits) -> Self {
-        Self { tokens: capacity(bounds), refilled_at: now, last_used_at: now }
-    }
-
-    /// Takes a token, even if the balance becomes negative.
-    fn take(&mut self, now: u64, bounds: &ClientLimits) {
-        self.refill(now, bounds);
-        self.tokens = self.tokens.saturating_sub_unsigned(TICKS_PER_SECOND);
-        self.last_used_at = now;
-    }
-
-    /// Whether the balance is positive.
-    fn has_tokens(&mut self, now: u64, bounds: &ClientLimits) -> bool {
-        self.refill(now, bounds);
-        self.tokens > 0
-    }
-
-    fn refill(&mut self, now: u64, bounds: &ClientLimits) {
-        let gained = (now - self.refilled_at).saturating_mul(bounds.commands_per_second.into());
-        let tokens = self.tokens.saturating_add_unsigned(gained);
-        (self.tokens, self.refilled_at) = (tokens.min(capacity(bounds)), now);
-    }
-}
-
-/// The balance of a full bucket.
-fn capacity(bounds: &ClientLimits) -> i64 {
-    i64::try_from(u64::from(bounds.commands_burst()) * TICKS_PER_SECOND).unwrap_or(i64::MAX)
+fn tick_ns(tick: u64) -> u64 {
+    tick * (1_000_000_000 / TICKS_PER_SECOND)
 }
 
 #[cfg(test)]
 mod tests {
+    use orbweb_runtime::rate_limit::TokenBucket;
+
     use super::*;
 
     #[test]
     fn a_bucket_refills_up_to_its_burst() {
-        let bounds = &ClientLimits::DEFAULT;
-        let mut bucket = TokenBucket::new(10, bounds);
-        let mut taken = |now| {
+        let (mut bucket, rate) = (TokenBucket::default(), command_rate(&ClientLimits::DEFAULT));
+        let mut taken = |tick| {
+            let now = tick_ns(tick);
             let take_one = |_: &u32| {
-                bucket.has_tokens(now, bounds).then(|| bucket.take(now, bounds)).is_some()
+                bucket.delay(now, rate).is_none().then(|| bucket.take(now, rate)).is_some()
             };
             (0..).take_while(take_one).count()
         };
@@ -242,10 +221,10 @@ mod tests {
 
     #[test]
     fn a_negative_balance_recovers_even_at_the_lowest_rate() {
-        let bounds = &ClientLimits { commands_per_second: 1, ..ClientLimits::DEFAULT };
-        let mut bucket = TokenBucket::new(0, bounds);
-        (0..COMMANDS_BURST + 2).for_each(|_| bucket.take(0, bounds));
-        let next = (0..).find(|now| bucket.has_tokens(*now, bounds));
+        let rate = command_rate(&ClientLimits { commands_per_second: 1, ..ClientLimits::DEFAULT });
+        let mut bucket = TokenBucket::default();
+        (0..COMMANDS_BURST + 2).for_each(|_| bucket.take(0, rate));
+        let next = (0..).find(|tick| bucket.delay(tick_ns(*tick), rate).is_none());
         assert_eq!(next, Some(9), "two seconds for the deficit, plus one tick");
     }
 }

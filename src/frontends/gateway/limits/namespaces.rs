@@ -1,10 +1,11 @@
 //! Rate limits for the commands and publications that clients send to each namespace.
 use std::collections::HashMap;
 
+use super::TrafficLimiters;
 use super::exceeded::LimitKind;
-use super::rate::TrafficLimiters;
 use orbweb_config::channels::{Channels, Namespace, Table};
 use orbweb_protocol::channel::Channel;
+use orbweb_runtime::rate_limit::Rate;
 
 /// The namespaces that have limits.
 #[derive(Debug)]
@@ -52,11 +53,14 @@ impl NamespaceLimits {
     ) -> Result<(), (Table<'a>, LimitKind, u32)> {
         let table = Table::of(channel, &self.private_prefix);
         let Some(limit) = self.get(table) else { return Ok(()) };
-        if !limit.rates.commands.try_acquire(now, limit.commands_per_second) {
+        if !limit.rates.commands.try_take(now, Rate::per_second(limit.commands_per_second)) {
             return Err((table, LimitKind::Commands, limit.commands_per_second));
         }
         if is_publication
-            && !limit.rates.publications.try_acquire(now, limit.publications_per_second)
+            && !limit
+                .rates
+                .publications
+                .try_take(now, Rate::per_second(limit.publications_per_second))
         {
             return Err((table, LimitKind::Publications, limit.publications_per_second));
         }

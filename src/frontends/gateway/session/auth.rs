@@ -9,13 +9,14 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::user::TokenRevocation;
+use orbweb_runtime::rate_limit::{Rate, TokenBucket};
 
 use super::{CommandRefusal, Context, RefusalCode};
 use crate::refusals::Cause;
 use crate::rules::Rules;
 use crate::token::{
     ConnectClaims, Credentials, Grant, Lifetime, SubscriptionClaims, TOKENS_PER_SECOND, TokenError,
-    TokenRateLimiter, unverified_user,
+    unverified_user,
 };
 
 /// The reason given for a revoked token.
@@ -25,7 +26,7 @@ pub(super) const REVOKED: &str = "it was revoked";
 #[derive(Debug, Default)]
 pub(crate) struct AuthState {
     /// Limits the rate of token verifications.
-    rate_limiter: TokenRateLimiter,
+    rate_limiter: TokenBucket,
     /// The credentials of the latest connect or refresh.
     pub(super) credentials: Credentials,
     pub(super) lifetime: Lifetime,
@@ -184,7 +185,8 @@ impl AuthState {
 
     /// Applies the rate limit before a token is verified.
     fn check_token_rate(&mut self, ctx: Context<'_>) -> Result<(), CommandRefusal> {
-        if self.rate_limiter.try_acquire(ctx.unix_ms, ctx.rules.bounds.tokens_burst()) {
+        let rate = Rate::per_second(TOKENS_PER_SECOND).with_burst(ctx.rules.bounds.tokens_burst());
+        if self.rate_limiter.try_take(ctx.unix_ms.saturating_mul(1_000_000), rate) {
             return Ok(());
         }
         let reason = format!("the client sends more than {TOKENS_PER_SECOND} tokens per second");

@@ -4,7 +4,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::harness::{config, run, token};
-use crate::Routes;
+use crate::{COMMANDS_BURST, Routes};
 
 #[tokio::test(start_paused = true)]
 async fn after_a_reload_clients_stay_subscribed_and_the_new_settings_apply() {
@@ -34,6 +34,23 @@ async fn after_a_reload_clients_stay_subscribed_and_the_new_settings_apply() {
         harness.gateway.reload(empty).await.expect_err("an empty secret");
         let publish = json!({"id": 7, "publish": {"channel": "chat:x", "data": 1}});
         assert_eq!(alice.request(publish).await["error"]["code"], 103, "nothing has changed");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_higher_command_rate_applies_to_a_client_that_has_used_its_burst() {
+    let mut slow = config();
+    slow.bounds.commands_per_second = 1;
+    run(slow, async |harness| {
+        let mut client = harness.connect("u").await;
+        client.send_text(&"{}\n".repeat(COMMANDS_BURST as usize - 2)).await;
+        client.request(json!({"id": 2, "ping": {}})).await;
+        harness.gateway.reload(config()).await.expect("a valid configuration");
+        let started = tokio::time::Instant::now();
+        client.send_text(&"{}\n".repeat(100)).await;
+        client.request(json!({"id": 3, "ping": {}})).await;
+        assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
     })
     .await;
 }

@@ -6,6 +6,7 @@ use tokio::sync::mpsc::Receiver;
 use super::*;
 use crate::backup::ServingNode;
 use crate::request::ClientChange;
+use crate::tests::AllowAll;
 use orbweb_client::mailbox::ShardSender;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{OperationBody, Subscribed};
@@ -36,8 +37,11 @@ fn fixture(chat: Namespace) -> Fixture {
     let wall_clock = || std::time::Duration::from_millis(7);
     let context =
         BridgeContext { shard: ShardId(3), state_machines, mailbox, node, wall_clock, config };
-    let (bridge, mailbox) =
-        Bridge::new(context, ADDRESS.parse().expect("an address"), AdmissionControl::allow_all());
+    let (bridge, mailbox) = Bridge::new(
+        context,
+        ADDRESS.parse().expect("an address"),
+        std::sync::Arc::new(AllowAll::default()),
+    );
     let mut directory = Directory::default();
     directory.track_members();
     Fixture { bridge, directory, events, _mailbox: (sender, mailbox), subscribed: BTreeMap::new() }

@@ -1,10 +1,8 @@
 //! The bridge's worker task. It publishes bus messages to channels, and subscribes to channels on behalf of processes.
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::{BridgeQueue, BridgedNamespace};
 use crate::bus::router::LocalSubscribers as _;
@@ -18,6 +16,7 @@ use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::payload::{self, Payload};
 use orbweb_protocol::peer::OperationBody;
+use orbweb_runtime::log::LogThrottle;
 
 /// The tag that names the protocol of the publishing process.
 const VIA_TAG: &str = "via";
@@ -25,8 +24,6 @@ const VIA_TAG: &str = "via";
 const IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of replies and deliveries received from the mailbox at once.
 const BATCH_SIZE: usize = 256;
-/// Minimum interval between log entries about messages that weren't shared.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The request number of all publish requests. Subscriptions have higher numbers.
 const PUBLISH_REQUEST_NUMBER: u64 = 0;
 
@@ -58,7 +55,7 @@ pub(super) struct BridgeWorker {
     /// The number of subscriber changes taken from the queue.
     change_count: u64,
     in_flight: usize,
-    last_logged: Option<Instant>,
+    log_throttle: LogThrottle<()>,
 }
 
 impl BridgeWorker {
@@ -74,7 +71,7 @@ impl BridgeWorker {
             last_request_number: PUBLISH_REQUEST_NUMBER,
             change_count: 0,
             in_flight: 0,
-            last_logged: None,
+            log_throttle: LogThrottle::default(),
         }
     }
 
@@ -291,8 +288,7 @@ impl BridgeWorker {
 
     fn record_unshared(&mut self, messages: u64, reason: &str) {
         self.with_queue(|bridge| bridge.unshared += messages);
-        if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL) {
-            self.last_logged = Some(Instant::now());
+        if self.log_throttle.record(&()).is_some() {
             tracing::warn!(namespace = self.namespace.name, why = reason, "bus.not_shared");
         }
     }
