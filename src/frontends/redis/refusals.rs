@@ -4,13 +4,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use orbweb_ports::{ConnectionEntry, ConnectionInfo};
 use orbweb_runtime::log::span;
+use orbweb_runtime::metrics::{Counter, register};
 use orbweb_runtime::rate_limit::{Rate, TokenBucket};
 use orbweb_runtime::tasks::lock;
 
@@ -28,18 +28,26 @@ struct UnknownCommandLabel {
     command: String,
 }
 
+orbweb_runtime::metrics! {
+    /// The metrics of unsupported commands. Clones share the same values.
+    #[derive(Clone, Debug, Default)]
+    struct UnknownCommandStats {
+        /// Calls of Redis commands that this node doesn't support.
+        "orbweb_redis_unknown_commands" => calls: Family<UnknownCommandLabel, Counter>,
+    }
+}
+
 /// Tracks the unsupported commands that clients have sent.
 #[derive(Debug, Default)]
 pub(super) struct UnknownCommands {
-    calls: Family<UnknownCommandLabel, Counter>,
+    stats: UnknownCommandStats,
     logged: Mutex<BTreeSet<String>>,
 }
 
 impl UnknownCommands {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let unknown = Self::default();
-        let help = "Calls of Redis commands that this node doesn't support";
-        registry.register("orbweb_redis_unknown_commands", help, unknown.calls.clone());
+        register(registry, unknown.stats.clone());
         unknown
     }
 
@@ -55,7 +63,7 @@ impl UnknownCommands {
             let _span = span::connection(&address).entered();
             tracing::warn!(command, client, library, address, "redis.unknown_command");
         }
-        self.calls.get_or_create(&UnknownCommandLabel { command: command.to_owned() }).inc();
+        self.stats.calls.get_or_create(&UnknownCommandLabel { command: command.to_owned() }).add(1);
     }
 }
 
