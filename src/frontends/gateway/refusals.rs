@@ -251,13 +251,6 @@ impl Refusals {
         let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
         Cause::ALL.iter().map(|cause| cause.counter_name()).zip(counts)
     }
-
-    /// The help text of a counter, by its name in metrics.
-    pub fn help(counter: &str) -> Option<String> {
-        let cause = Cause::ALL.iter().find(|cause| cause.counter_name() == counter)?;
-        let (description, advice) = (cause.description(), cause.advice());
-        Some(format!("Client requests refused because {description}. {advice}"))
-    }
 }
 
 #[cfg(test)]
