@@ -84,7 +84,7 @@ impl SelfCheck {
                 .chain(client_certificates)
                 .collect(),
             links: links.iter().map(link_diagnostics).collect(),
-            lifelines: peers.map_or(0, |peers| peers.stats().liveness_connections),
+            lifelines: peers.map_or(0, Peers::liveness_connection_count),
             unreached: unreachable.iter().take(UNREACHABLE_MAX).map(ToString::to_string).collect(),
             settings: BTreeMap::clone(&self.fingerprints.load()),
             api_keys_fingerprint: self.api_keys_fingerprint.load_full().as_deref().cloned(),

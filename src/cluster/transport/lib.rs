@@ -52,7 +52,7 @@ pub use liveness::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 pub use orbweb_runtime::secret::Secret;
 pub use registry::Relays;
 pub use send::SendOutcome;
-pub use stats::{LinkStatus, LivenessStats};
+pub use stats::LinkStatus;
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
 
@@ -306,11 +306,6 @@ impl Peers {
 
     fn direct_link_count(&self) -> usize {
         Arc::strong_count(&self.mesh.direct_link_refs) - 1
-    }
-
-    /// The state of the liveness connections.
-    pub fn stats(&self) -> LivenessStats {
-        LivenessStats { liveness_connections: self.liveness_connection_count() }
     }
 
     fn counters(&self) -> &stats::PeersStats {

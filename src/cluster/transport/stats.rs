@@ -109,10 +109,3 @@ impl Metrics for Peers {
         }
     }
 }
-
-/// The state of the liveness connections.
-#[derive(Debug)]
-pub struct LivenessStats {
-    /// The number of open ones.
-    pub liveness_connections: u64,
-}
