@@ -205,7 +205,7 @@ impl Cluster {
         let client = Client {
             number,
             sdk: if self.rng.random_bool(0.5) { Sdk::JavaScript } else { Sdk::Other },
-            token: user.as_deref().map(Setup::token).transpose()?,
+            token: user.as_deref().map(Setup::token),
             channels,
             first_node: Some(number % self.setup.nodes),
             publish_interval: Duration::from_millis(self.setup.publish_interval_ms),

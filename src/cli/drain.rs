@@ -7,10 +7,11 @@ use clap::Args;
 use humantime_serde::re::humantime;
 use serde_json::json;
 
-use super::target::{TargetFlags, is_timeout, parse_wait_duration};
+use super::target::{TargetFlags, parse_wait_duration};
 use crate::cli::CommandResult;
 use orbweb_api::DrainOutcome;
 use orbweb_config::ProcessEnv;
+use orbweb_runtime::http_client::is_timeout;
 
 /// The node has left, but no other node took over some of its slots.
 const EXIT_SLOTS_LEFT: u8 = 3;

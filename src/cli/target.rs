@@ -5,17 +5,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use humantime_serde::re::humantime;
+use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ureq::http::Response;
-use ureq::tls::TlsConfig;
-use ureq::{Agent, Body};
+use url::form_urlencoded::Serializer;
 
 use super::flags::ConfigFlag;
 use super::tls;
 use orbweb_api::Readiness;
 use orbweb_config::ProcessEnv;
+use orbweb_runtime::http_client::{Request, Response};
+use orbweb_runtime::root_cas::client_config_for;
 
 /// The timeout for a request. The node may have to query its peers first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +46,7 @@ pub(super) struct TargetFlags {
 pub(super) struct ApiClient {
     url: String,
     key: Option<String>,
-    agent: Agent,
+    tls: ClientConfig,
 }
 
 /// A reply of the API.
@@ -96,7 +97,7 @@ impl TargetFlags {
         let key = self.api_key.clone().or(configured);
         match &self.node {
             Some(url) => ApiClient::new(url, key),
-            None => Ok(ApiClient::with_tls(tls::accept_any(), local_url(), key)),
+            None => Ok(ApiClient { url: local_url(), key, tls: tls::accept_any() }),
         }
     }
 }
@@ -105,20 +106,10 @@ impl ApiClient {
     /// Creates a client for a URL, with or without `http://`.
     pub(super) fn new(url: &str, key: Option<String>) -> anyhow::Result<Self> {
         let url = url.trim_end_matches('/');
-        if url.starts_with("https://") {
-            return Ok(Self::with_tls(tls::system_tls_config()?, url.to_owned(), key));
-        }
-        let url = if url.starts_with("http://") { url.to_owned() } else { format!("http://{url}") };
-        Ok(Self::with_tls(tls::reject_all(), url, key))
-    }
-
-    fn with_tls(tls: TlsConfig, url: String, key: Option<String>) -> Self {
-        let config = Agent::config_builder()
-            .tls_config(tls)
-            .timeout_global(Some(REQUEST_TIMEOUT))
-            .http_status_as_error(false)
-            .proxy(None);
-        Self { url, key, agent: config.build().into() }
+        let has_scheme = url.starts_with("http://") || url.starts_with("https://");
+        let url = if has_scheme { url.to_owned() } else { format!("http://{url}") };
+        // A plain HTTP address trusts no certificate. If it redirects to HTTPS, the user must specify that address.
+        Ok(Self { tls: client_config_for(&url)?, url, key })
     }
 
     pub(super) fn url(&self) -> &str {
@@ -136,25 +127,20 @@ impl ApiClient {
 
     /// Checks readiness with a shorter timeout.
     pub(super) fn readiness_with_timeout(&self, time_limit: Duration) -> anyhow::Result<Readiness> {
-        let request = self.agent.get(format!("{}/readyz", self.url));
-        let mut response = request
-            .config()
-            .timeout_global(Some(time_limit.min(REQUEST_TIMEOUT)))
-            .build()
-            .call()
-            .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not respond", self.url))?;
-        self.parse_response(&mut response)
+        let request = Request::get(format!("{}/readyz", self.url));
+        self.parse_response(self.send(request, time_limit.min(REQUEST_TIMEOUT))?)
+    }
+
+    fn send(&self, request: Request, time_limit: Duration) -> anyhow::Result<Response> {
+        let response = request.tls(self.tls.clone()).follow_redirects().send(time_limit);
+        response.with_context(|| format!("{} does not respond", self.url))
     }
 
     /// Parses an API response. On failure, the error explains what else is at the address.
-    fn parse_response<T: DeserializeOwned>(
-        &self,
-        response: &mut Response<Body>,
-    ) -> anyhow::Result<T> {
+    fn parse_response<T: DeserializeOwned>(&self, response: Response) -> anyhow::Result<T> {
         let url = &self.url;
-        let text = response.body_mut().read_to_string();
-        let text = text.with_context(|| format!("{url} sent a response that isn't text"))?;
+        let text =
+            response.text().with_context(|| format!("{url} sent a response that isn't text"))?;
         match serde_json::from_str(&text) {
             Ok(value) => Ok(value),
             Err(_) if text.starts_with(TLS_ONLY_PREFIX) => {
@@ -169,9 +155,8 @@ impl ApiClient {
 
     /// Whether the address serves a node's welcome page.
     fn serves_welcome_page(&self) -> bool {
-        let page = self.agent.get(format!("{}/", self.url)).call();
-        let text = page.and_then(|mut page| page.body_mut().read_to_string());
-        text.is_ok_and(|text| text.starts_with(WELCOME_PAGE_PREFIX))
+        let page = self.send(Request::get(format!("{}/", self.url)), REQUEST_TIMEOUT);
+        page.is_ok_and(|page| page.text().is_ok_and(|text| text.starts_with(WELCOME_PAGE_PREFIX)))
     }
 
     /// Calls a method of the API.
@@ -190,18 +175,10 @@ impl ApiClient {
         method: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
-        let key = self.key()?;
-        let request = self.agent.post(format!("{}/api/{method}", self.url));
-        let mut response = request
-            .config()
-            .timeout_global(Some(time_limit))
-            .build()
-            .header("x-api-key", key)
-            .header("content-type", "application/json")
-            .send(&serde_json::to_vec(body)?[..])
-            .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not respond", self.url))?;
-        self.unwrap_reply(self.parse_response(&mut response)?)
+        let request =
+            Request::post_json(format!("{}/api/{method}", self.url), serde_json::to_vec(body)?);
+        let response = self.send(request.header("x-api-key", self.key()?), time_limit)?;
+        self.unwrap_reply(self.parse_response(response)?)
     }
 
     /// Requests a streaming response, which continues until either side closes it.
@@ -210,26 +187,13 @@ impl ApiClient {
         method: &str,
         query: &[(&str, &str)],
     ) -> anyhow::Result<impl Read + use<>> {
-        let request = self.agent.get(format!("{}/api/{method}", self.url));
-        let request = request.query_pairs(query.iter().copied());
-        let mut response = request
-            .config()
-            .timeout_global(None)
-            .timeout_connect(Some(REQUEST_TIMEOUT))
-            .timeout_recv_response(Some(REQUEST_TIMEOUT))
-            .build()
-            .header("x-api-key", self.key()?)
-            .call()
-            .map_err(tls::explain_error)
-            .with_context(|| format!("{} does not respond", self.url))?;
-        let content_type = response
-            .headers()
-            .get("content-type")
-            .and_then(|content_type| content_type.to_str().ok());
-        if content_type == Some(STREAM_CONTENT_TYPE) {
-            return Ok(response.into_body().into_reader());
+        let query = Serializer::new(String::new()).extend_pairs(query.iter().copied()).finish();
+        let request = Request::get(format!("{}/api/{method}?{query}", self.url));
+        let response = self.send(request.header("x-api-key", self.key()?), REQUEST_TIMEOUT)?;
+        if response.header("content-type") == Some(STREAM_CONTENT_TYPE) {
+            return Ok(response.without_timeout());
         }
-        self.unwrap_reply::<Value>(self.parse_response(&mut response)?)?;
+        self.unwrap_reply::<Value>(self.parse_response(response)?)?;
         bail!("{} did not respond to `{method}` with a stream", self.url)
     }
 
@@ -244,11 +208,6 @@ impl ApiClient {
             ApiReply { .. } => bail!("{} returned neither a result nor an error", self.url),
         }
     }
-}
-
-/// Whether a call timed out.
-pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(ureq::Error::Timeout(_)))
 }
 
 /// Parses how long a command should wait.

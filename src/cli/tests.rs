@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
 use super::*;
+use orbweb_testing::jwt;
 use orbweb_transport::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
 #[expect(clippy::duplicate_mod, reason = "the tests of `node` also use it to create certificates")]
@@ -149,15 +149,19 @@ fn tokens_carry_their_claims_and_are_signed() {
         "token --config {path} --user alice --ttl 5m --info {{\"n\":1}} --channel a --channel b"
     );
     let token = orbweb(&line).expect("a token").1;
-    let decode = |key: &str| {
-        let key = DecodingKey::from_secret(key.as_bytes());
-        jsonwebtoken::decode::<Value>(token.trim(), &key, &Validation::new(Algorithm::HS256))
-    };
-    let claims = decode(HMAC).expect("our signature").claims;
+    let [header, claims] = [0, 1].map(|index| {
+        let part = URL_SAFE_NO_PAD.decode(token.split('.').nth(index).expect("three parts"));
+        String::from_utf8(part.expect("base64url")).expect("text")
+    });
+    let signed_with = |key: &str| jwt::hs256_with_header(key.as_bytes(), &header, &claims);
+    assert_eq!(token.trim(), signed_with(HMAC));
+    assert!(header.contains(r#""alg":"HS256""#), "{header}");
+    let claims: Value = serde_json::from_str(&claims).expect("JSON");
+    assert!(claims["exp"].as_u64() > Some(orbweb_protocol::time::wall_time().as_secs()));
     assert_eq!((&claims["sub"], &claims["info"]), (&json!("alice"), &json!({"n": 1})));
     assert_eq!(claims["channels"], json!(["a", "b"]));
     assert_eq!(claims["exp"].as_u64(), claims["iat"].as_u64().map(|iat| iat + 300));
-    assert!(decode("another key of the same length!!").is_err());
+    assert_ne!(token.trim(), signed_with("another key of the same length!!"));
 }
 
 #[test]

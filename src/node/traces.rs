@@ -15,8 +15,8 @@ use orbweb_config::Config;
 use orbweb_config::secret::masked_url;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::http_client::Request;
 use orbweb_runtime::log::LogThrottle;
-use orbweb_runtime::root_cas::{explain_error, http_agent};
 
 /// The maximum number of spans per request.
 const BATCH_SPANS_MAX: usize = 512;
@@ -131,15 +131,11 @@ fn deserialize_u64<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error>
 }
 
 fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
-    let request = http_agent(url, TIMEOUT)?.post(url);
-    let mut response = request
-        .send_json(body)
-        .map_err(explain_error)
-        .with_context(|| format!("{} doesn't respond", masked_url(url)))?;
-    let status = response.status();
+    let response = Request::post_json(url, body.to_string()).send(TIMEOUT);
+    let response = response.with_context(|| format!("{} doesn't respond", masked_url(url)))?;
+    let status = response.status;
     if [429, 502, 503, 504].contains(&status.as_u16()) {
-        let delay =
-            response.headers().get("retry-after").and_then(|it| it.to_str().ok()?.parse().ok());
+        let delay = response.header("retry-after").and_then(|it| it.parse().ok());
         return Ok(CollectorResponse::Busy(
             delay.map_or(RETRY_DELAY, Duration::from_secs).min(RETRY_DELAY_MAX),
         ));
@@ -155,7 +151,8 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
         partial: Option<PartialSuccess>,
     }
     // Many collectors send an empty body, and a body that isn't JSON reports no rejected spans.
-    let body: CollectorBody = response.body_mut().read_json().unwrap_or_default();
+    let body: CollectorBody =
+        serde_json::from_str(&response.text().unwrap_or_default()).unwrap_or_default();
     Ok(CollectorResponse::Accepted(body.partial.unwrap_or_default()))
 }
 

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::processes::ProcessCluster;
+use super::status_client;
 use crate::checkers::{agreement, delivery, presence_queries};
 use crate::cluster::client::Activity;
 use crate::cluster::setup::node_name;
@@ -35,7 +36,7 @@ impl ProcessCluster {
     pub(super) async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         for node in self.running() {
-            while let Err(not_ready) = self.status_client.ready(node).await {
+            while let Err(not_ready) = status_client::ready(node).await {
                 self.check_alive().await?;
                 let reason = format!("{} within {START_TIMEOUT:?}", node_name(node));
                 ensure!(Instant::now() < deadline, "I8: {reason}: {not_ready:#}");
@@ -78,7 +79,7 @@ impl ProcessCluster {
         let running = self.running();
         let names: Vec<String> = running.iter().map(|node| node_name(*node)).collect();
         for node in running {
-            let reports = self.status_client.status(node).await?;
+            let reports = status_client::status(node).await?;
             agreement::check_reports(&node_name(node), &names, &reports, quiescent)?;
             let owned: u32 = reports.iter().map(|report| report.slots_owned).sum();
             let slots = self.setup.slots;

@@ -16,7 +16,6 @@ use super::node::{Installation, Node};
 use super::options::{self, Arguments};
 use super::sdk::SdkClient;
 use super::setup;
-use super::status_client::StatusClient;
 use super::values::{ValueTester, now_us};
 use crate::cluster::client::{self, Activity, Client};
 use crate::cluster::history;
@@ -28,7 +27,6 @@ pub(super) struct ProcessCluster {
     pub(super) setup: Setup,
     pub(super) hosts: Hosts,
     pub(super) endpoints: TcpEndpoints,
-    pub(super) status_client: StatusClient,
     pub(super) history: history::SharedHistory,
     pub(super) values: ValueTester,
     pub(super) trace: Trace,
@@ -53,7 +51,6 @@ impl ProcessCluster {
         Ok(Self {
             hosts: Hosts::create(setup.nodes, values.observer.clone()).await?,
             endpoints: TcpEndpoints::new(setup.nodes),
-            status_client: StatusClient::new(),
             history: history::SharedHistory::default(),
             values,
             trace: Trace::new(arguments.trace),
@@ -147,7 +144,7 @@ impl ProcessCluster {
         let client = Client {
             number,
             sdk: if javascript { client::Sdk::JavaScript } else { client::Sdk::Other },
-            token: user.as_deref().map(Setup::token).transpose()?,
+            token: user.as_deref().map(Setup::token),
             channels,
             first_node: Some(number % self.setup.nodes),
             publish_interval: Duration::from_millis(self.setup.publish_interval_ms),

@@ -4,7 +4,6 @@ use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use orbweb_config::{
     self as config, Config, HostPort, MeshListen, Namespace, Partition, SecretString,
 };
@@ -183,10 +182,8 @@ impl Setup {
     }
 
     /// The connection token of a user.
-    pub(crate) fn token(user: &str) -> anyhow::Result<String> {
-        let key = EncodingKey::from_secret(TOKEN_KEY.as_bytes());
-        let claims = serde_json::json!({ "sub": user });
-        Ok(jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key)?)
+    pub(crate) fn token(user: &str) -> String {
+        orbweb_testing::jwt::hs256(TOKEN_KEY.as_bytes(), &serde_json::json!({ "sub": user }))
     }
 
     /// How long a client may be offline, in milliseconds, so that one recovery reply holds all that it missed. Assumes

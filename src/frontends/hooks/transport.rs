@@ -5,9 +5,7 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
 use bytes::Bytes;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 
@@ -15,6 +13,7 @@ use super::error::HookError;
 use super::signature::{self, SigningKey};
 use orbweb_client::traces::{TRACEPARENT, TraceContext};
 use orbweb_protocol::time;
+use orbweb_runtime::http_client::{Connector, connector};
 
 /// Maximum size of a response body in bytes. A response may contain data for each of a client's channels.
 pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -25,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Signs requests and posts them to one URL.
 #[derive(Debug)]
 pub(super) struct HookTransport {
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    client: Client<Connector, Body>,
     url: Uri,
     key: Option<SigningKey>,
 }
@@ -46,15 +45,11 @@ impl HookTransport {
         tls: ClientConfig,
         connections: usize,
     ) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(connections)
-            .build(connector.enable_http1().wrap_connector(tcp));
+            .build(connector(tls));
         Self { client, url, key }
     }
 

@@ -7,6 +7,7 @@ use crate::node::{Environment, STOP_TIMEOUT_MIN};
 use orbweb_config::settings::settings;
 use orbweb_config::value::Raw;
 use orbweb_config::{Namespace, SecretString};
+use orbweb_runtime::http_client::Request;
 
 const KEY: &str = "abcdefghijklmnop";
 
@@ -28,11 +29,10 @@ fn logged_changes(initial: &Config, applied: &Config, next: &Config) -> (String,
 
 /// Returns the HTTP status of an API call with [`KEY`].
 async fn status_of_call(node: SocketAddr) -> u16 {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
-    let agent: ureq::Agent = config.build().into();
-    let call = agent.get(format!("http://{node}/api/status")).header("x-api-key", KEY);
-    let response = tokio::task::spawn_blocking(move || call.call()).await.expect("no panic");
-    response.expect("a response").status().as_u16()
+    let call = Request::get(format!("http://{node}/api/status")).header("x-api-key", KEY);
+    let status =
+        move || call.send(std::time::Duration::from_secs(60)).expect("a response").status.as_u16();
+    tokio::task::spawn_blocking(status).await.expect("no panic")
 }
 
 #[test]

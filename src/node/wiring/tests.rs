@@ -7,15 +7,15 @@ use tokio::task::{LocalSet, spawn_blocking};
 use super::*;
 use crate::node::STOP_TIMEOUT_MIN;
 use orbweb_gateway as gateway;
+use orbweb_runtime::http_client::Request;
+
+fn status_of(request: Request) -> u16 {
+    request.send(std::time::Duration::from_secs(60)).expect("a response").status.as_u16()
+}
 
 /// Returns the HTTP status of a `GET` request for each path.
 async fn statuses<const N: usize>(address: SocketAddr, paths: [&'static str; N]) -> [u16; N] {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
-    let agent: ureq::Agent = config.build().into();
-    let status = move |path| {
-        let response = agent.get(format!("http://{address}{path}")).call();
-        response.expect("a response").status().as_u16()
-    };
+    let status = move |path| status_of(Request::get(format!("http://{address}{path}")));
     spawn_blocking(move || paths.map(status)).await.expect("no panic")
 }
 
@@ -57,12 +57,11 @@ async fn behind_a_proxy_wrong_keys_lock_out_only_the_client_that_sends_them() {
             let environment = Environment::bind(&config).expect("free ports");
             let login = format!("http://{}/admin/login", environment.local_address);
             let node = start(config, environment).await.expect("a node");
-            let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
-            let agent: ureq::Agent = agent.build().into();
             let statuses_seen = spawn_blocking(move || {
                 let wrong_key = |client_ip: &str| {
-                    let request = agent.post(&login).header("x-forwarded-for", client_ip);
-                    request.send("key=wrong").expect("a response").status().as_u16()
+                    status_of(
+                        Request::post(&login, "key=wrong").header("x-forwarded-for", client_ip),
+                    )
                 };
                 let attempts_allowed = (0..20).take_while(|_| wrong_key("1.1.1.1") == 401).count();
                 (attempts_allowed, wrong_key("1.1.1.1"), wrong_key("2.2.2.2"))

@@ -6,6 +6,7 @@
 
 pub mod address;
 pub mod files;
+pub mod http_client;
 pub mod latency;
 pub mod linger;
 pub mod log;

@@ -182,6 +182,5 @@ fn token(user: &str, secret: &str) -> Result<String> {
     let expires_at =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_secs() + 3600;
     let claims = serde_json::json!({"sub": user, "exp": expires_at});
-    let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes());
-    Ok(jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key)?)
+    Ok(orbweb_testing::jwt::hs256(secret.as_bytes(), &claims))
 }

@@ -19,7 +19,7 @@ fn the_demo_passes_a_message_between_two_nodes() -> Result<()> {
     })?;
     assert_ne!(first, second);
 
-    let page = eventually(|| Ok(http::get(first, "/demo")?.read_to_string()?))?;
+    let page = eventually(|| Ok(http::get(first, "/demo")?.text()?))?;
     assert!(page.contains("/connection/websocket"), "the chat page has no client");
     let data = json!({ "text": "hello" });
     let received = eventually(|| {

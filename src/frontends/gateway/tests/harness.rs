@@ -125,8 +125,7 @@ pub(crate) fn config() -> GatewayConfig {
 }
 
 pub(crate) fn token(claims: &Value) -> String {
-    let key = jsonwebtoken::EncodingKey::from_secret(SECRET);
-    jsonwebtoken::encode(&jsonwebtoken::Header::default(), claims, &key).expect("a plain object")
+    orbweb_testing::jwt::hs256(SECRET, claims)
 }
 
 impl Harness {

@@ -1,11 +1,12 @@
 //! A JWT verification key, bound to one algorithm.
-use jsonwebtoken::crypto;
-use jsonwebtoken::{Algorithm as Jwt, DecodingKey};
-use p521::ecdsa::signature::Verifier as _;
-use p521::ecdsa::{Signature, VerifyingKey};
+use p521::ecdsa::signature::Verifier;
+use p521::elliptic_curve::bigint::U256;
+use p521::elliptic_curve::bigint::modular::runtime_mod::{DynResidue, DynResidueParams};
 use p521::pkcs8::der::asn1::{AnyRef, ObjectIdentifier, UintRef};
 use p521::pkcs8::der::{Decode as _, Reader as _};
 use p521::pkcs8::{Document, SubjectPublicKeyInfoRef};
+use ring::hmac;
+use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 use thiserror::Error;
 
 use super::parse::from_base64;
@@ -64,9 +65,12 @@ pub struct Key {
 /// The secret or public key that verifies signatures.
 #[derive(Clone)]
 enum KeyMaterial {
-    Jwt(Jwt, DecodingKey),
-    /// The `jsonwebtoken` crate doesn't support this curve.
-    P521(VerifyingKey),
+    Hmac(hmac::Key),
+    Rsa(&'static RsaParameters, RsaPublicKeyComponents<Vec<u8>>),
+    P256(p256::ecdsa::VerifyingKey),
+    P384(p384::ecdsa::VerifyingKey),
+    P521(p521::ecdsa::VerifyingKey),
+    Ed25519(UnparsedPublicKey<Vec<u8>>),
 }
 
 impl std::fmt::Debug for Key {
@@ -78,18 +82,24 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// Creates an HS256 key from a secret of any length.
     pub fn hs256(secret: &[u8]) -> Self {
-        let material = KeyMaterial::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
+        let material = KeyMaterial::Hmac(hmac::Key::new(hmac::HMAC_SHA256, secret));
         Self { id: None, algorithm: Algorithm::Hs256, purpose: None, material }
     }
 
     /// Parses a configured key: a secret for the HMAC algorithms, otherwise a public key in PEM.
     pub fn parse(id: Option<&str>, algorithm: Algorithm, text: &str) -> Result<Self, KeyError> {
-        let material = match secret_bytes_min(algorithm) {
-            Some(needed) if text.len() < needed => {
-                let (algorithm, bytes) = (algorithm.name(), text.len());
-                return Err(KeyError::SecretTooShort { algorithm, needed, bytes });
+        let material = match hmac_algorithm(algorithm) {
+            Some(hmac) => {
+                let (bytes, needed) = (text.len(), hmac.digest_algorithm().output_len());
+                if bytes < needed {
+                    return Err(KeyError::SecretTooShort {
+                        algorithm: algorithm.name(),
+                        needed,
+                        bytes,
+                    });
+                }
+                KeyMaterial::Hmac(hmac::Key::new(hmac, text.as_bytes()))
             }
-            Some(_) => build_material(algorithm, KeyComponents::Secret(text.as_bytes()))?,
             None => from_pem(algorithm, text)?,
         };
         Ok(Self { id: id.map(str::to_owned), algorithm, purpose: None, material })
@@ -111,20 +121,34 @@ impl Key {
 
     /// Verifies a message's signature, which is encoded in base64url.
     pub(super) fn verify(&self, message: &str, signature: &str) -> bool {
+        let Some(signature) = from_base64(signature) else { return false };
+        let (message, signature) = (message.as_bytes(), signature.as_slice());
         match &self.material {
-            KeyMaterial::Jwt(algorithm, key) => {
-                crypto::verify(signature, message.as_bytes(), key, *algorithm).unwrap_or(false)
+            KeyMaterial::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
+            KeyMaterial::Rsa(padding, key) => key.verify(padding, message, signature).is_ok(),
+            KeyMaterial::P256(key) => {
+                verify_ecdsa::<p256::ecdsa::Signature>(key, message, signature)
             }
-            KeyMaterial::P521(key) => from_base64(signature)
-                .and_then(|bytes| Signature::from_slice(&bytes).ok())
-                .is_some_and(|signature| key.verify(message.as_bytes(), &signature).is_ok()),
+            KeyMaterial::P384(key) => {
+                verify_ecdsa::<p384::ecdsa::Signature>(key, message, signature)
+            }
+            KeyMaterial::P521(key) => {
+                verify_ecdsa::<p521::ecdsa::Signature>(key, message, signature)
+            }
+            KeyMaterial::Ed25519(key) => key.verify(message, signature).is_ok(),
         }
     }
 }
 
-/// The raw components of a key.
+fn verify_ecdsa<S>(key: &impl Verifier<S>, message: &[u8], signature: &[u8]) -> bool
+where
+    S: for<'a> TryFrom<&'a [u8]>,
+{
+    S::try_from(signature).is_ok_and(|signature| key.verify(message, &signature).is_ok())
+}
+
+/// The raw components of a public key.
 pub(super) enum KeyComponents<'a> {
-    Secret(&'a [u8]),
     Rsa {
         n: &'a [u8],
         e: &'a [u8],
@@ -134,12 +158,25 @@ pub(super) enum KeyComponents<'a> {
     Ed25519(&'a [u8]),
 }
 
-/// The minimum size of a secret; `None` if the algorithm is asymmetric.
-fn secret_bytes_min(algorithm: Algorithm) -> Option<usize> {
+/// The HMAC of an algorithm; `None` if the algorithm is asymmetric.
+pub(super) fn hmac_algorithm(algorithm: Algorithm) -> Option<hmac::Algorithm> {
     match algorithm {
-        Algorithm::Hs256 => Some(32),
-        Algorithm::Hs384 => Some(48),
-        Algorithm::Hs512 => Some(64),
+        Algorithm::Hs256 => Some(hmac::HMAC_SHA256),
+        Algorithm::Hs384 => Some(hmac::HMAC_SHA384),
+        Algorithm::Hs512 => Some(hmac::HMAC_SHA512),
+        _ => None,
+    }
+}
+
+/// The padding and hash of an algorithm; `None` if the algorithm doesn't use RSA.
+fn rsa_parameters(algorithm: Algorithm) -> Option<&'static RsaParameters> {
+    match algorithm {
+        Algorithm::Rs256 => Some(&signature::RSA_PKCS1_2048_8192_SHA256),
+        Algorithm::Rs384 => Some(&signature::RSA_PKCS1_2048_8192_SHA384),
+        Algorithm::Rs512 => Some(&signature::RSA_PKCS1_2048_8192_SHA512),
+        Algorithm::Ps256 => Some(&signature::RSA_PSS_2048_8192_SHA256),
+        Algorithm::Ps384 => Some(&signature::RSA_PSS_2048_8192_SHA384),
+        Algorithm::Ps512 => Some(&signature::RSA_PSS_2048_8192_SHA512),
         _ => None,
     }
 }
@@ -149,28 +186,42 @@ fn build_material(
     algorithm: Algorithm,
     components: KeyComponents<'_>,
 ) -> Result<KeyMaterial, KeyError> {
-    let invalid = KeyError::WrongAlgorithm(algorithm.name());
-    let key = match components {
-        KeyComponents::Secret(secret) => DecodingKey::from_secret(secret),
-        KeyComponents::Rsa { n, e } => {
-            check_size(n)?;
-            DecodingKey::from_rsa_raw_components(n, e)
+    let material = match (components, algorithm) {
+        (KeyComponents::Rsa { n, e }, _) => {
+            let (n, e) = (trim_leading_zeros(n), trim_leading_zeros(e));
+            check_size(&n)?;
+            let key = RsaPublicKeyComponents { n, e };
+            rsa_parameters(algorithm).map(|parameters| KeyMaterial::Rsa(parameters, key))
         }
-        KeyComponents::Point(point) if algorithm == Algorithm::Es512 => {
-            return VerifyingKey::from_sec1_bytes(point)
-                .map(KeyMaterial::P521)
-                .map_err(|_| invalid);
+        (KeyComponents::Point(point), Algorithm::Es256) => {
+            p256::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P256)
         }
-        KeyComponents::Point(point) => DecodingKey::from_ec_der(point),
-        KeyComponents::Ed25519(bytes) if bytes.len() == 32 => DecodingKey::from_ed_der(bytes),
-        KeyComponents::Ed25519(_) => return Err(invalid),
+        (KeyComponents::Point(point), Algorithm::Es384) => {
+            p384::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P384)
+        }
+        (KeyComponents::Point(point), Algorithm::Es512) => {
+            p521::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P521)
+        }
+        (KeyComponents::Ed25519(point), Algorithm::EdDsa) if is_ed25519_point(point) => {
+            Some(KeyMaterial::Ed25519(UnparsedPublicKey::new(&signature::ED25519, point.to_vec())))
+        }
+        _ => None,
     };
-    let jwt: Jwt = algorithm.name().parse().map_err(|_| invalid.clone())?;
-    // The crate builds a verifier from the key on each use. If that fails, the key has the wrong family or curve.
-    match crypto::verify("", b"", &key, jwt) {
-        Ok(_) => Ok(KeyMaterial::Jwt(jwt, key)),
-        Err(_) => Err(invalid),
+    material.ok_or(KeyError::WrongAlgorithm(algorithm.name()))
+}
+
+/// Whether the bytes encode a point of the curve (RFC 8032, section 5.1.3). `ring` checks this only with a signature.
+fn is_ed25519_point(bytes: &[u8]) -> bool {
+    if bytes.len() != 32 {
+        return false;
     }
+    let y_mask = U256::MAX >> 1;
+    let prime = y_mask.wrapping_sub(&U256::from_u8(18));
+    let field = |number: U256| DynResidue::new(&number, DynResidueParams::new(&prime));
+    let [one, a, b] = [1, 121_665, 121_666].map(|number| field(U256::from_u32(number)));
+    let y_squared = field(U256::from_le_slice(bytes) & y_mask).square();
+    // x² = b(y² - 1) / (b - ay²). The quotient has a square root if the product has one, which Euler's criterion tests.
+    (b * (y_squared - one) * (b - a * y_squared)).pow(&(prime >> 1)) != -one
 }
 
 fn from_pem(algorithm: Algorithm, text: &str) -> Result<KeyMaterial, KeyError> {
@@ -216,10 +267,13 @@ fn rsa_components(der: &[u8]) -> Option<(&[u8], &[u8])> {
     numbers.ok()
 }
 
+/// Some JWKS have numbers with a leading zero byte, which `ring` rejects.
+fn trim_leading_zeros(number: &[u8]) -> Vec<u8> {
+    number.iter().copied().skip_while(|byte| *byte == 0).collect()
+}
+
 fn check_size(modulus: &[u8]) -> Result<(), KeyError> {
-    let zeros = modulus.iter().take_while(|byte| **byte == 0).count();
-    let leading_zero_bits = modulus.get(zeros).map_or(0, |byte| byte.leading_zeros() as usize);
-    let bits = (modulus.len() - zeros) * 8 - leading_zero_bits;
+    let bits = modulus.len() * 8 - modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
     match bits {
         RSA_BITS_MIN..=RSA_BITS_MAX => Ok(()),
         _ => Err(KeyError::RsaSize(bits)),

@@ -1,15 +1,20 @@
 //! A private key for signing JWTs. Nodes have none: only `orbweb token` and tests use it.
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::{Algorithm as Jwt, EncodingKey, crypto};
-use p521::SecretKey;
-use p521::ecdsa::signature::Signer as _;
-use p521::ecdsa::{Signature, SigningKey as P521Key};
-use p521::pkcs8::{DecodePrivateKey as _, PrivateKeyInfo, SecretDocument};
+use p521::ecdsa::signature::{RandomizedSigner as _, SignatureEncoding, Signer};
+use p521::pkcs8::{AssociatedOid, DecodePrivateKey as _, PrivateKeyInfo, SecretDocument};
+use ring::hmac;
+use ring::signature::Ed25519KeyPair;
+use rsa::pkcs1::DecodeRsaPrivateKey as _;
+use rsa::rand_core::OsRng;
+use rsa::sha2::digest::{Digest, FixedOutputReset};
+use rsa::sha2::{Sha256, Sha384, Sha512};
+use rsa::{RsaPrivateKey, pkcs1v15, pss};
 use serde::Serialize;
 use serde_json::json;
 use thiserror::Error;
 
+use super::key::hmac_algorithm;
 use orbweb_config::token_key::Algorithm;
 
 /// Why a token can't be signed.
@@ -31,38 +36,31 @@ pub enum SigningError {
 /// A key that signs tokens with one algorithm.
 pub struct SigningKey {
     algorithm: Algorithm,
-    material: KeyMaterial,
+    sign_message: SignMessage,
 }
 
-enum KeyMaterial {
-    Jwt(Jwt, EncodingKey),
-    P521(Box<P521Key>),
-}
+/// Returns the signature of a message.
+type SignMessage = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
 impl SigningKey {
     /// Parses a secret for the HMAC algorithms, otherwise a private key in PEM.
     pub fn parse(algorithm: Algorithm, text: &str) -> Result<Self, SigningError> {
         let invalid = || SigningError::WrongAlgorithm(algorithm.name());
-        let material = match algorithm {
-            Algorithm::Es512 => {
-                let (label, _) =
-                    SecretDocument::from_pem(text).map_err(|_| SigningError::Malformed)?;
-                if label != "PRIVATE KEY" {
-                    return Err(SigningError::Malformed);
+        let sign_message: SignMessage = match hmac_algorithm(algorithm) {
+            Some(hmac) => {
+                let key = hmac::Key::new(hmac, text.as_bytes());
+                Box::new(move |message| Some(hmac::sign(&key, message).as_ref().to_vec()))
+            }
+            None => match SecretDocument::from_pem(text) {
+                Ok(("PRIVATE KEY" | "RSA PRIVATE KEY", document)) => {
+                    from_der(algorithm, document.as_bytes()).ok_or_else(invalid)?
                 }
-                let key = SecretKey::from_pkcs8_pem(text).map_err(|_| invalid())?;
-                let key = P521Key::from_slice(&key.to_bytes()).map_err(|_| invalid())?;
-                KeyMaterial::P521(Box::new(key))
-            }
-            _ => {
-                let jwt = algorithm.name().parse().map_err(|_| invalid())?;
-                KeyMaterial::Jwt(jwt, encoding_key(algorithm, text)?)
-            }
+                _ => return Err(SigningError::Malformed),
+            },
         };
-        let key = Self { algorithm, material };
         // Some mismatches between key and algorithm appear only when signing.
-        key.signature(b"").ok_or_else(invalid)?;
-        Ok(key)
+        sign_message(b"").ok_or_else(invalid)?;
+        Ok(Self { algorithm, sign_message })
     }
 
     /// Creates a signed token. `id` is the `kid` of its header.
@@ -75,37 +73,59 @@ impl SigningKey {
             serde_json::to_vec(claims).map_err(|error| SigningError::Claims(error.to_string()))?;
         let encode = |part: &[u8]| URL_SAFE_NO_PAD.encode(part);
         let message = format!("{}.{}", encode(header.to_string().as_bytes()), encode(&claims));
-        let signature = self.signature(message.as_bytes());
+        let signature = (self.sign_message)(message.as_bytes());
         let signature = signature.ok_or(SigningError::WrongAlgorithm(self.algorithm.name()))?;
-        Ok(format!("{message}.{signature}"))
+        Ok(format!("{message}.{}", encode(&signature)))
     }
+}
 
-    /// The signature of a message, in base64url.
-    fn signature(&self, message: &[u8]) -> Option<String> {
-        match &self.material {
-            KeyMaterial::Jwt(algorithm, key) => crypto::sign(message, key, *algorithm).ok(),
-            KeyMaterial::P521(key) => {
-                let signature: Signature = key.try_sign(message).ok()?;
-                Some(URL_SAFE_NO_PAD.encode(signature.to_bytes()))
-            }
+/// Parses a private key in PKCS#8. An RSA key may also be in PKCS#1.
+fn from_der(algorithm: Algorithm, der: &[u8]) -> Option<SignMessage> {
+    match algorithm {
+        Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => None,
+        Algorithm::Rs256 | Algorithm::Ps256 => rsa_signer::<Sha256>(algorithm, der),
+        Algorithm::Rs384 | Algorithm::Ps384 => rsa_signer::<Sha384>(algorithm, der),
+        Algorithm::Rs512 | Algorithm::Ps512 => rsa_signer::<Sha512>(algorithm, der),
+        Algorithm::Es256 => {
+            let key = p256::ecdsa::SigningKey::from_pkcs8_der(der).ok()?;
+            Some(ecdsa_signer::<p256::ecdsa::Signature>(key))
+        }
+        Algorithm::Es384 => {
+            let key = p384::ecdsa::SigningKey::from_pkcs8_der(der).ok()?;
+            Some(ecdsa_signer::<p384::ecdsa::Signature>(key))
+        }
+        Algorithm::Es512 => {
+            let secret = p521::SecretKey::from_pkcs8_der(der).ok()?;
+            let key = p521::ecdsa::SigningKey::from_slice(&secret.to_bytes()).ok()?;
+            Some(ecdsa_signer::<p521::ecdsa::Signature>(key))
+        }
+        Algorithm::EdDsa => {
+            let key = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok()?;
+            Some(Box::new(move |message| Some(key.sign(message).as_ref().to_vec())))
         }
     }
 }
 
-fn encoding_key(algorithm: Algorithm, text: &str) -> Result<EncodingKey, SigningError> {
-    if algorithm.is_symmetric() {
-        return Ok(EncodingKey::from_secret(text.as_bytes()));
-    }
-    let (label, document) = SecretDocument::from_pem(text).map_err(|_| SigningError::Malformed)?;
-    let der = document.as_bytes();
-    match (label, algorithm.name()) {
-        ("RSA PRIVATE KEY", _) => Ok(EncodingKey::from_rsa_der(der)),
-        ("PRIVATE KEY", "EdDSA") => Ok(EncodingKey::from_ed_der(der)),
-        ("PRIVATE KEY", "ES256" | "ES384") => Ok(EncodingKey::from_ec_der(der)),
-        ("PRIVATE KEY", _) => {
-            let info = PrivateKeyInfo::try_from(der).map_err(|_| SigningError::Malformed)?;
-            Ok(EncodingKey::from_rsa_der(info.private_key))
-        }
-        _ => Err(SigningError::Malformed),
+fn ecdsa_signer<S: SignatureEncoding>(key: impl Signer<S> + Send + Sync + 'static) -> SignMessage {
+    Box::new(move |message| Some(key.try_sign(message).ok()?.to_vec()))
+}
+
+/// `ring` signs only with keys of 2048, 3072 or 4096 bits, but a node accepts all sizes in between.
+fn rsa_signer<H>(algorithm: Algorithm, der: &[u8]) -> Option<SignMessage>
+where
+    H: Digest + AssociatedOid + FixedOutputReset + Send + Sync + 'static,
+{
+    let pkcs1 = PrivateKeyInfo::try_from(der).map_or(der, |info| info.private_key);
+    let key = RsaPrivateKey::from_pkcs1_der(pkcs1).ok()?;
+    if algorithm.name().starts_with("PS") {
+        let key = pss::BlindedSigningKey::<H>::new(key);
+        Some(Box::new(move |message| {
+            Some(key.try_sign_with_rng(&mut OsRng, message).ok()?.to_vec())
+        }))
+    } else {
+        let key = pkcs1v15::SigningKey::<H>::new(key);
+        Some(Box::new(move |message| {
+            Some(key.try_sign_with_rng(&mut OsRng, message).ok()?.to_vec())
+        }))
     }
 }

@@ -3,11 +3,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use jsonwebtoken::{Algorithm as Jwt, EncodingKey, crypto};
 use serde_json::{Value, json};
 
 use super::jwks::FRESH_FOR;
 use super::*;
+use orbweb_testing::jwt;
 
 mod jwks;
 
@@ -22,6 +22,9 @@ const P521: (&str, &str) =
 const ED25519: (&str, &str) =
     (include_str!("tests/keys/ed25519.pem"), include_str!("tests/keys/ed25519.pub"));
 const RSA_1024: &str = include_str!("tests/keys/rsa1024.pub");
+const P256_COMPRESSED: &str = include_str!("tests/keys/p256_compressed.pub");
+/// Each line has an algorithm and a token for the user `u`, which OpenSSL has signed with these keys.
+const OPENSSL_TOKENS: &str = include_str!("tests/openssl_tokens.txt");
 /// Long enough for HS512.
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
@@ -52,15 +55,7 @@ fn hs256(claims: &Value) -> String {
 
 /// Signs the claims verbatim.
 fn sign_raw(claims: &str) -> String {
-    sign_with(r#"{"alg":"HS256"}"#, claims)
-}
-
-fn sign_with(header: &str, claims: &str) -> String {
-    let encode = |text: &str| URL_SAFE_NO_PAD.encode(text);
-    let signed = format!("{}.{}", encode(header), encode(claims));
-    let key = EncodingKey::from_secret(b"k");
-    let signature = crypto::sign(signed.as_bytes(), &key, Jwt::HS256).expect("a key");
-    format!("{signed}.{signature}")
+    jwt::hs256_with_header(b"k", r#"{"alg":"HS256"}"#, claims)
 }
 
 fn verifier() -> TokenVerifier {
@@ -92,6 +87,18 @@ fn every_algorithm_is_verified_only_with_its_own_key() {
             .verify(&format!("{message}.{signature}"), 0)
             .expect_err("another token's signature");
         assert_eq!(error, TokenError::InvalidSignature(algorithm.name().to_owned()));
+    }
+}
+
+#[test]
+fn tokens_of_another_implementation_are_verified() {
+    let compressed = Key::parse(None, Algorithm::Es256, P256_COMPRESSED).expect("a public key");
+    for key in Algorithm::ALL.map(|algorithm| key(algorithm, None)).into_iter().chain([compressed])
+    {
+        let name = key.algorithm.name();
+        let token = OPENSSL_TOKENS.lines().find_map(|line| line.strip_prefix(name)).expect(name);
+        let verifier = TokenVerifier { keys: vec![key], ..Default::default() };
+        assert_eq!(verifier.verify(token.trim(), 0).expect(name).user, "u");
     }
 }
 
@@ -312,7 +319,7 @@ fn each_refusal_has_a_cause_and_a_reason() {
         (sign_raw(&nested), Cause::TokenClaim, "info: lists and objects are nested"),
         (sign_raw(r#"{"sub":"u","info":NaN}"#), Cause::TokenForm, "info: NaN isn't JSON"),
         (
-            sign_with(r#"{"alg":"HS256","crit":["b64"],"b64":false}"#, "{}"),
+            jwt::hs256_with_header(b"k", r#"{"alg":"HS256","crit":["b64"],"b64":false}"#, "{}"),
             Cause::TokenForm,
             r#"crit header requires ["b64"], but"#,
         ),

@@ -4,7 +4,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use orbweb_config::secret::masked_url;
-use orbweb_runtime::root_cas::{explain_error, http_agent};
+use orbweb_runtime::http_client::Request;
 
 /// The timeout for the whole request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -13,15 +13,14 @@ const BYTES_MAX: u64 = 512 * 1024;
 
 /// Returns the response body of a URL. Blocks the thread.
 pub(super) fn fetch(url: &str) -> anyhow::Result<String> {
-    let request = http_agent(url, TIMEOUT)?.get(url);
+    let response = Request::get(url).send(TIMEOUT);
     let url = masked_url(url);
-    let mut response =
-        request.call().map_err(explain_error).with_context(|| format!("{url} doesn't respond"))?;
-    let status = response.status().as_u16();
+    let response = response.with_context(|| format!("{url} doesn't respond"))?;
+    let status = response.status.as_u16();
     ensure!(
         status == 200,
         "{url} responded with status {status}; expected 200, and redirects aren't followed"
     );
-    let body = response.body_mut().with_config().limit(BYTES_MAX).read_to_string();
+    let body = response.text_with_limit(BYTES_MAX);
     body.with_context(|| format!("{url} didn't return a text body of at most {BYTES_MAX} bytes"))
 }

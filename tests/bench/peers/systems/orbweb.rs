@@ -1,8 +1,10 @@
 //! Orbweb: two nodes with the default number of threads or one each. Channels with history have two replicas.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use orbweb_runtime::http_client::Request;
 use serde_json::{Value, json};
 
 use super::protobuf::command;
@@ -125,9 +127,8 @@ impl Orbweb {
 
 /// Whether this node sees two nodes, and all slots are owned and fully replicated.
 fn is_cluster_ready(address: SocketAddr) -> Result<bool> {
-    let mut response =
-        ureq::get(format!("http://{address}/api/status")).header("X-API-Key", API_KEY).call()?;
-    let status: Value = response.body_mut().read_json()?;
+    let request = Request::get(format!("http://{address}/api/status")).header("x-api-key", API_KEY);
+    let status: Value = serde_json::from_str(&request.send(Duration::from_secs(10))?.text()?)?;
     let nodes = status["result"]["nodes"].as_array().context("no nodes")?;
     let sum = |field: &str| nodes.iter().filter_map(|node| node[field].as_u64()).sum::<u64>();
     let up = nodes.iter().filter(|node| node["state"] == "up" && node["serving"] == "full");

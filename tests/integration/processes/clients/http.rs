@@ -3,46 +3,40 @@ use std::io::{BufRead as _, BufReader, Lines};
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
+use orbweb_runtime::http_client::{Request, Response};
 use serde_json::Value;
-use ureq::http::Response;
-use ureq::{Agent, Body, BodyReader};
 
 use super::{MessageSource, READ_TIMEOUT};
 use crate::processes::harness::API_KEY;
 
-pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Body> {
-    body_of(agent().get(format!("http://{address}{path}")).call()?)
+pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Response> {
+    send(Request::get(format!("http://{address}{path}")))
 }
 
-pub(crate) fn post(address: SocketAddr, path: &str, body: &Value) -> Result<Body> {
-    let request = agent().post(format!("http://{address}{path}"));
-    body_of(request.content_type("application/json").send(body.to_string())?)
+pub(crate) fn post(address: SocketAddr, path: &str, body: &Value) -> Result<Response> {
+    send(Request::post_json(format!("http://{address}{path}"), body.to_string()))
 }
 
 /// Calls a method of the server API, and returns its result.
 pub(crate) fn api(address: SocketAddr, method: &str, body: &Value) -> Result<Value> {
     let path = format!("/api/{method}?api_key={API_KEY}");
-    let reply: Value = post(address, &path, body)?.read_json()?;
+    let reply: Value = serde_json::from_str(&post(address, &path, body)?.text()?)?;
     reply.get("result").cloned().with_context(|| format!("`{method}` failed: {reply}"))
 }
 
-fn agent() -> Agent {
-    let config = Agent::config_builder().proxy(None).http_status_as_error(false);
-    config.timeout_global(Some(READ_TIMEOUT)).build().into()
-}
-
-fn body_of(response: Response<Body>) -> Result<Body> {
-    let (status, mut body) = (response.status(), response.into_body());
-    ensure!(status.is_success(), "{status}: {}", body.read_to_string()?);
-    Ok(body)
+fn send(request: Request) -> Result<Response> {
+    let response = request.send(READ_TIMEOUT)?;
+    let status = response.status;
+    ensure!(status.is_success(), "{status}: {}", response.text()?);
+    Ok(response)
 }
 
 /// A response with a message on each line, or in each server-sent event.
-pub(crate) struct Stream(Lines<BufReader<BodyReader<'static>>>);
+pub(crate) struct Stream(Lines<BufReader<Response>>);
 
-impl From<Body> for Stream {
-    fn from(body: Body) -> Self {
-        Self(BufReader::new(body.into_reader()).lines())
+impl From<Response> for Stream {
+    fn from(response: Response) -> Self {
+        Self(BufReader::new(response).lines())
     }
 }
 

@@ -108,13 +108,17 @@ fn an_rsa_key_without_alg_verifies_all_rsa_algorithms() {
     let der = document.as_bytes();
     // The 2048-bit modulus precedes the exponent, which is last in the DER encoding.
     let n = &der[der.len() - 5 - 256..der.len() - 5];
-    let key = json!({"kty": "RSA", "n": encode(n), "e": "AQAB"});
-    let keys = KeySet::default();
-    keys.update(&jwks(&[key]), BTreeSet::new()).expect("a key");
+    let padded_n = [&[0], n].concat();
+    let [keys, padded] = [n, padded_n.as_slice()].map(|n| {
+        let (keys, key) = (KeySet::default(), json!({"kty": "RSA", "n": encode(n), "e": "AQAB"}));
+        keys.update(&jwks(&[key]), BTreeSet::new()).expect("a key");
+        keys
+    });
     for algorithm in Algorithm::ALL {
         let token = sign(algorithm, None, &json!({}));
         let is_rsa = matches!(&algorithm.name()[..2], "RS" | "PS");
         assert_eq!(verifier(&keys).verify(&token, 0).is_ok(), is_rsa, "{}", algorithm.name());
+        assert_eq!(verifier(&padded).verify(&token, 0).is_ok(), is_rsa, "a leading zero");
     }
 }
 
@@ -148,6 +152,7 @@ fn a_set_without_a_usable_key_changes_nothing() {
     let mut encryption_key = ed25519("a");
     encryption_key["use"] = "enc".into();
     let short = json!({"kty": "OKP", "crv": "Ed25519", "x": "AAAA"});
+    let off_curve = json!({"kty": "OKP", "crv": "Ed25519", "x": encode(&[2; 32])});
     for (set, reason) in [
         ("<html>".to_owned(), "isn't a JWKS"),
         (json!({"a": "-----BEGIN CERTIFICATE-----\n"}).to_string(), "/service_accounts/v1/jwk/"),
@@ -155,6 +160,7 @@ fn a_set_without_a_usable_key_changes_nothing() {
         (jwks(&[secret, encryption_key]), "none of its 2 keys can verify tokens"),
         (jwks(&[small]), "this one has 1024"),
         (jwks(&[short]), "not a key for EdDSA"),
+        (jwks(&[off_curve]), "not a key for EdDSA"),
         (jwks(&vec![json!({}); KEYS_MAX + 1]), "101 keys; at most 100"),
     ] {
         let error = keys.update(&set, BTreeSet::new()).expect_err(reason).to_string();
