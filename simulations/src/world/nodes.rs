@@ -305,6 +305,8 @@ impl World {
                 self.outcome.mark("learner caught up", 1);
                 self.mark_up(node)?;
             }
+            // The trace shows the frames of a claim.
+            Action::LogClaim(_) => {}
             // Only the server API needs it, and these nodes have none.
             Action::Echo { .. } => {}
         }

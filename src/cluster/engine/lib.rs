@@ -18,7 +18,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery, SharedStateMachine};
 use orbweb_client::traces::Tracer;
-use orbweb_delivery::event::{Action, Event, OutgoingFrame, StateMachineStatus, TICK_MS};
+use orbweb_delivery::event::{Action, ClaimEvent, ClaimStep, Event, OutgoingFrame, StateMachineStatus, TICK_MS};
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
@@ -26,6 +26,7 @@ use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{PeerFrame, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueQuery;
+use orbweb_runtime::log::span;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_runtime::tasks::lock;
 use orbweb_transport::{PeerEvent, Peers};
@@ -379,6 +380,7 @@ impl Engine {
             Action::SyncJournal => self.disk_writer.notify_one(),
             Action::Drained => self.progress.send_modify(|progress| progress.drained = true),
             Action::CaughtUp => self.progress.send_modify(|progress| progress.caught_up = true),
+            Action::LogClaim(event) => log_claim(event),
         }
     }
 
@@ -394,6 +396,17 @@ impl Engine {
     fn notify_node(&self, notification: LinkNotification) {
         if self.notifications.try_send(notification).is_err() {
             tracing::debug!("link_news.dropped");
+        }
+    }
+}
+
+fn log_claim(ClaimEvent { claim, step, slots }: ClaimEvent) {
+    let _claim = span::claim(claim).entered();
+    match step {
+        ClaimStep::Started => tracing::debug!(slots, "claim.started"),
+        ClaimStep::RejectedBy(node) => tracing::debug!(slots, by = ?node, "claim.rejected"),
+        ClaimStep::Won { elapsed_ms, is_complete } => {
+            tracing::debug!(slots, elapsed_ms, is_complete, "claim.won");
         }
     }
 }

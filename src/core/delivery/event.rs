@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::shared::Shared;
 use orbweb_ownership::MissingValues;
 use orbweb_ownership::headroom::MemoryBreakdown;
-pub use orbweb_ownership::output::OutgoingFrame;
+pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_ownership::owner::SlotCounters;
 use orbweb_ownership::replication_report::ReplicationReport;
 use orbweb_ownership::state::ClusterState;
@@ -290,6 +290,8 @@ pub enum Action {
     Drained,
     /// This node has a replica of every slot that it will own, so it may become `up`.
     CaughtUp,
+    /// Log a step of a claim.
+    LogClaim(ClaimEvent),
 }
 
 /// A snapshot of the state machine's statistics, for status reports and metrics.

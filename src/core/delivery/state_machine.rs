@@ -201,6 +201,9 @@ impl StateMachine {
             if std::mem::take(&mut out.caught_up) {
                 actions.push(Action::CaughtUp);
             }
+            if !out.claim_events.is_empty() {
+                actions.extend(out.claim_events.drain(..).map(Action::LogClaim));
+            }
             actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
             for mut outgoing in out.frames.drain(..) {
                 if self.ownership.cluster_state().has_older_nodes {

@@ -25,7 +25,7 @@ use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use crate::cluster::ranges::ranges_by_term;
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
-use crate::slot::output::Output;
+use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::{Role, SlotState};
 pub use acceptor::{IncomingPrepare, LocalInterest};
 use backoff::Backoff;
@@ -278,6 +278,7 @@ impl Ownership {
                 self.node.replies.fence(before.owner, *slot, epoch);
             }
         }
+        out.log_claim(number, ClaimStep::Started, due.len());
         let cluster = &self.node.cluster;
         let mut claim = Claim {
             slots: due,
@@ -304,6 +305,9 @@ impl Ownership {
         let number = response.claim;
         if !self.claims.open.contains_key(&number) {
             return;
+        }
+        if !response.rejected.is_empty() {
+            out.log_claim(number, ClaimStep::RejectedBy(from), response.rejected.len());
         }
         for SlotEpoch { slot, epoch } in response.rejected {
             self.lose(number, slot, epoch, now, out);

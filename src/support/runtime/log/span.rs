@@ -1,4 +1,4 @@
-//! The spans that say which peer or client an event is about. The log appends their fields to the event's.
+//! The spans that say which peer, claim or client an event is about. The log appends their fields to the event's.
 //!
 //! A span takes memory, and an instrumented task enters it on every poll. So code that runs for each message, or exists
 //! for each client, creates its span only to log: `debug!(parent: &span::client(id), …)` is free while it is disabled.
@@ -12,6 +12,11 @@ pub(super) const TARGET: &str = "orbweb_span";
 /// The span of a link, liveness connection or direct link to another node.
 pub fn link(peer: impl Display) -> Span {
     error_span!(target: TARGET, "link", %peer)
+}
+
+/// The span of one of this node's claims of slots.
+pub fn claim(claim: u64) -> Span {
+    error_span!(target: TARGET, "claim", claim)
 }
 
 /// The span of a connection that has a client ID.

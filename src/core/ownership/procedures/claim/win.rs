@@ -2,7 +2,7 @@
 use super::stale_requests::StaleRequests;
 use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use crate::owner::Ownership;
-use crate::slot::output::Output;
+use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, without};
@@ -14,8 +14,10 @@ impl Ownership {
         let Some(claim) = self.claims.open.get_mut(&number) else { return };
         let slots = claim.slots.clone();
         claim.won_at = Some(now);
+        let elapsed_ms = now.since(claim.started_at);
+        out.log_claim(number, ClaimStep::Won { elapsed_ms, is_complete: complete }, slots.len());
         let counters = &mut self.node.counters;
-        counters.claim_durations.record(now.since(claim.started_at) * 1_000);
+        counters.claim_durations.record(elapsed_ms * 1_000);
         counters.slots_won += slots.len() as u64;
         counters.slots_won_incomplete += if complete { 0 } else { slots.len() as u64 };
         // An unresponsive live node may have data that was acknowledged with fewer replicas, so it counts as missing
