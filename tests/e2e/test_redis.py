@@ -10,7 +10,7 @@ import time
 import pytest
 from harness import API_KEY, DEADLINE_S, Node, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
-from harness.redis_judge import ConnectionPair, ValueCommands
+from harness.redis_differential import ConnectionPair, ValueCommands
 
 # Commands that scan all keys query each slot.
 FEW_SLOTS = "slots = 256\n"
