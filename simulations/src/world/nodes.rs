@@ -308,7 +308,7 @@ impl World {
             // The trace shows the frames of a claim.
             Action::LogClaim(_) => {}
             // Only the server API needs it, and these nodes have none.
-            Action::Echo { .. } => {}
+            Action::Barrier { .. } => {}
         }
         Ok(())
     }

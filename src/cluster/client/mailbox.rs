@@ -72,11 +72,11 @@ pub enum ShardMessage {
     },
     /// A delivery for all subscribers of its channel on the shard.
     Deliver(SharedDelivery),
-    /// A barrier. The shard must respond with [`RequestKind::Echo`](orbweb_delivery::event::RequestKind::Echo) for this channel.
-    Echo {
+    /// A barrier. The shard must respond with [`RequestKind::Barrier`](orbweb_delivery::event::RequestKind::Barrier) for this channel.
+    Barrier {
         /// The channel.
         channel: Channel,
-        /// The id to return in the echo.
+        /// The id to return in the response.
         remote_id: (Incarnation, u64),
     },
 }

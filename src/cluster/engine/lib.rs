@@ -18,7 +18,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery, SharedStateMachine};
 use orbweb_client::traces::Tracer;
-use orbweb_delivery::event::{Action, ClaimEvent, ClaimStep, Event, OutgoingFrame, StateMachineStatus, TICK_MS};
+use orbweb_delivery::event::{
+    Action, ClaimEvent, ClaimStep, Event, OutgoingFrame, StateMachineStatus, TICK_MS,
+};
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
@@ -364,9 +366,9 @@ impl Engine {
                     }
                 }
             }
-            Action::Echo { shard, inbox: channel, remote_id: of } => {
+            Action::Barrier { shard, inbox: channel, remote_id } => {
                 if let Some(shard) = self.shards.get(usize::from(shard.0)) {
-                    shard.push(ShardMessage::Echo { channel, remote_id: of });
+                    shard.push(ShardMessage::Barrier { channel, remote_id });
                 }
             }
             Action::DispatchWebhooks(batch) => {

@@ -99,7 +99,7 @@ pub struct Request {
     pub kind: RequestKind,
 }
 
-/// The kinds of requests. Each gets exactly one reply, except `RequestKind::Unsubscribe`, `RequestKind::ControlDone` and `RequestKind::Echo`.
+/// The kinds of requests. Each gets exactly one reply, except `RequestKind::Unsubscribe`, `RequestKind::ControlDone` and `RequestKind::Barrier`.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
     /// Subscribes `client` to the channel. The reply is [`Reply::Subscribed`].
@@ -138,9 +138,9 @@ pub enum RequestKind {
         /// A description of each matching connection; see [`ControlResult::Connections`].
         connections: Vec<Bytes>,
     },
-    /// A shard has processed all messages that preceded an [`Action::Echo`]. Gets no reply.
-    Echo {
-        /// The id that came with the [`Action::Echo`].
+    /// A shard has processed all messages that preceded an [`Action::Barrier`]. Gets no reply.
+    Barrier {
+        /// The id that came with the [`Action::Barrier`].
         remote_id: RemoteRequestId,
     },
 }
@@ -271,14 +271,14 @@ pub enum Action {
         /// The delivery.
         delivery: Arc<Delivery>,
     },
-    /// A barrier: request an [`RequestKind::Echo`] from a shard. The shard sends the echo after all requests that earlier
+    /// A shard must respond with [`RequestKind::Barrier`]. It does so after all requests that earlier
     /// deliveries caused.
-    Echo {
+    Barrier {
         /// The shard.
         shard: ShardId,
         /// The inbox of the earlier deliveries.
         inbox: Channel,
-        /// The id to return in the echo.
+        /// The id to return in the response.
         remote_id: RemoteRequestId,
     },
     /// Send these webhook events to the backend, and report [`Event::WebhooksAcked`] once it has acknowledged all of them.

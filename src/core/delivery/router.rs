@@ -100,9 +100,9 @@ impl Router {
                 let purpose = Purpose::AwaitApplied { request: id, channel };
                 queries.submit_or_fail(id, to, Query::Gateways, purpose, context);
             }
-            RequestKind::Echo { remote_id } => {
+            RequestKind::Barrier { remote_id } => {
                 let interests = &subscriptions.interests;
-                self.apply_waits.handle_echo(id.shard, remote_id, interests, queries, context);
+                self.apply_waits.handle_barrier(id.shard, remote_id, interests, queries, context);
             }
             RequestKind::Control(command) => {
                 self.control.submit(id, options, command, queries, context)

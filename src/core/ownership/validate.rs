@@ -323,10 +323,11 @@ fn check_entry(follows: Option<Position>, entry: &EntrySnapshot) -> Result<(), I
 }
 
 fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
-    let StreamSnapshot { options, lineage, top, low, after, entries, forks, gap, .. } = stream;
+    let StreamSnapshot { options, lineage, last_offset, low, after, entries, forks, gap, .. } =
+        stream;
     check_options(*options)?;
-    ensure(*top < COUNTER_MAX, InvalidFrame::OutOfRange)?;
-    check_forks(forks, *top)?;
+    ensure(*last_offset < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+    check_forks(forks, *last_offset)?;
     ensure(lineage.len() <= LINEAGE_LEN_MAX, InvalidFrame::Snapshot)?;
     ensure(
         lineage.iter().all(|start| is_valid_epoch(start.epoch.epoch)),
@@ -337,30 +338,33 @@ fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
         entries.iter().all(|entry| entry.operation.number < COUNTER_MAX),
         InvalidFrame::OutOfRange,
     )?;
-    // Adding to `top` can't overflow. The other numbers are still unchecked.
+    // Adding to `last_offset` can't overflow. The other numbers are still unchecked.
     let is_sorted = lineage.windows(2).all(|pair| pair[0].first <= pair[1].first);
     let has_valid_start = lineage.first().is_some_and(|start| start.first >= 1);
-    let has_valid_end = lineage.last().is_some_and(|start| start.first <= *top + 1);
+    let has_valid_end = lineage.last().is_some_and(|start| start.first <= *last_offset + 1);
     ensure(is_sorted && has_valid_start && has_valid_end, InvalidFrame::Snapshot)?;
     let offsets = entries.iter().map(|entry| entry.publication.offset);
     ensure(
-        offsets.clone().all(|offset| offset > *after && offset <= *top),
+        offsets.clone().all(|offset| offset > *after && offset <= *last_offset),
         InvalidFrame::Snapshot,
     )?;
     let is_contiguous =
         offsets.clone().zip(offsets.skip(1)).all(|(offset_before, next)| next == offset_before + 1);
-    let is_in_bounds = *low <= *top && *after <= *top && *gap <= *top + 1;
+    let is_in_bounds = *low <= *last_offset && *after <= *last_offset && *gap <= *last_offset + 1;
     ensure(is_contiguous && is_in_bounds, InvalidFrame::Snapshot)
 }
 
-fn check_forks(forks: &ForksSnapshot, top: u64) -> Result<(), InvalidFrame> {
+fn check_forks(forks: &ForksSnapshot, last_offset: u64) -> Result<(), InvalidFrame> {
     let ForksSnapshot { epochs, aliases, truncated: dropped, merged: taken } = forks;
     ensure(
         epochs.len() <= FORKS_MAX && aliases.len() <= FORK_POSITIONS_MAX,
         InvalidFrame::Snapshot,
     )?;
     ensure(dropped.len() <= FORKS_MAX && taken.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
-    ensure(dropped.iter().all(|dropped| dropped.gap_offset <= top + 1), InvalidFrame::Snapshot)?;
+    ensure(
+        dropped.iter().all(|dropped| dropped.gap_offset <= last_offset + 1),
+        InvalidFrame::Snapshot,
+    )?;
     let is_in_range = |at: &Position| is_valid_epoch(at.epoch.epoch) && at.offset < COUNTER_MAX;
     let is_valid_alias =
         |alias: &ForkAlias| is_in_range(&alias.position) && alias.operation.number < COUNTER_MAX;
@@ -439,7 +443,7 @@ mod tests {
             channel,
             options: ChannelOptions::default(),
             lineage: vec![],
-            top: 3,
+            last_offset: 3,
             low: 0,
             committed: 0,
             idle_ms: 0,
@@ -459,7 +463,7 @@ mod tests {
         };
         assert_eq!(check_pulled(stream.clone()), Err(InvalidFrame::Snapshot));
         assert_eq!(
-            check_pulled(StreamSnapshot { top: u64::MAX, ..stream.clone() }),
+            check_pulled(StreamSnapshot { last_offset: u64::MAX, ..stream.clone() }),
             Err(InvalidFrame::OutOfRange)
         );
 

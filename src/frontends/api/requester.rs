@@ -94,8 +94,8 @@ impl Requester {
                         self.tails.deliver(&delivery);
                         continue;
                     }
-                    // Only client connections get echo requests.
-                    ShardMessage::Echo { .. } => continue,
+                    // Only client connections get barriers.
+                    ShardMessage::Barrier { .. } => continue,
                 };
                 if let Some(sender) = lock(&self.pending).remove(&number) {
                     // The caller may have timed out in the meantime.

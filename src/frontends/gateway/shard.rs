@@ -219,11 +219,11 @@ impl<S: Socket> Shard<S> {
                 ShardMessage::Reply { number, reply } => self.handle_reply(number, reply),
                 ShardMessage::Deliver(delivery) => self.deliver(&delivery),
                 // Confirms to the state machines that the shard has handled all their earlier messages.
-                ShardMessage::Echo { channel, remote_id: of } => {
+                ShardMessage::Barrier { channel, remote_id } => {
                     self.requests.notify(
                         channel,
                         ChannelOptions::default(),
-                        RequestKind::Echo { remote_id: of },
+                        RequestKind::Barrier { remote_id },
                     );
                 }
             }

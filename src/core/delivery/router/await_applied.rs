@@ -54,7 +54,7 @@ struct Waiter {
 enum WaitStep {
     /// The user's record, as of after the API call.
     Record,
-    /// The echoes from the shards whose connections received the record.
+    /// The barrier responses from the shards whose connections received the record.
     Shards { pending: BTreeSet<ShardId>, subscribed: bool },
     /// The channel owner's responses to the connections' subscribes.
     Subscriptions,
@@ -147,7 +147,7 @@ impl ApplyWaits {
         }
     }
 
-    /// Delivers the owner's current record to the connections, and requests an echo from their shards. The echo arrives
+    /// Delivers the owner's current record to the connections, and sends a barrier to their shards. The response arrives
     /// after all requests that the connections make because of the record.
     pub(super) fn handle_record(
         &mut self,
@@ -174,13 +174,13 @@ impl ApplyWaits {
         let shards = interests.get(slot, &inbox).map(|interest| interest.shards());
         let shards = shards.unwrap_or_default();
         waiter.step = WaitStep::Shards { pending: shards.iter().copied().collect(), subscribed };
-        let echo = |shard| Action::Echo { shard, inbox: inbox.clone(), remote_id };
-        context.actions.extend(shards.into_iter().map(echo));
+        let barrier = |shard| Action::Barrier { shard, inbox: inbox.clone(), remote_id };
+        context.actions.extend(shards.into_iter().map(barrier));
         self.advance(interests, queries, context);
     }
 
     /// Records that a shard's connections have acted on the record.
-    pub(super) fn handle_echo(
+    pub(super) fn handle_barrier(
         &mut self,
         shard: ShardId,
         remote_id: RemoteRequestId,

@@ -238,12 +238,12 @@ impl Mesh {
                         }
                         _ => {}
                     },
-                    Action::Echo { shard, inbox: channel, remote_id } => {
+                    Action::Barrier { shard, inbox: channel, remote_id } => {
                         let (id, kind) =
-                            (RequestId { shard, number: 0 }, RequestKind::Echo { remote_id });
+                            (RequestId { shard, number: 0 }, RequestKind::Barrier { remote_id });
                         let options = ChannelOptions::default();
-                        let echo = Request { id, channel, options, kind };
-                        queue.push_back((node, Event::Request(echo)));
+                        let barrier = Request { id, channel, options, kind };
+                        queue.push_back((node, Event::Request(barrier)));
                     }
                     Action::DispatchWebhooks(batch) => self.webhook_batches.push((node, batch)),
                     Action::Drained => self.drained.push(node),

@@ -1,5 +1,5 @@
 //! The output of the state machines: the frames to send, collected in order while an event is handled.
-use crate::slot::subscribers::Gateways;
+use crate::slot::subscribers::GatewayNodes;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -8,7 +8,7 @@ use orbweb_protocol::peer::{Lane, PeerFrame};
 #[derive(Debug)]
 pub struct OutgoingFrame {
     /// The receivers.
-    pub to: Gateways,
+    pub to: GatewayNodes,
     /// The lane.
     pub lane: Lane,
     /// The frame.

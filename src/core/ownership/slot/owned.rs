@@ -7,7 +7,7 @@ use super::log::{Log, UncommittedChange};
 use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
 use super::state::data_or_insert;
-use super::subscribers::{Gateways, Subscribers};
+use super::subscribers::{GatewayNodes, Subscribers};
 use super::values::{IdleWorkers, OwnerValueState};
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
@@ -106,7 +106,7 @@ impl OwnerState {
     }
 
     /// The gateways that subscribe to a channel.
-    pub(crate) fn gateways(&self, channel: &Channel) -> Gateways {
+    pub(crate) fn gateways(&self, channel: &Channel) -> GatewayNodes {
         let subscribers = self.subscribers.as_deref();
         subscribers.map(|it| it.gateways(channel).iter().copied().collect()).unwrap_or_default()
     }

@@ -30,7 +30,7 @@ pub(crate) const PART_BYTES: usize = 256 * 1024;
 const CHANNEL_OVERHEAD_BYTES: usize = 128;
 
 /// A list of gateways.
-pub type Gateways = SmallVec<[Incarnation; 4]>;
+pub type GatewayNodes = SmallVec<[Incarnation; 4]>;
 
 /// A client that has joined or left a channel, and the gateways to notify.
 #[derive(Clone, PartialEq, Debug)]
@@ -38,7 +38,7 @@ pub struct PresenceChange {
     /// The channel.
     pub channel: Channel,
     /// The gateways to notify.
-    pub gateways: Gateways,
+    pub gateways: GatewayNodes,
     /// The client.
     pub info: ClientInfo,
 }

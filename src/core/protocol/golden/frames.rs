@@ -124,7 +124,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     let slot = SLOT;
     let range = RangeTerm { slots: SlotRange { first: Slot(3), last: slot }, term: 7 };
     let (term, digest) = (SlotTerm { slot, term: 7 }, SlotDigest { slot, digest: 99 });
-    let top = LastPosition { channel: channel(), position: POSITION };
+    let last = LastPosition { channel: channel(), position: POSITION };
     let tail = SlotTail {
         slot,
         term: 7,
@@ -169,7 +169,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Pull {
             claim: 4,
             pull: 6,
-            slots: vec![SlotPositions { slot, streams: vec![top] }],
+            slots: vec![SlotPositions { slot, streams: vec![last] }],
         },
         PeerFrame::Pulled {
             claim: 4,

@@ -185,7 +185,7 @@ pub(super) fn slot_snapshot() -> SlotSnapshot {
         channel: channel(),
         options: OPTIONS,
         lineage: vec![EpochStart { epoch: STREAM, first: 1 }],
-        top: 301,
+        last_offset: 301,
         low: 201,
         committed: 300,
         idle_ms: 40,

@@ -17,10 +17,8 @@ pub enum ControlCommand {
         /// The user's inbox, or [`Channel::anonymous`].
         user: Channel,
         /// Selects the connections.
-        #[serde(rename = "of")]
         selector: ConnectionSelector,
         /// The action to apply.
-        #[serde(rename = "act")]
         action: ConnectionAction,
     },
     /// List the channels that have subscribers at the node.

@@ -12,10 +12,8 @@ use crate::user::Stamp;
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct EventsSnapshot {
     /// The events that the backend hasn't acknowledged.
-    #[serde(rename = "waiting")]
     pub pending: Vec<PendingEvent>,
     /// For each epoch, how far events were delivered or dropped.
-    #[serde(rename = "past")]
     pub watermarks: Vec<EventWatermark>,
 }
 
@@ -35,7 +33,6 @@ pub struct PendingEvent {
     /// The inbox of the user, or the channel.
     pub subject: Channel,
     /// True if a user or subscriber has arrived; false if the last one has left.
-    #[serde(rename = "came")]
     pub is_present: bool,
     /// Milliseconds since it happened.
     pub ago_ms: u64,
@@ -82,7 +79,6 @@ pub struct EventWatermark {
     /// The epoch.
     pub epoch: Epoch,
     /// The index of the last of these events.
-    #[serde(rename = "upto")]
     pub up_to: u64,
     /// How many of these events were dropped because too many were pending.
     pub dropped: u64,

@@ -205,7 +205,7 @@ pub struct StreamSnapshot {
     /// The stream's epochs, oldest first.
     pub lineage: Vec<EpochStart>,
     /// The offset of the last publication.
-    pub top: u64,
+    pub last_offset: u64,
     /// The low watermark: publications up to this offset are evicted.
     pub low: u64,
     /// Publications up to this offset are committed.

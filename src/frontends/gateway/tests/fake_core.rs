@@ -63,7 +63,7 @@ impl Default for ChannelState {
 }
 
 impl ChannelState {
-    fn top(&self) -> Position {
+    fn last_position(&self) -> Position {
         Position { epoch: self.epoch, offset: self.publications.len() as u64 }
     }
 }
@@ -322,7 +322,7 @@ impl State {
             RequestKind::Operation(OperationBody::User(other)) => {
                 panic!("clients never request {other:?}")
             }
-            RequestKind::Echo { .. } => None,
+            RequestKind::Barrier { .. } => None,
             RequestKind::ControlDone { connections, .. } => {
                 let control_tx = self.control_tx.as_ref().expect("a control command");
                 control_tx.send(connections.clone()).expect("a test that waits");
@@ -360,7 +360,7 @@ impl State {
         let mut position = None;
         if stream {
             let epoch_changed = std::mem::take(&mut channel_state.epoch_changed);
-            let mut old = channel_state.top();
+            let mut old = channel_state.last_position();
             if epoch_changed {
                 old.epoch.epoch.term -= 1;
                 // The abandoned branch had more publications.
@@ -402,7 +402,7 @@ fn subscribe_reply(
     stream: bool,
     user: UserState,
 ) -> Reply {
-    let position = stream.then(|| channel_state.top());
+    let position = stream.then(|| channel_state.last_position());
     let (recovered, publications) = match recover {
         Recover::From(from) if from.epoch.epoch.owner == channel_state.epoch.epoch.owner => {
             (true, channel_state.publications.iter().skip(from.offset as usize).cloned().collect())
@@ -432,5 +432,5 @@ fn history_reply(
         bytes += publication.size_bytes();
         bytes <= history.bytes as usize
     });
-    Reply::Read(Response::History { publications, position: channel_state.top() }.into())
+    Reply::Read(Response::History { publications, position: channel_state.last_position() }.into())
 }

@@ -56,9 +56,9 @@ async fn recovered_publications_are_sent_as_deltas_too() {
             harness.core.publish("chat:x", quote, true);
         }
         let mut client = harness.connect("u").await;
-        let top = client.request(json!({"id": 4, "subscribe": {"channel": "chat:x"}})).await;
+        let reply = client.request(json!({"id": 4, "subscribe": {"channel": "chat:x"}})).await;
         client.request(json!({"id": 5, "unsubscribe": {"channel": "chat:x"}})).await;
-        let epoch = &top["subscribe"]["epoch"];
+        let epoch = &reply["subscribe"]["epoch"];
         let subscribe =
             json!({"channel": "chat:x", "delta": "fossil", "recover": true, "epoch": epoch});
         let reply = client.request(json!({"id": 6, "subscribe": subscribe})).await;

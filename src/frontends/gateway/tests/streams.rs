@@ -72,10 +72,10 @@ async fn history_is_paginated() {
             let publications = reply["history"]["publications"].as_array().expect("a list");
             publications.iter().filter_map(|publication| publication["offset"].as_u64()).collect()
         };
-        let top = client.request(json!({"id": 6, "history": {"channel": "chat:x"}})).await;
-        assert_eq!(top["history"]["offset"], 3);
-        assert!(offsets(&top).is_empty());
-        let epoch = &top["history"]["epoch"];
+        let reply = client.request(json!({"id": 6, "history": {"channel": "chat:x"}})).await;
+        assert_eq!(reply["history"]["offset"], 3);
+        assert!(offsets(&reply).is_empty());
+        let epoch = &reply["history"]["epoch"];
         for (fields, expected) in [
             (json!({"limit": -1}), vec![1, 2, 3]),
             (json!({"limit": 2}), vec![1, 2]),

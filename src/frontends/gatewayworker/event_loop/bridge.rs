@@ -76,8 +76,8 @@ impl EventLoop {
                 }
             }
             ShardMessage::Deliver(delivery) => self.deliver(&delivery),
-            ShardMessage::Echo { channel, remote_id: echo_id } => {
-                bridge.send_reply(channel, RequestKind::Echo { remote_id: echo_id })
+            ShardMessage::Barrier { channel, remote_id } => {
+                bridge.send_reply(channel, RequestKind::Barrier { remote_id })
             }
         }
     }

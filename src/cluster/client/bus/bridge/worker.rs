@@ -129,8 +129,8 @@ impl BridgeWorker {
                 DeliveryBody::StreamLost => self.handle_gap(&delivery.channel).await,
                 _ => {}
             },
-            // Only user connections receive echo requests.
-            ShardMessage::Echo { .. } => {}
+            // Only user connections receive barriers.
+            ShardMessage::Barrier { .. } => {}
         }
     }
 

@@ -34,7 +34,7 @@ impl SlotData {
         now: Millis,
     ) -> Vec<SlotSnapshot> {
         let known_positions: BTreeMap<&Channel, Position> =
-            known_positions.iter().map(|top| (&top.channel, top.position)).collect();
+            known_positions.iter().map(|last| (&last.channel, last.position)).collect();
         let mut builder = SnapshotBuilder::new(slot);
         // Events go before the records that would make them look delivered.
         for snapshot in self.events.snapshot_chunks(SNAPSHOT_PART_BYTES, now) {

@@ -33,7 +33,7 @@ impl Stream {
             channel: channel.clone(),
             options: self.options,
             lineage: self.lineage.clone(),
-            top: self.last_offset,
+            last_offset: self.last_offset,
             low: self.dropped_upto,
             committed: self.committed,
             idle_ms: now.since(self.touched_at),
@@ -59,8 +59,10 @@ impl Stream {
         let contiguous = snapshot.entries.windows(2).all(|pair| {
             pair[0].publication.offset.checked_add(1) == Some(pair[1].publication.offset)
         });
-        let ends_at_last_offset =
-            snapshot.entries.last().is_none_or(|last| last.publication.offset == snapshot.top);
+        let ends_at_last_offset = snapshot
+            .entries
+            .last()
+            .is_none_or(|last| last.publication.offset == snapshot.last_offset);
         // If the snapshot starts after the last dropped offset, it omits publications that the sender has.
         if snapshot.lineage.is_empty()
             || !contiguous
@@ -76,9 +78,9 @@ impl Stream {
             lineage,
             entries: VecDeque::new(),
             payload_bytes: 0,
-            last_offset: snapshot.top,
+            last_offset: snapshot.last_offset,
             // Entries that expired in transit are missing from the front of the snapshot.
-            dropped_upto: first.map_or(snapshot.top, |first| first.saturating_sub(1)),
+            dropped_upto: first.map_or(snapshot.last_offset, |first| first.saturating_sub(1)),
             committed: 0,
             touched_at: now,
             needs_new_epoch: true,
@@ -107,7 +109,7 @@ impl Stream {
         let (our_state, their_state) = (self.forks.take_branch_state(), theirs.take_branch_state());
         let (min_resume_offset, last) =
             (snapshot.gap, snapshot.lineage.last().map(|start| start.epoch));
-        let (last_offset, theirs_wins) = match (self.last_offset, snapshot.top) {
+        let (last_offset, theirs_wins) = match (self.last_offset, snapshot.last_offset) {
             (0, 1..) => (0, true),
             (last_offset @ 1.., 0) => (last_offset, false),
             (last_offset, _) => (last_offset, last >= Some(self.epoch())),
@@ -142,11 +144,11 @@ impl Stream {
         let common = self.lineage.iter().rposition(|start| snapshot.lineage.contains(start));
         // An empty branch loses, and its epochs become a fork. In the lineage, they would start at different offsets on
         // different nodes, depending on which snapshots arrived first.
-        if common.is_none() && snapshot.top == 0 && self.last_offset > 0 {
+        if common.is_none() && snapshot.last_offset == 0 && self.last_offset > 0 {
             self.record_fork(&snapshot.lineage, &VecDeque::new(), (0, false));
             return MergeOutcome::Unchanged;
         }
-        if common.is_none() && self.last_offset == 0 && snapshot.top > 0 {
+        if common.is_none() && self.last_offset == 0 && snapshot.last_offset > 0 {
             let Some(non_empty) = Self::from_snapshot(snapshot, now) else {
                 return MergeOutcome::Incomplete;
             };
@@ -157,7 +159,10 @@ impl Stream {
         let theirs = common.map(|index| {
             let shared = self.lineage[index];
             let index = snapshot.lineage.iter().position(|start| *start == shared).unwrap_or(0);
-            (index, snapshot.lineage.get(index + 1).map_or(snapshot.top, |next| next.first - 1))
+            (
+                index,
+                snapshot.lineage.get(index + 1).map_or(snapshot.last_offset, |next| next.first - 1),
+            )
         });
         let ours = common.map(|index| {
             let end = self.lineage.get(index + 1).map_or(self.last_offset, |next| next.first - 1);
@@ -186,7 +191,7 @@ impl Stream {
     }
 
     fn extend(&mut self, snapshot: StreamSnapshot, shared: usize, now: Millis) -> MergeOutcome {
-        if snapshot.top <= self.last_offset && snapshot.lineage.len() == shared + 1 {
+        if snapshot.last_offset <= self.last_offset && snapshot.lineage.len() == shared + 1 {
             return MergeOutcome::Unchanged;
         }
         if snapshot.after > self.last_offset {
@@ -211,10 +216,10 @@ impl Stream {
             self.last_offset = offset;
             self.push(Entry::from_snapshot(entry, now), now);
         }
-        if self.last_offset < snapshot.top {
+        if self.last_offset < snapshot.last_offset {
             self.clear();
-            (self.last_offset, self.dropped_upto) = (snapshot.top, snapshot.top);
-            self.committed = snapshot.top;
+            (self.last_offset, self.dropped_upto) = (snapshot.last_offset, snapshot.last_offset);
+            self.committed = snapshot.last_offset;
         }
         MergeOutcome::Extended
     }

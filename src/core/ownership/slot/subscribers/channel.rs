@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Gateways, PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, PresenceChange};
+use super::{GatewayNodes, PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, PresenceChange};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::ClientInfo;
@@ -19,7 +19,7 @@ const CLIENT_OVERHEAD_BYTES: usize = 192;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ChannelSubscribers {
     /// Gateways with subscribers, sorted by incarnation.
-    pub gateways: Gateways,
+    pub gateways: GatewayNodes,
     /// Whether subscribers get join and leave events.
     pub join_leave: bool,
     /// `None` if no client is present, as in all inboxes and in channels without presence.
@@ -27,7 +27,7 @@ pub struct ChannelSubscribers {
 }
 
 // Keep this type small: each idle client has one for its inbox.
-const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<Gateways>() + 16);
+const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<GatewayNodes>() + 16);
 
 #[derive(Clone, PartialEq, Debug, Default)]
 struct ChannelClients {
