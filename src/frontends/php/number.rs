@@ -1,5 +1,4 @@
-//! Parses, adds and serializes numbers as PHP does.
-use crate::PhpScalar;
+//! Adds and serializes numbers as PHP does. `tokenizer` parses them.
 
 /// PHP writes a float in fixed notation if its decimal exponent is in this range.
 const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..17;
@@ -14,32 +13,6 @@ pub enum PhpNumber {
 }
 
 impl PhpNumber {
-    /// Parses a serialized value for which PHP's `is_numeric` is true.
-    pub fn parse(serialized: &[u8]) -> Option<Self> {
-        match PhpScalar::parse(serialized)? {
-            PhpScalar::Number(number) => Some(number),
-            PhpScalar::String(string) => {
-                let whitespace = [' ', '\t', '\n', '\r', '\x0b', '\x0c'];
-                let digits = str::from_utf8(string).ok()?.trim_matches(whitespace);
-                digits
-                    .parse()
-                    .ok()
-                    .map(Self::Integer)
-                    .or_else(|| parse_float(digits).map(Self::Float))
-            }
-            _ => None,
-        }
-    }
-
-    /// Like [`Self::parse`], for the operand of an addition, where null and booleans are numbers, too.
-    pub fn parse_operand(serialized: &[u8]) -> Option<Self> {
-        match PhpScalar::parse(serialized)? {
-            PhpScalar::Null => Some(Self::Integer(0)),
-            PhpScalar::Bool(flag) => Some(Self::Integer(flag.into())),
-            _ => Self::parse(serialized),
-        }
-    }
-
     /// Returns the sum. An integer overflow yields a float.
     pub fn plus(self, other: Self) -> Self {
         let integer = match (self, other) {
@@ -83,12 +56,6 @@ impl PhpNumber {
             Self::Float(float) => float,
         }
     }
-}
-
-/// Rust parses the same floats as PHP, but also names such as `inf`, which this function rejects.
-pub(crate) fn parse_float(text: &str) -> Option<f64> {
-    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-    text.parse().ok().filter(|_| is_numeric)
 }
 
 #[cfg(test)]

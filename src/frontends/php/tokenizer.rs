@@ -1,7 +1,7 @@
 //! Splits serialized bytes into tokens. Each method returns `None` if the input is malformed.
 //!
 //! Numbers and booleans are validated, too: a PHP process exits if it can't unserialize an event.
-use crate::number::{PhpNumber, parse_float};
+use crate::number::PhpNumber;
 
 /// A value that contains no others.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -58,6 +58,40 @@ impl<'a> PhpScalar<'a> {
     pub fn parse(serialized: &'a [u8]) -> Option<Self> {
         Tokenizer { rest: serialized }.scalar()
     }
+}
+
+impl PhpNumber {
+    /// Parses a serialized value for which PHP's `is_numeric` is true.
+    pub fn parse(serialized: &[u8]) -> Option<Self> {
+        match PhpScalar::parse(serialized)? {
+            PhpScalar::Number(number) => Some(number),
+            PhpScalar::String(string) => {
+                let whitespace = [' ', '\t', '\n', '\r', '\x0b', '\x0c'];
+                let digits = str::from_utf8(string).ok()?.trim_matches(whitespace);
+                digits
+                    .parse()
+                    .ok()
+                    .map(Self::Integer)
+                    .or_else(|| parse_float(digits).map(Self::Float))
+            }
+            _ => None,
+        }
+    }
+
+    /// Like [`Self::parse`], for the operand of an addition, where null and booleans are numbers, too.
+    pub fn parse_operand(serialized: &[u8]) -> Option<Self> {
+        match PhpScalar::parse(serialized)? {
+            PhpScalar::Null => Some(Self::Integer(0)),
+            PhpScalar::Bool(flag) => Some(Self::Integer(flag.into())),
+            _ => Self::parse(serialized),
+        }
+    }
+}
+
+/// Rust parses the same floats as PHP, but also names such as `inf`, which this function rejects.
+fn parse_float(text: &str) -> Option<f64> {
+    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+    text.parse().ok().filter(|_| is_numeric)
 }
 
 #[derive(Clone, Debug)]
