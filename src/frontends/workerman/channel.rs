@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::body::FrameBody;
 use super::frame;
+use super::labels::name_for_log;
 use super::producer::JobProducer;
 use super::worker::QueueWorker;
 use orbweb_client::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic};
@@ -23,8 +24,6 @@ use orbweb_runtime::memory::MemoryBudget;
 
 /// How long a draining node keeps trying to enqueue jobs and to acknowledge the jobs that workers have received.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Names are truncated to this length in the log.
-const LOGGED_BYTES_MAX: usize = 64;
 
 /// Serves the Channel protocol.
 #[derive(Debug)]
@@ -295,9 +294,4 @@ async fn wait_for_subscriber(subscriber: Option<&BusSubscriber>, accepts_events:
 
 fn topic(name: &[u8]) -> BusTopic<'_> {
     BusTopic::name(BusSpace::Workerman, name)
-}
-
-/// Truncates a name for the log.
-pub(super) fn name_for_log(name: &[u8]) -> String {
-    String::from_utf8_lossy(&name[..name.len().min(LOGGED_BYTES_MAX)]).into_owned()
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::FrameBody;
 use super::frame;
+use super::labels::{LOGGED_BYTES_MAX, error_label};
 use super::variables::SharedVariable;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_php::{FALSE, PhpNumber, PhpValue, PhpWriter, TRUE};
@@ -18,8 +19,6 @@ use orbweb_protocol::value::{KeySpace, ValueKey};
 
 /// Timeout for a reply. The PHP client waits for 5 s.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-/// An unknown command is truncated to this length in the log.
-const LOGGED_BYTES_MAX: usize = 64;
 
 /// Serves the GlobalData protocol.
 #[derive(Debug)]
@@ -137,7 +136,7 @@ impl CommandError {
                 let detail = format!("GlobalData has no command `{escaped}`");
                 (Some([b"bad cmd ", &command[..]].concat()), "unknown_command", detail)
             }
-            Self::Store(error) => (None, super::error_label(error), error.to_string()),
+            Self::Store(error) => (None, error_label(error), error.to_string()),
             Self::Timeout => (None, "no_answer", StoreError::OutcomeUnknown.to_string()),
         };
         if let Some(message) = error_reply {

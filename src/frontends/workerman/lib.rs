@@ -5,6 +5,7 @@
 //! - [`ChannelService`] sends events over the bus. `producer.rs` enqueues jobs in the store, and `worker.rs` fetches
 //!   them. `shared_namespace.rs` converts between events and publications for clients.
 //! - [`GlobalDataService`] keeps variables as values in the store (`variables.rs`).
+//! - `labels.rs` formats errors and names for metrics and the log.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -12,12 +13,12 @@ mod body;
 mod channel;
 mod frame;
 mod global_data;
+mod labels;
 mod producer;
 mod shared_namespace;
 mod variables;
 mod worker;
 
-use orbweb_client::store::StoreError;
 use orbweb_php::{PhpNumber, PhpValue};
 
 pub use channel::ChannelService;
@@ -27,18 +28,6 @@ pub use orbweb_php::NESTING_MAX;
 pub use producer::ENQUEUE_TIMEOUT;
 pub use shared_namespace::SHARED_SPACE;
 pub use worker::WATCHED_MAX;
-
-/// The metric label of a store error.
-fn error_label(error: StoreError) -> &'static str {
-    match error {
-        StoreError::Limit(_) | StoreError::TooLarge => "too_long",
-        StoreError::NoMemory => "no_memory",
-        StoreError::NoDisk => "no_disk",
-        StoreError::NoReplica => "no_replica",
-        StoreError::NotServing => "not_serving",
-        StoreError::Busy | StoreError::ReadTimeout | StoreError::OutcomeUnknown => "no_answer",
-    }
-}
 
 /// Fuzzing entry point: decodes bytes as both ports do. Returns the standalone form of each value that a node would
 /// forward.

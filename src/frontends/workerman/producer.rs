@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
+use super::labels::name_for_log;
 use orbweb_client::store::{Store, StoreFuture};
 use orbweb_ports::ConnectionEntry;
 use orbweb_protocol::value::QueueName;
@@ -87,7 +88,7 @@ impl<'a> JobProducer<'a> {
             let Err(error) = job.result.get_or_insert_with(send).await else { break };
             job.result = None;
             if !error.is_temporary() || Instant::now() >= job.deadline {
-                let queue = super::channel::name_for_log(job.queue.name());
+                let queue = name_for_log(job.queue.name());
                 self.entry.record_refusal(
                     "job_lost",
                     format_args!("dropped a job for `{queue}`: {error}"),
@@ -105,7 +106,7 @@ impl<'a> JobProducer<'a> {
 impl Drop for JobProducer<'_> {
     fn drop(&mut self) {
         for job in &self.jobs {
-            let queue = super::channel::name_for_log(job.queue.name());
+            let queue = name_for_log(job.queue.name());
             let detail = format_args!("the node stopped before `{queue}` acknowledged a job");
             self.entry.record_refusal("job_lost", detail);
         }

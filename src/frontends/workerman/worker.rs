@@ -12,6 +12,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::labels::error_label;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_ports::ConnectionEntry;
 use orbweb_protocol::value::{JOB_LEASE_MS, LeasedJob, QueueName};
@@ -150,7 +151,7 @@ async fn fetch(
             Ok(None) => {}
             Err(error) => {
                 entry.record_refusal(
-                    super::error_label(error),
+                    error_label(error),
                     format_args!("failed to fetch a job, retrying: {error}"),
                 );
                 sleep(RETRY_BACKOFF).await;
