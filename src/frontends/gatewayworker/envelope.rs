@@ -7,6 +7,12 @@ use super::peer_gateways::PeerPacket;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
 
+/// Sends envelopes to other nodes. They may be lost.
+pub trait NodeTransport: Send + Sync {
+    /// Never blocks. Returns whether the envelope was sent.
+    fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
+}
+
 /// A message to another node. The sender of a request chooses `request_id`, and the response repeats it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Envelope {

@@ -15,9 +15,10 @@ use tokio::time::Instant;
 
 use super::bridge::Bridge;
 use super::directory::Directory;
+use super::envelope::NodeTransport;
 use super::peer_gateways::PeerGateways;
 use super::register::GatewayAddresses;
-use super::{GatewayWorkerSettings, NodeTransport};
+use super::settings::GatewayWorkerSettings;
 use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
@@ -52,7 +53,6 @@ pub(super) use direct_links::serve as serve_shortcut;
 pub(super) use peer_gateways::peers_synced;
 pub use php_connections::PHP_CONNECTIONS_MAX;
 use php_connections::PhpConnections;
-pub use pings::Pings;
 use queries::PendingQueries;
 use rpc::NodeRpc;
 use worker_outage::WorkerOutage;
@@ -194,6 +194,18 @@ pub(super) fn run_turn<T>(event_loop: &EventLoopRef, work: impl FnOnce(&mut Even
         flush_all(event_loop);
     }
     result
+}
+
+/// Waits until a condition holds. It is checked again whenever the event loop signals a state change.
+async fn wait_until(event_loop: &EventLoopRef, condition: impl Fn(&EventLoop) -> bool) {
+    let state_changed = event_loop.borrow().state_changed.clone();
+    loop {
+        let changed = state_changed.notified();
+        if condition(&event_loop.borrow()) {
+            return;
+        }
+        changed.await;
+    }
 }
 
 /// Flushes after all ready tasks have had their turns: the first turn wakes this task, which is then queued behind

@@ -33,6 +33,7 @@ mod query_string;
 mod register;
 mod request;
 mod router;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod unauthenticated;
@@ -57,7 +58,7 @@ use event_loop::{
     peers_synced, receive_from_state_machines, report_to_backup, run_turn, serve_client,
     serve_link, serve_shortcut, watch_for_dead_nodes,
 };
-use orbweb_gateway::{AdmissionControl, ws};
+use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::linger;
 use orbweb_runtime::memory::MemoryBudget;
@@ -67,8 +68,9 @@ use orbweb_transport::DirectLink;
 use register::GatewayAddresses;
 
 pub use backup::{Cluster, ServingNode};
-pub use event_loop::Pings;
+pub use envelope::NodeTransport;
 pub use register::GATEWAYS_MAX;
+pub use settings::{GatewayWorkerSettings, Pings};
 pub use unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX};
 
 /// Capacity of the queue of commands from the node.
@@ -95,32 +97,6 @@ const BACKUP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between retries of subscriptions that the state machines have rejected.
 const SUBSCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Settings of the GatewayWorker frontend.
-#[derive(Debug, Clone)]
-pub struct GatewayWorkerSettings {
-    /// The address at which PHP processes reach this node. It is part of each `client_id`.
-    pub node_address: SocketAddrV4,
-    /// The port for clients.
-    pub port: u16,
-    /// The secret key that PHP processes must present; empty = none.
-    pub secret: String,
-    /// Whether clients get messages in binary frames.
-    pub binary: bool,
-    /// Pings and timeouts for idle clients.
-    pub pings: Pings,
-    /// PHP Registers with which this node also registers.
-    pub registers: Vec<SocketAddr>,
-    /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.
-    pub linger: Duration,
-}
-
-impl GatewayWorkerSettings {
-    /// Encodes a message as a WebSocket frame for clients.
-    fn encode_frame(&self, message: &[u8]) -> Bytes {
-        if self.binary { ws::binary(message) } else { ws::text(message) }
-    }
-}
 
 /// The sockets that a node listens on.
 #[derive(Debug)]
@@ -164,12 +140,6 @@ enum ThreadCommand {
     Drain(Duration, oneshot::Sender<()>),
     /// Applies new bridge settings.
     Reconfigure(Box<BridgeConfig>),
-}
-
-/// Sends envelopes to other nodes. They may be lost.
-pub trait NodeTransport: Send + Sync {
-    /// Never blocks. Returns whether the envelope was sent.
-    fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
 }
 
 /// Receives the envelopes that other nodes send through [`NodeTransport`].

@@ -12,7 +12,7 @@ use super::clients::{Client, ClientState, GRACEFUL_CLOSE_TIMEOUT};
 use super::commands::READ_BUDGET_BYTES;
 use super::handshake::perform_handshake;
 use super::worker_outage::WORKER_TIMEOUT;
-use super::{Endpoint, EventLoop, EventLoopRef, configure_socket, run_turn};
+use super::{Endpoint, EventLoop, EventLoopRef, configure_socket, run_turn, wait_until};
 use crate::backup::ClientBackup;
 use crate::frame::{BodyFormat, FRAME_BYTES_MAX, HEADER_BYTES, ON_CLOSE, ON_CONNECT, ON_MESSAGE};
 use crate::peer_gateways::PeerMessage;
@@ -44,18 +44,6 @@ pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAd
     match event_loop.borrow_mut().clients.by_id.get_mut(&id) {
         Some(client) => client.reader = Some(reader),
         None => reader.abort(),
-    }
-}
-
-/// Waits until a condition holds. It is checked again whenever the event loop signals a state change.
-pub(crate) async fn wait_until(event_loop: &EventLoopRef, condition: impl Fn(&EventLoop) -> bool) {
-    let state_changed = event_loop.borrow().state_changed.clone();
-    loop {
-        let changed = state_changed.notified();
-        if condition(&event_loop.borrow()) {
-            return;
-        }
-        changed.await;
     }
 }
 

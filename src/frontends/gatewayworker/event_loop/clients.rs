@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout};
 
 use super::Endpoint;
 use super::writes::PendingWrites;
-use crate::GatewayWorkerSettings;
 use crate::frame::ClientOrigin;
 use crate::router::Assignment;
+use crate::settings::GatewayWorkerSettings;
 use crate::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
 use orbweb_gateway::socket::Socket;

@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use axum::http::{HeaderMap, StatusCode};
 use tokio::net::TcpStream;
 
-use super::client_events::wait_until;
 use super::clients::ClientState;
-use super::{Endpoint, EventLoop, EventLoopRef, run_turn};
+use super::{Endpoint, EventLoop, EventLoopRef, run_turn, wait_until};
 use crate::connect_hook::ConnectHookCall;
 use crate::frame::{BodyFormat, ON_WEBSOCKET_CONNECT};
 use crate::handshake::{self, Handshake, REQUEST_BYTES_MAX};

@@ -2,9 +2,8 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::client_events::wait_until;
 use super::queries::PeerQuery;
-use super::{EventLoop, EventLoopRef};
+use super::{EventLoop, EventLoopRef, wait_until};
 use crate::envelope::Envelope;
 use crate::frame::{Frame, is_close_event};
 use crate::peer_gateways::{PeerEvent, PeerMessage, PeerPacket, block_of};

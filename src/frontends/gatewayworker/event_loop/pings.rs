@@ -4,18 +4,8 @@
 use std::time::Duration;
 
 use super::EventLoop;
+use crate::settings::Pings;
 use orbweb_gateway::Cause;
-
-/// Pings and timeouts for idle clients. Each field corresponds to a GatewayWorker option.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Pings {
-    /// `pingInterval`; zero = clients may be idle forever.
-    pub interval: Duration,
-    /// `pingNotResponseLimit`: for how many intervals a client may be idle; 0 = forever.
-    pub unanswered_max: u32,
-    /// `pingData`: the message; empty = none.
-    pub message: String,
-}
 
 /// The action that an idle check takes for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::NodeTransport;
-use crate::envelope::Envelope;
+use crate::envelope::{Envelope, NodeTransport};
 use orbweb_protocol::ids::Incarnation;
 
 /// The sender of envelopes, with its pending requests.
