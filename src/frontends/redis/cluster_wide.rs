@@ -1,8 +1,9 @@
 //! Commands that query all nodes, about the keys of a database or about subscriptions.
+use super::context::RedisContext;
 use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, quoted, reply_too_large};
+use super::glob;
 use super::resp::Resp;
 use super::values::DATABASES;
-use super::{RedisContext, glob};
 use orbweb_client::bus::BusSpace;
 use orbweb_client::store::{ClearError, Store};
 use orbweb_protocol::value::{KeySpace, ValueKey};

@@ -1,6 +1,5 @@
 //! The supported commands. Dispatch, access control, `COMMAND`, `INFO commandstats` and the pre-migration check all use
 //! the one table in `table.rs`.
-mod describe;
 mod table;
 
 use std::sync::LazyLock;
@@ -11,7 +10,7 @@ use super::errors::{QUOTED_BYTES_MAX, quoted, wrong_arity};
 use super::pubsub::PubSubType;
 use super::resp::Resp;
 use super::session::RedisSession;
-use super::transaction::TransactionCommand;
+use super::session::transaction::TransactionCommand;
 use super::values::Planner;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::PortRights;

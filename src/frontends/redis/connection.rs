@@ -5,16 +5,32 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::RedisService;
 use super::resp::{ProtocolError, RequestReader, Resp, RespRequest};
+use super::service::RedisService;
 use super::session::{RedisSession, RequestOutcome};
-use orbweb_ports::{BufferedSocket, ConnectionError, PortConnection, SocketEvent};
+use orbweb_ports::{
+    BufferedSocket, ConnectionError, PortConnection, PortService, RejectReason, SocketEvent,
+};
 
 /// Many client libraries write a whole pipeline before they read. So the node keeps reading, up to this limit, while
 /// its replies are blocked.
 const BUFFERED_INPUT_BYTES_MAX: usize = 64 << 20;
 
-pub(super) struct RedisConnection {
+impl PortService for RedisService {
+    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+        RedisConnection::new(self, connection).serve().await
+    }
+
+    fn rejection_reply(&self, reason: RejectReason) -> &'static [u8] {
+        match reason {
+            RejectReason::TooManyConnections => b"-ERR max number of clients reached\r\n",
+            RejectReason::OutOfMemory => b"-OOM the node has no memory for another connection\r\n",
+            RejectReason::NotReady => b"-LOADING the node isn't ready yet\r\n",
+        }
+    }
+}
+
+struct RedisConnection {
     socket: BufferedSocket,
     reader: RequestReader,
     session: RedisSession,
@@ -37,10 +53,7 @@ enum StopReason {
 }
 
 impl RedisConnection {
-    pub(super) fn new(
-        service: Arc<RedisService>,
-        PortConnection { socket, entry }: PortConnection,
-    ) -> Self {
+    fn new(service: Arc<RedisService>, PortConnection { socket, entry }: PortConnection) -> Self {
         let session = RedisSession::new(service, entry);
         Self {
             socket,
@@ -51,7 +64,7 @@ impl RedisConnection {
         }
     }
 
-    pub(super) async fn serve(mut self) -> Result<(), ConnectionError> {
+    async fn serve(mut self) -> Result<(), ConnectionError> {
         loop {
             let stop_reason = self.process_requests().await?;
             self.finish_batch().await;

@@ -7,8 +7,9 @@ mod tests;
 use std::borrow::Cow;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use thiserror::Error;
 
-pub use reader::{Args, ProtocolError, RequestReader, RespLimits, RespRequest};
+pub use reader::{Args, RequestReader, RespLimits, RespRequest};
 
 /// Approximate encoding overhead of a value: its type byte, length and CRLFs.
 const FRAMING_BYTES: usize = 8;
@@ -21,6 +22,29 @@ pub enum RespVersion {
     Two = 2,
     /// RESP3, selected by `HELLO 3`.
     Three = 3,
+}
+
+/// The input isn't valid RESP. The parser can't find the start of the next request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum ProtocolError {
+    /// The argument count is not an integer, or is too large.
+    #[error("invalid multibulk length")]
+    MultibulkLength,
+    /// The length of a bulk string is not an integer, or is out of range.
+    #[error("invalid bulk length")]
+    BulkLength,
+    /// An argument starts with a byte other than `$`.
+    #[error("expected '$', got '{}'", char::from(*.0))]
+    UnexpectedType(u8),
+    /// A bulk string is longer than its declared length.
+    #[error("expected CRLF after a bulk string")]
+    MissingCrlf,
+    /// An inline command exceeds the length limit.
+    #[error("too big inline request")]
+    InlineTooLong,
+    /// A quote in an inline command isn't closed, or isn't followed by a space.
+    #[error("unbalanced quotes in request")]
+    UnbalancedQuotes,
 }
 
 /// A reply to a command.

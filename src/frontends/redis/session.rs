@@ -1,10 +1,15 @@
-//! The per-connection state of a Redis client, and command dispatch.
+//! The per-connection state of a Redis client, and command dispatch. The submodules have the commands that operate on
+//! this state.
+pub(super) mod client;
+pub(super) mod connection_commands;
+pub(super) mod info;
+pub(super) mod sentinel;
+pub(super) mod transaction;
+
 use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::RedisService;
-use super::client::ClientNames;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
 use super::errors::NOAUTH;
 use super::pipeline::RedisPipeline;
@@ -12,10 +17,12 @@ use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
 use super::resp::{Resp, RespLimits, RespVersion};
 use super::script::{ScriptCaller, ScriptOutcome};
-use super::transaction::{self, RedisTransaction};
+use super::service::RedisService;
 use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
+use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
+use transaction::RedisTransaction;
 
 /// Size limits of a request. They allow several of the largest values.
 const REQUEST_LIMITS: RespLimits = RespLimits { args_max: 1 << 20, bytes_max: 64 << 20 };
@@ -26,14 +33,14 @@ const UNAUTHENTICATED_LIMITS: RespLimits = RespLimits { args_max: 16, bytes_max:
 #[derive(Debug)]
 pub struct RedisSession {
     pub(super) service: Arc<RedisService>,
-    pub(super) entry: ConnectionEntry,
+    entry: ConnectionEntry,
     pub(super) version: RespVersion,
-    pub(super) database: u8,
+    database: u8,
     /// `None` until the client has authenticated.
-    pub(super) rights: Option<PortRights>,
-    pub(super) names: ClientNames,
+    rights: Option<PortRights>,
+    names: ClientNames,
     pub(super) pipeline: RedisPipeline,
-    pub(super) transaction: RedisTransaction,
+    transaction: RedisTransaction,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
     pub(super) has_quit: bool,
@@ -90,7 +97,7 @@ impl RedisSession {
     }
 
     /// Whether the client has subscriptions and uses RESP2.
-    pub(super) fn is_in_subscriber_mode(&self) -> bool {
+    fn is_in_subscriber_mode(&self) -> bool {
         self.version == RespVersion::Two && self.subscriptions.subscriber().is_some()
     }
 
@@ -195,7 +202,7 @@ impl RedisSession {
     }
 
     /// Executes a command that has no plan and exactly one reply, inside or outside a transaction.
-    pub(super) async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
+    async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
             CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
             CommandKind::ClusterWide(cluster_command) => {
@@ -213,7 +220,7 @@ impl RedisSession {
         reply.unwrap_or_else(|error| error)
     }
 
-    pub(super) fn value_call<'a>(&self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
+    fn value_call<'a>(&self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
         let now_ms = (self.service.context.wall_clock)().as_millis().try_into().unwrap_or(i64::MAX);
         ValueCall { args, database: self.database, now_ms }
     }
@@ -226,11 +233,7 @@ impl RedisSession {
     }
 
     /// Runs a script command. Returns `None` if the script used a watched key that has changed.
-    pub(super) async fn run_script(
-        &mut self,
-        args: &[&[u8]],
-        watched: &mut WatchedKeys,
-    ) -> Option<Resp> {
+    async fn run_script(&mut self, args: &[&[u8]], watched: &mut WatchedKeys) -> Option<Resp> {
         let Some(rights) = self.rights else { return Some(NOAUTH) };
         let caller = ScriptCaller { database: self.database, rights };
         let ScriptOutcome { reply, unknown_command: unknown } =

@@ -1,15 +1,17 @@
 //! The command table.
+mod describe;
+
 use super::CommandKind::{
     self, ClusterWide, Container, Local, NoAuth, Publish, Read, Script, Subscribe, Transaction,
     Unsubscribe, Write,
 };
-use super::{KeyPositions, RedisCommand, describe, unknown_subcommand};
+use super::{KeyPositions, RedisCommand, unknown_subcommand};
 use crate::cluster_wide::ClusterWideCommand;
 use crate::pubsub::PubSubType;
-use crate::transaction::{self, TransactionCommand};
+use crate::session::transaction::{self, TransactionCommand};
+use crate::session::{client, connection_commands, info, sentinel};
 use crate::values::expiry::{self, EX, EXAT, PX, PXAT};
 use crate::values::{keyspace, strings};
-use crate::{client, connection_commands, info, sentinel};
 use orbweb_client::bus::BusSpace::{Redis, RedisSharded};
 
 const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };

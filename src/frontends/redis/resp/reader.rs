@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use bytes::{Buf as _, BytesMut};
 use smallvec::SmallVec;
-use thiserror::Error;
 
-use super::{inline, parse_integer};
+use super::{ProtocolError, inline, parse_integer};
 
 /// Maximum length of an inline command, as in Redis.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -36,29 +35,6 @@ pub enum RespRequest<'a> {
     Command(Args<'a>),
     /// A request that exceeds the limits. It was skipped, so the connection remains usable.
     TooLarge,
-}
-
-/// The input isn't valid RESP. The parser can't find the start of the next request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum ProtocolError {
-    /// The argument count is not an integer, or is too large.
-    #[error("invalid multibulk length")]
-    MultibulkLength,
-    /// The length of a bulk string is not an integer, or is out of range.
-    #[error("invalid bulk length")]
-    BulkLength,
-    /// An argument starts with a byte other than `$`.
-    #[error("expected '$', got '{}'", char::from(*.0))]
-    UnexpectedType(u8),
-    /// A bulk string is longer than its declared length.
-    #[error("expected CRLF after a bulk string")]
-    MissingCrlf,
-    /// An inline command exceeds the length limit.
-    #[error("too big inline request")]
-    InlineTooLong,
-    /// A quote in an inline command isn't closed, or isn't followed by a space.
-    #[error("unbalanced quotes in request")]
-    UnbalancedQuotes,
 }
 
 /// The parser state of one connection.

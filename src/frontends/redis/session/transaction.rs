@@ -1,12 +1,12 @@
 //! `MULTI`, `EXEC` and `WATCH`: holds the queued commands and watched keys of a transaction. `exec.rs` runs it.
 mod exec;
 
-use super::cluster_wide::ClusterWideCommand;
-use super::commands::{CommandKind, RedisCommand};
-use super::errors::OOM;
-use super::resp::{Args, Resp};
-use super::session::RedisSession;
-use super::values::{WatchedKeys, read_keys};
+use super::RedisSession;
+use crate::cluster_wide::ClusterWideCommand;
+use crate::commands::{CommandKind, RedisCommand};
+use crate::errors::OOM;
+use crate::resp::{Args, Resp};
+use crate::values::{WatchedKeys, read_keys};
 use orbweb_protocol::value::{KeySpace, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
@@ -173,7 +173,7 @@ async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> 
     .await
 }
 
-pub(super) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     session.transaction = RedisTransaction::default();
     Ok(Resp::OK)
 }

@@ -1,12 +1,12 @@
 //! Connection commands: `HELLO`, `AUTH`, `SELECT`, `PING`, `ECHO`, `QUIT` and `RESET`.
-use super::errors::{SYNTAX, quoted, wrong_arity};
-use super::resp::{Resp, RespVersion, parse_integer};
-use super::session::RedisSession;
-use super::values::parse_database;
-use super::{REPORTED_VERSION, client};
+use super::info::REPORTED_VERSION;
+use super::{RedisSession, client};
+use crate::errors::{SYNTAX, quoted, wrong_arity};
+use crate::resp::{Resp, RespVersion, parse_integer};
+use crate::values::parse_database;
 use orbweb_ports::PortRights;
 
-pub(super) fn hello(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn hello(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let version = match args.get(1).map(|arg| parse_integer(arg)) {
         None => session.version,
         Some(Some(2)) => RespVersion::Two,
@@ -54,7 +54,7 @@ pub(super) fn hello(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, 
     ]))
 }
 
-pub(super) fn auth(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn auth(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     match args {
         [_, _] if !session.entry.needs_password() => Err(Resp::static_error(
             "ERR AUTH <password> called without any password configured for the default user. \
@@ -82,12 +82,12 @@ fn authenticate(session: &mut RedisSession, user: &[u8], password: &[u8]) -> Res
     Ok(Resp::OK)
 }
 
-pub(super) fn select(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn select(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     session.database = parse_database(args[1])?;
     Ok(Resp::OK)
 }
 
-pub(super) fn ping(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn ping(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let text = args.get(1).map(Resp::bulk);
     match args.len() {
         3.. => Err(wrong_arity("ping")),
@@ -98,16 +98,16 @@ pub(super) fn ping(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
     }
 }
 
-pub(super) fn echo(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn echo(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::bulk(args[1]))
 }
 
-pub(super) fn quit(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn quit(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     session.has_quit = true;
     Ok(Resp::OK)
 }
 
-pub(super) fn reset(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn reset(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     client::set_client_name(session, b"")?;
     (session.version, session.database, session.transaction, session.subscriptions) =
         Default::default();

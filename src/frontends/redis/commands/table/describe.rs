@@ -1,6 +1,7 @@
 //! `COMMAND` and its subcommands, which describe the command table to clients.
-use super::{COMMANDS, CommandKind, RedisCommand, find_by_full_name};
+use super::COMMANDS;
 use crate::cluster_wide::ClusterWideCommand;
+use crate::commands::{CommandKind, RedisCommand, find_by_full_name};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 

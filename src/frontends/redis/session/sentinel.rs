@@ -1,8 +1,8 @@
 //! Sentinel emulation. Each node reports itself as the master and its peers as other sentinels. So a client with a list
 //! of nodes finds a live one when its own node fails.
-use super::RedisContext;
-use super::resp::Resp;
-use super::session::RedisSession;
+use super::RedisSession;
+use crate::context::RedisContext;
+use crate::resp::Resp;
 use orbweb_config::HostPort;
 
 /// Returns the address of the master with this name.
@@ -29,7 +29,7 @@ fn master_entry(context: &RedisContext, address: &HostPort) -> Resp {
     entry(&context.sentinel_name, address, &extra_fields)
 }
 
-pub(super) fn get_master_addr_by_name(
+pub(crate) fn get_master_addr_by_name(
     session: &mut RedisSession,
     args: &[&[u8]],
 ) -> Result<Resp, Resp> {
@@ -39,25 +39,25 @@ pub(super) fn get_master_addr_by_name(
     })
 }
 
-pub(super) fn master(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn master(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let context = &session.service.context;
     Ok(master_entry(context, &master_address(context, args[2])?))
 }
 
-pub(super) fn masters(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn masters(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     let context = &session.service.context;
     Ok(Resp::Array(
         context.addresses.local().iter().map(|local| master_entry(context, local)).collect(),
     ))
 }
 
-pub(super) fn sentinels(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn sentinels(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let context = &session.service.context;
     master_address(context, args[2])?;
     let sentinel_entry = |peer: &HostPort| entry(&peer.to_string(), peer, &[["flags", "sentinel"]]);
     Ok(Resp::Array(context.addresses.peers().iter().map(sentinel_entry).collect()))
 }
 
-pub(super) fn replicas(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn replicas(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     master_address(&session.service.context, args[2]).map(|_| Resp::Array(Vec::new()))
 }

@@ -1,9 +1,9 @@
 //! `CLIENT` and its subcommands: connection names, and the list of this node's connections.
 use std::collections::BTreeSet;
 
-use super::errors::{SYNTAX, quoted};
-use super::resp::{Resp, parse_integer};
-use super::session::RedisSession;
+use super::RedisSession;
+use crate::errors::{SYNTAX, quoted};
+use crate::resp::{Resp, parse_integer};
 use orbweb_ports::{ConnectionInfo, PortProtocol};
 
 /// Maximum length of a client name, library name or library version.
@@ -36,20 +36,20 @@ pub(super) fn set_client_name(session: &mut RedisSession, name: &[u8]) -> Result
     Ok(())
 }
 
-pub(super) fn id(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn id(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::count(session.entry.id()))
 }
 
-pub(super) fn getname(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn getname(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     let name = &session.names.client;
     Ok(if name.is_empty() { Resp::Nil } else { Resp::bulk(name) })
 }
 
-pub(super) fn setname(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn setname(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     set_client_name(session, args[2]).map(|()| Resp::OK)
 }
 
-pub(super) fn setinfo(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn setinfo(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let (names, field) = (&mut session.names, quoted(args[2]));
     match field.to_ascii_lowercase().as_str() {
         "lib-name" => names.library = validate_name(args[3], &field)?,
@@ -61,12 +61,12 @@ pub(super) fn setinfo(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp
 }
 
 /// `NO-EVICT` and `NO-TOUCH` control eviction. The node evicts nothing, so both have no effect.
-pub(super) fn ignore_flag(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn ignore_flag(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let is_valid = args[2].eq_ignore_ascii_case(b"on") || args[2].eq_ignore_ascii_case(b"off");
     is_valid.then_some(Resp::OK).ok_or(SYNTAX)
 }
 
-pub(super) fn info(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn info(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     let (database, version) = (session.database, session.version as u8);
     Ok(Resp::Verbatim(format!(
         "{} db={database} resp={version}\n",
@@ -74,7 +74,7 @@ pub(super) fn info(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp
     )))
 }
 
-pub(super) fn list(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn list(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let ids = match &args[2..] {
         [] => None,
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {

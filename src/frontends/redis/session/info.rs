@@ -1,15 +1,18 @@
-//! Server commands: `INFO`, `CONFIG GET`, `TIME`, `ROLE`, `WAIT` and `NO_BROKER_NEEDED`. A node presents itself as a master
+//! Server commands: `INFO`, `CONFIG GET`, `TIME`, `ROLE`, `WAIT` and `CLUSTER`. A node presents itself as a master
 //! without replicas, because clients may write to any node.
 use std::fmt::Display;
 
-use super::errors::integer_arg;
-use super::resp::Resp;
-use super::session::RedisSession;
-use super::values::DATABASES;
-use super::{REPORTED_VERSION, RedisService, commands, glob};
+use super::RedisSession;
+use crate::errors::integer_arg;
+use crate::resp::Resp;
+use crate::service::RedisService;
+use crate::values::DATABASES;
+use crate::{commands, glob};
 use orbweb_ports::PortProtocol;
 use orbweb_runtime::memory::MemoryCategory;
 
+/// The Redis version that the node reports. Client libraries infer from it which commands they may send.
+pub(super) const REPORTED_VERSION: &str = "7.2.0";
 /// The sections of `INFO`. The last one is returned only on request.
 const SECTIONS: [&str; 8] = [
     "Server",
@@ -22,7 +25,7 @@ const SECTIONS: [&str; 8] = [
     "Commandstats",
 ];
 
-pub(super) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let is_requested =
         |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let (default, all) = (
@@ -72,7 +75,7 @@ fn section(service: &RedisService, name: &str) -> String {
 }
 
 /// Returns the Redis settings that client libraries query, with values that describe this node.
-pub(super) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let (databases, memory) =
         (DATABASES.to_string(), session.service.context.memory.max().to_string());
     let settings = [
@@ -92,19 +95,19 @@ pub(super) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
     Ok(Resp::Map(matching.flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect()))
 }
 
-pub(super) fn time(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn time(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     let now = (session.service.context.wall_clock)();
     let parts = [now.as_secs(), now.subsec_micros().into()];
     Ok(Resp::Array(parts.map(|part| Resp::bulk(part.to_string())).into()))
 }
 
-pub(super) fn role(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn role(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Array(vec![Resp::bulk("master"), Resp::Integer(0), Resp::Array(Vec::new())]))
 }
 
 /// A write is acknowledged only after it is replicated, so there is nothing to wait for. Returns the number of
 /// replicas.
-pub(super) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     integer_arg(args[1])?;
     match integer_arg(args[2]) {
         Err(_) => Err(Resp::static_error("ERR timeout is not an integer or out of range")),
@@ -119,6 +122,6 @@ pub(super) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
 }
 
 /// Clients needn't know which node owns a key, so the nodes don't present themselves as a Redis Cluster.
-pub(super) fn cluster(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) fn cluster(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Err(Resp::static_error("ERR This instance has cluster support disabled"))
 }

@@ -1,0 +1,27 @@
+//! The dependencies that the node passes to this frontend.
+use orbweb_client::bus::Bus;
+use orbweb_client::store::Store;
+use orbweb_ports::{Ports, RedisAddresses};
+use orbweb_protocol::time::WallClock;
+use orbweb_runtime::memory::MemoryBudget;
+
+/// The node components and settings that the Redis frontend uses.
+#[derive(Debug)]
+pub struct RedisContext {
+    /// The key-value store.
+    pub store: Store,
+    /// The bus for Pub/Sub.
+    pub bus: Bus,
+    /// The connection list.
+    pub ports: Ports,
+    /// The node's memory budget.
+    pub memory: MemoryBudget,
+    /// The clock for Unix timestamps.
+    pub wall_clock: WallClock,
+    /// The addresses at which this node and its peers serve Redis.
+    pub addresses: RedisAddresses,
+    /// The master name that Sentinel clients ask for.
+    pub sentinel_name: String,
+    /// The number of nodes that store a value.
+    pub replication_factor: usize,
+}

@@ -1,0 +1,41 @@
+//! The state that all Redis connections of a node share. `connection.rs` serves each of them.
+use prometheus_client::registry::Registry;
+use tokio::time::Instant;
+
+use super::commands::CommandCounts;
+use super::context::RedisContext;
+use super::glob;
+use super::refusals::UnknownCommands;
+use super::script::Scripts;
+use orbweb_client::bus::BusSpace;
+
+/// Serves the Redis protocol on a port.
+#[derive(Debug)]
+pub struct RedisService {
+    pub(super) context: RedisContext,
+    pub(super) started_at: Instant,
+    pub(super) command_counts: CommandCounts,
+    pub(super) unknown_commands: UnknownCommands,
+    pub(super) scripts: Scripts,
+}
+
+impl RedisService {
+    /// Creates the service and registers its metrics in `registry`.
+    pub fn new(context: RedisContext, registry: &mut Registry) -> Self {
+        context.bus.set_matcher(BusSpace::Redis, glob::matches);
+        let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));
+        let scripts = Scripts::new(
+            context.store.clone(),
+            context.bus.clone(),
+            context.wall_clock,
+            context.memory.clone(),
+        );
+        Self {
+            context,
+            started_at: Instant::now(),
+            command_counts: counts,
+            unknown_commands: unknown,
+            scripts,
+        }
+    }
+}
