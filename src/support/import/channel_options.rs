@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::draft::Draft;
 use super::hooks::proxy_for;
-use super::old_config::{KeyPrefix, renamed_note};
+use super::old_config::{KeyPrefix, UNKNOWN_KEY, renamed_note};
 use super::settings::ANY_FORMAT;
 use super::tree::Tree;
 use super::v5_keys::v6_option;
@@ -293,7 +293,7 @@ impl ChannelGroup<'_> {
             } else if let Some(current_name) = legacy::current_option(option) {
                 self.note(option, &legacy::note(current_name), !is_disabled(value));
             } else {
-                self.note(option, super::UNKNOWN_KEY, !is_disabled(value));
+                self.note(option, UNKNOWN_KEY, !is_disabled(value));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Parses an application's `.env` file. Unlike Docker's env files, it may have trailing comments, multi-line values,
 //! and `${NAME}` references to earlier variables.
-use super::env_vars::ProcessVariables;
+use super::values::ProcessVariables;
 
 /// Maximum length of an expanded value in bytes. Otherwise a few lines could grow it exponentially.
 const VALUE_BYTES_MAX: usize = 4096;

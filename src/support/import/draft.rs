@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::Schema;
 use super::old_config::OldSetting;
+use super::schema::Schema;
 use super::values::{
     ValueKind, convert, duration_from_toml, duration_to_toml, find_placeholder, is_disabled,
 };

@@ -6,11 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use super::env_vars::{
-    ProcessVariables, Variables, from_flags, is_centrifugo_variable, parse_env_file, parse_value,
-};
-use super::old_config::is_top_level_key;
-use super::tree::{OldFile, Tree};
+use super::env_vars::{Variables, from_flags, is_centrifugo_variable, parse_env_file, parse_value};
+use super::known_keys::is_top_level_key;
+use super::old_file::OldFile;
+use super::tree::Tree;
+use super::values::ProcessVariables;
 use orbweb_runtime::files::text::read_text;
 
 const PROGRAM: &str = "centrifugo";

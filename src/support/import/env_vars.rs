@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::old_config::is_option;
+use super::known_keys::is_option;
 use super::tree::{Tree, insert};
 use super::v5_keys::{is_section, v6_key, v6_option};
+use super::values::ProcessVariables;
 use super::{json, pro, settings};
 use orbweb_runtime::files::text::unquoted;
 
 /// Values by uppercase variable name.
 pub(super) type Variables = BTreeMap<String, Value>;
-/// The environment of a process.
-pub(super) type ProcessVariables = BTreeMap<String, String>;
 
 const PREFIX: &str = "CENTRIFUGO_";
 /// The `--config` flag, converted to a variable name.

@@ -3,10 +3,10 @@
 //! the new file. `pusher` does the same for Pusher-compatible servers.
 //!
 //! The steps, in order:
-//! 1. `tree` parses the file.
+//! 1. `old_file` parses the file into a `tree`.
 //! 2. `embedded` finds the configuration inside a deployment file.
 //! 3. `env_vars` adds environment variables.
-//! 4. `old_config` normalizes the keys to their version 6 names (see `v5_keys`).
+//! 4. `normalize` renames the keys to their version 6 names (see `v5_keys`), which yields an `old_config`.
 //! 5. `settings`, `tokens`, `addresses`, `channel_options`, `hooks` and `consumers` translate each key.
 //! 6. `draft` collects the result.
 #![forbid(unsafe_code)]
@@ -20,8 +20,8 @@ use serde_json::Value;
 use thiserror::Error;
 
 use self::env_vars::is_centrifugo_variable;
-use self::old_config::{OldConfig, OldSetting};
-use self::tree::OldFile;
+use self::old_config::{OldConfig, OldSetting, UNKNOWN_KEY};
+use self::old_file::OldFile;
 use self::values::is_disabled;
 
 mod addresses;
@@ -35,11 +35,15 @@ mod embedded;
 mod env_vars;
 mod hooks;
 mod json;
+mod known_keys;
 mod legacy;
 mod missing_keys;
+mod normalize;
 mod old_config;
+mod old_file;
 mod pro;
 mod pusher;
+mod schema;
 mod settings;
 mod tokens;
 mod tree;
@@ -48,10 +52,8 @@ mod values;
 mod yaml;
 
 pub use draft::{Assignment, Difference, Draft};
+pub use schema::Schema;
 
-/// The note for keys that neither version documents.
-const UNKNOWN_KEY: &str =
-    "left out, because Centrifugo 5 and 6 have no such key: is it misspelled?";
 const UNREADABLE_FILE: &str = "Centrifugo reads more settings from this file: run the import again where the file is readable";
 const UNKNOWN_VARIABLE: &str = "Centrifugo doesn't read this variable either";
 const DUPLICATE_NAMESPACE: &str = "several namespaces have this name, and their options were merged: Centrifugo doesn't start with such a file";
@@ -68,17 +70,6 @@ pub struct ImportError {
     path: PathBuf,
     /// The problem with the file, and its location.
     reason: String,
-}
-
-/// The importer's view of Orbweb's settings.
-pub trait Schema {
-    /// Whether a setting has this key or alias.
-    fn has_setting(&self, name: &str) -> bool;
-    /// The default of a numeric setting: a count, a size in bytes, or a duration in seconds.
-    fn default_of(&self, key: &str) -> Option<i64>;
-    /// The rule that a value violates, worded to follow "must be …"; `None` if the value is valid. For a list or a
-    /// table, the value may also be one of its entries or names.
-    fn violated_rule(&self, key: &str, value: &toml::Value) -> Option<String>;
 }
 
 /// Imports the configuration file of Centrifugo or of a Pusher app, together with the variables in `environment` that

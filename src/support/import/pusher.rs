@@ -4,9 +4,9 @@ use std::path::Path;
 use serde_json::Value;
 use toml::Table;
 
-use super::Schema;
 use super::draft::Draft;
-use super::env_vars::ProcessVariables;
+use super::schema::Schema;
+use super::values::ProcessVariables;
 use super::{dotenv, json};
 use orbweb_runtime::files::text::read_text;
 

@@ -1,4 +1,4 @@
-//! Maps the keys of Centrifugo 5, which are nearly all top-level, to their names in version 6. `old_config` detects the
+//! Maps the keys of Centrifugo 5, which are nearly all top-level, to their names in version 6. `normalize` detects the
 //! version.
 
 /// The sections of version 6. A file that has one of them as a table is for that version.

@@ -1,11 +1,13 @@
 //! Parses single values as Centrifugo does: numbers and booleans may be written as strings, and durations use Go's
 //! units.
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use humantime::{format_duration, parse_duration};
 use serde_json::Value;
 
-use super::env_vars::ProcessVariables;
+/// The environment of a process.
+pub(super) type ProcessVariables = BTreeMap<String, String>;
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
