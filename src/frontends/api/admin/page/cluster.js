@@ -31,18 +31,24 @@ function withDownNodes(nodes, events) {
   return all.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
 }
 
+/** @param {string} text */
+const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+
 /**
  * The health rules that the page shows. Each formats its affected nodes, or the texts of its warnings.
  * @type {Record<string, (nodes: Member[], texts: string[]) => string[]>}
  */
 const RULE_FORMATS = {
   unresponsive: (_, texts) => texts,
+  missing_nodes: (_, texts) => texts,
+  missing_values: (_, texts) => texts.map(capitalize),
   not_serving: (_, texts) => texts,
   joining_or_leaving: (_, texts) => texts,
   orphaned_replicas: (nodes) => nodes.map((node) => `${node.name} may have the only replica of some data: don't stop it yet`),
   low_memory: (nodes) => nodes.map((node) => `${node.name} is almost out of memory`),
   disk_lag: (nodes) => nodes.map((node) => `${node.name} has written nothing to its disk for ${formatDuration(node.data_behind_s ?? 0)}: see its log`),
-  dial_failures: (_, texts) => texts.map((text) => text[0].toUpperCase() + text.slice(1)),
+  dial_failures: (_, texts) => texts.map(capitalize),
+  certificates: (_, texts) => texts.map(capitalize),
   degraded: (nodes) => [`Too few nodes are up, so new data has fewer replicas than configured: ${nodes.map((node) => node.name).join(", ")}`],
   copies_mismatch: () => ["Nodes have different values of `copies`, and the smallest applies"],
   under_replicated: (nodes) => {
