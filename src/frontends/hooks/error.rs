@@ -3,7 +3,8 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::transport::RESPONSE_BYTES_MAX;
+/// Maximum size of a response body in bytes. A response may contain data for each of a client's channels.
+pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a backend returned no decision.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

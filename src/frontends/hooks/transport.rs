@@ -9,14 +9,12 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 
-use super::error::HookError;
+use super::error::{HookError, RESPONSE_BYTES_MAX};
 use super::signature::{self, SigningKey};
 use orbweb_client::traces::{TRACEPARENT, TraceContext};
 use orbweb_protocol::time;
 use orbweb_runtime::http_client::{Connector, connector};
 
-/// Maximum size of a response body in bytes. A response may contain data for each of a client's channels.
-pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// How long an idle connection stays in the pool. Gunicorn closes idle connections after 2 s, Node.js and uvicorn after
 /// 5 s. A request that is sent at that moment would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::local_events::LOCAL_SLOT;
 use orbweb_ownership::webhooks::REDELIVERY_MS;
 use orbweb_protocol::ids::Slot;
 
+/// The pseudo slot of local events, which don't belong to any slot.
+pub(super) const LOCAL_SLOT: Slot = Slot(u16::MAX);
 /// Maximum number of batches in a backlog. The state machines resend the others later.
 pub const BATCHES_MAX: usize = 64;
 /// The number of events in the first request.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use super::backlog::{CompletedBatch, EncodedEvent};
-use super::local_events::{LOCAL_SLOT, LocalBatch, LocalEvents};
+use super::backlog::{CompletedBatch, EncodedEvent, LOCAL_SLOT};
+use super::local_events::{LocalBatch, LocalEvents};
 use super::sender::{BatchAck, WebhookBatch};
 use super::{WebhookFormat, now_ms};
 use crate::Backend;

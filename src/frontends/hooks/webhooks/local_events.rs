@@ -6,11 +6,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::backlog::EncodedEvent;
-use orbweb_protocol::ids::Slot;
 use orbweb_runtime::tasks::lock;
 
-/// The pseudo slot of local events, which don't belong to any slot.
-pub(super) const LOCAL_SLOT: Slot = Slot(u16::MAX);
 /// Maximum number and total size of the events in one queue. Beyond that the oldest are dropped, as for a slot.
 const EVENTS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 1 << 20;
