@@ -4,14 +4,24 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use async_trait::async_trait;
 use futures_util::stream::{StreamExt as _, iter};
 use serde::Deserialize;
 
-use super::OutboxNode;
 use super::lease::ReaderLease;
 
 /// Maximum number of channels whose commands run concurrently.
 const CONCURRENCY_MAX: usize = 32;
+
+/// The interface of the node that the outbox reader uses.
+#[async_trait]
+pub trait OutboxNode: Send + Sync + 'static {
+    /// Whether this node should read the table now.
+    async fn is_reader(&self) -> bool;
+
+    /// Calls a method of the server API with the parameters in the row `id`.
+    async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure>;
+}
 
 /// A row of the table.
 #[derive(Clone, PartialEq, Eq, Debug)]

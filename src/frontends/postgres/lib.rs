@@ -31,11 +31,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::select;
 use tokio::time::{sleep, timeout};
 
-use batch::{BatchOutcome, CommandFailure, OutboxRow, RowId, run_batch};
+pub use batch::OutboxNode;
+use batch::{BatchOutcome, OutboxRow, run_batch};
 use logger::OutboxLogger;
 use row_range::RowRange;
 use session::{DatabaseSession, SessionError};
@@ -45,16 +45,6 @@ use statements::ROWS_MAX;
 /// The interval at which the node checks whether it is the reader, retries after an error, and polls the table if no
 /// notification arrives.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interface of the node that the outbox reader uses.
-#[async_trait]
-pub trait OutboxNode: Send + Sync + 'static {
-    /// Whether this node should read the table now.
-    async fn is_reader(&self) -> bool;
-
-    /// Calls a method of the server API with the parameters in the row `id`.
-    async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure>;
-}
 
 /// Reads the table whenever this node is the reader, until the task is aborted.
 pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {

@@ -1,8 +1,10 @@
 //! Tests of row order, lease expiry and settings.
 use std::sync::Mutex;
 
+use async_trait::async_trait;
 use tokio::time::Instant;
 
+use super::batch::{CommandFailure, RowId};
 use super::lease::{LEASE_DURATION, ReaderLease};
 use super::*;
 
