@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::listener::AcceptedConnection;
 use super::{
-    BufferedSocket, ConnectionEntry, PortConnection, PortListener, PortProtocol, PortService, Ports,
+    BufferedSocket, ConnectionEntry, PortConnection, PortListener, PortProtocol, PortService,
+    Ports, RejectReason,
 };
 use orbweb_runtime::tasks::{Spawner, lock};
 
@@ -19,30 +19,6 @@ use orbweb_runtime::tasks::{Spawner, lock};
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of connections that a draining node still accepts from the listen backlog.
 const DRAIN_ACCEPTS_MAX: usize = 4_096;
-
-/// Why a connection is rejected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum RejectReason {
-    /// The port has reached its connection limit.
-    #[error("the port has reached its `connections_max`")]
-    TooManyConnections,
-    /// The node has no memory for another connection.
-    #[error("the node has no memory for another connection: raise `memory_max`")]
-    OutOfMemory,
-    /// The node has not become ready since it started.
-    #[error("the node isn't ready yet: `/readyz` says why")]
-    NotReady,
-}
-
-impl RejectReason {
-    fn label(self) -> &'static str {
-        match self {
-            Self::TooManyConnections => "too_many",
-            Self::OutOfMemory => "no_memory",
-            Self::NotReady => "not_ready",
-        }
-    }
-}
 
 impl Ports {
     /// Serves connections from a listener until the node drains or stops.

@@ -1,46 +1,24 @@
-//! A connection's entry in the connection list: its identity, credentials and statistics.
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::task::Context;
+//! A connection's handle to its entry in the connection list. Protocols authenticate and count through it.
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{PortProtocol, PortRights, PortSettings, Ports};
+use super::connection_state::ConnectionState;
+use super::{ConnectionInfo, PortProtocol, PortRights, Ports};
 use orbweb_config::ApiKey;
 use orbweb_runtime::memory::MemoryTracker;
 use orbweb_runtime::sanitize::single_line;
 use orbweb_runtime::tasks::lock;
 
+/// Default size of each of a connection's two buffers. A buffer grows for large commands and replies, and shrinks when
+/// the connection is idle.
+pub(super) const BUFFER_BYTES: usize = 8 << 10;
 /// Memory used by a connection whose buffers have their default size.
-const CONNECTION_BYTES: usize = 2 * super::socket::BUFFER_BYTES + (4 << 10);
+const CONNECTION_BYTES: usize = 2 * BUFFER_BYTES + (4 << 10);
 /// Names are truncated to this length in listings and logs.
 const NAME_BYTES_MAX: usize = 128;
-
-/// A snapshot of one connection, for listings.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConnectionInfo {
-    /// The connection id, unique since the node started.
-    pub id: u64,
-    /// The connection's protocol.
-    pub protocol: PortProtocol,
-    /// The client's address, or `unix`.
-    pub address: String,
-    /// The name that the client has set.
-    pub name: String,
-    /// The client library, as reported by the client.
-    pub library: String,
-    /// The name of the API key that the client authenticated with.
-    pub key_name: String,
-    /// Time since the client connected.
-    pub age: Duration,
-    /// The number of commands received.
-    pub commands: u64,
-    /// Bytes queued for the client.
-    pub unread_bytes: u64,
-}
 
 /// A connection's handle to its entry in the connection list. Dropping it removes the entry.
 #[derive(Debug)]
@@ -52,40 +30,10 @@ pub struct ConnectionEntry {
     _memory: MemoryTracker,
 }
 
-/// The state of a connection that is shared with other tasks.
-#[derive(Debug)]
-pub(super) struct ConnectionState {
-    id: u64,
-    pub(super) protocol: PortProtocol,
-    address: String,
-    pub(super) connected_at: Instant,
-    identity: Mutex<ClientIdentity>,
-    commands: AtomicU64,
-    pub(super) unread_bytes: AtomicU64,
-    close_requested: AtomicBool,
-    waker: AtomicWaker,
-}
-
-#[derive(Debug, Default)]
-struct ClientIdentity {
-    name: String,
-    library: String,
-    key: Option<ApiKey>,
-}
-
 impl ConnectionEntry {
     pub(super) fn register(ports: &Ports, protocol: PortProtocol, address: String) -> Self {
-        let state = Arc::new(ConnectionState {
-            id: ports.0.last_id.fetch_add(1, Ordering::Relaxed) + 1,
-            protocol,
-            address,
-            connected_at: Instant::now(),
-            identity: Mutex::default(),
-            commands: AtomicU64::new(0),
-            unread_bytes: AtomicU64::new(0),
-            close_requested: AtomicBool::new(false),
-            waker: AtomicWaker::new(),
-        });
+        let id = ports.0.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let state = Arc::new(ConnectionState::new(id, protocol, address));
         lock(&ports.0.connections).insert(state.id, state.clone());
         ports.metrics(protocol).connections.fetch_add(1, Ordering::Relaxed);
         if ports.0.closing.is_cancelled() {
@@ -167,44 +115,6 @@ impl Drop for ConnectionEntry {
     fn drop(&mut self) {
         lock(&self.ports.0.connections).remove(&self.state.id);
         self.ports.metrics(self.state.protocol).connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl ConnectionState {
-    pub(super) fn info(&self) -> ConnectionInfo {
-        let ClientIdentity { name, library, key } = &*lock(&self.identity);
-        ConnectionInfo {
-            id: self.id,
-            protocol: self.protocol,
-            address: self.address.clone(),
-            name: name.clone(),
-            library: library.clone(),
-            key_name: key.as_ref().map(|key| key.name.clone()).unwrap_or_default(),
-            age: self.connected_at.elapsed(),
-            commands: self.commands.load(Ordering::Relaxed),
-            unread_bytes: self.unread_bytes.load(Ordering::Relaxed),
-        }
-    }
-
-    /// Whether the connection's credentials are valid under these settings, with unchanged rights.
-    pub(super) fn is_allowed_by(&self, settings: &PortSettings) -> bool {
-        let Some(passwords) = &settings.for_protocol(self.protocol).passwords else { return true };
-        let Some(current_key) = &lock(&self.identity).key else { return false };
-        passwords.iter().any(|key| {
-            key.hash == current_key.hash
-                && PortRights::from_key(key) == PortRights::from_key(current_key)
-        })
-    }
-
-    pub(super) fn request_close(&self) {
-        self.close_requested.store(true, Ordering::Release);
-        self.waker.wake();
-    }
-
-    /// Returns whether the connection must close, and registers the task to be woken on such a request.
-    pub(super) fn poll_close_requested(&self, cx: &Context<'_>) -> bool {
-        self.waker.register(cx.waker());
-        self.close_requested.load(Ordering::Acquire)
     }
 }
 

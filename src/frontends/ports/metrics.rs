@@ -1,32 +1,6 @@
 //! Prometheus metrics of the ports, labelled by protocol. Protocols without a listener are omitted.
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-
 use super::{PortProtocol, Ports};
 use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge, labelled};
-use orbweb_runtime::tasks::lock;
-
-#[derive(Debug, Default)]
-pub(super) struct ProtocolMetrics {
-    pub(super) is_listening: AtomicBool,
-    pub(super) connections: AtomicU64,
-    pub(super) commands: AtomicU64,
-    refusals: Mutex<BTreeMap<&'static str, u64>>,
-}
-
-impl ProtocolMetrics {
-    pub(super) fn count_refusal(&self, reason: &'static str) {
-        *lock(&self.refusals).entry(reason).or_default() += 1;
-    }
-}
-
-impl Ports {
-    /// The number of refused connections and commands of a protocol since startup, by reason.
-    pub fn refusals(&self, protocol: PortProtocol) -> BTreeMap<&'static str, u64> {
-        lock(&self.metrics(protocol).refusals).clone()
-    }
-}
 
 impl Metrics for Ports {
     fn encode(&self, encoder: &mut Encoder<'_>) {

@@ -13,13 +13,12 @@ use thiserror::Error;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
-use super::entry::ConnectionState;
+use super::connection_state::ConnectionState;
+use super::entry::BUFFER_BYTES;
 use super::listener::PortSocket;
 use super::{ConnectionEntry, Ports};
 use orbweb_runtime::memory::MemoryTracker;
 
-/// Default size of each buffer. A buffer grows for large commands and replies, and shrinks when the connection is idle.
-pub(super) const BUFFER_BYTES: usize = 8 << 10;
 /// Capacity to reserve after a read that filled the buffer.
 const LARGE_READ_BYTES: usize = 64 << 10;
 /// With this many bytes in `output`, the protocol should stop adding more.

@@ -1,5 +1,7 @@
 //! Tests of the ports, using an echo protocol.
 use std::os::unix::fs::PermissionsExt as _;
+use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
@@ -7,7 +9,7 @@ use tokio::net::{TcpStream, UnixStream};
 use super::listener::AcceptedConnection;
 use super::*;
 use orbweb_config::{ByteSize, Config, PortAddress, SecretString};
-use orbweb_runtime::memory::MemoryCategory;
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_runtime::tasks::Spawner;
 
 impl Ports {

@@ -1,0 +1,108 @@
+//! The state of a connection that other tasks can see: its identity, credentials, statistics and close request.
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Context;
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use tokio::time::Instant;
+
+use super::{PortProtocol, PortRights, PortSettings};
+use orbweb_config::ApiKey;
+use orbweb_runtime::tasks::lock;
+
+/// A snapshot of one connection, for listings.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConnectionInfo {
+    /// The connection id, unique since the node started.
+    pub id: u64,
+    /// The connection's protocol.
+    pub protocol: PortProtocol,
+    /// The client's address, or `unix`.
+    pub address: String,
+    /// The name that the client has set.
+    pub name: String,
+    /// The client library, as reported by the client.
+    pub library: String,
+    /// The name of the API key that the client authenticated with.
+    pub key_name: String,
+    /// Time since the client connected.
+    pub age: Duration,
+    /// The number of commands received.
+    pub commands: u64,
+    /// Bytes queued for the client.
+    pub unread_bytes: u64,
+}
+
+/// The state of a connection that is shared with other tasks.
+#[derive(Debug)]
+pub(super) struct ConnectionState {
+    pub(super) id: u64,
+    pub(super) protocol: PortProtocol,
+    pub(super) address: String,
+    pub(super) connected_at: Instant,
+    pub(super) identity: Mutex<ClientIdentity>,
+    pub(super) commands: AtomicU64,
+    pub(super) unread_bytes: AtomicU64,
+    close_requested: AtomicBool,
+    waker: AtomicWaker,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ClientIdentity {
+    pub(super) name: String,
+    pub(super) library: String,
+    pub(super) key: Option<ApiKey>,
+}
+
+impl ConnectionState {
+    pub(super) fn new(id: u64, protocol: PortProtocol, address: String) -> Self {
+        Self {
+            id,
+            protocol,
+            address,
+            connected_at: Instant::now(),
+            identity: Mutex::default(),
+            commands: AtomicU64::new(0),
+            unread_bytes: AtomicU64::new(0),
+            close_requested: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
+        }
+    }
+
+    pub(super) fn info(&self) -> ConnectionInfo {
+        let ClientIdentity { name, library, key } = &*lock(&self.identity);
+        ConnectionInfo {
+            id: self.id,
+            protocol: self.protocol,
+            address: self.address.clone(),
+            name: name.clone(),
+            library: library.clone(),
+            key_name: key.as_ref().map(|key| key.name.clone()).unwrap_or_default(),
+            age: self.connected_at.elapsed(),
+            commands: self.commands.load(Ordering::Relaxed),
+            unread_bytes: self.unread_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Whether the connection's credentials are valid under these settings, with unchanged rights.
+    pub(super) fn is_allowed_by(&self, settings: &PortSettings) -> bool {
+        let Some(passwords) = &settings.for_protocol(self.protocol).passwords else { return true };
+        let Some(current_key) = &lock(&self.identity).key else { return false };
+        passwords.iter().any(|key| {
+            key.hash == current_key.hash
+                && PortRights::from_key(key) == PortRights::from_key(current_key)
+        })
+    }
+
+    pub(super) fn request_close(&self) {
+        self.close_requested.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Returns whether the connection must close, and registers the task to be woken on such a request.
+    pub(super) fn poll_close_requested(&self, cx: &Context<'_>) -> bool {
+        self.waker.register(cx.waker());
+        self.close_requested.load(Ordering::Acquire)
+    }
+}
