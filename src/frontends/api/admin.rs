@@ -12,18 +12,16 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 
+use super::Api;
+use super::admin_session::CLEAR_COOKIE;
 use super::error::ApiError;
-use super::{Api, drain, json};
+use super::response::json;
+use super::routes::track_calls;
 use orbweb_config::{ApiKey, ApiRight};
 use orbweb_runtime::request_body::{self, BodyError};
 
-mod login_limiter;
 mod origin;
 mod page;
-mod session;
-
-pub(super) use login_limiter::LoginLimiter;
-pub(super) use session::AdminSessions;
 
 /// Maximum size of a login body in bytes: several times the length of a key.
 const LOGIN_BYTES_MAX: usize = 4096;
@@ -43,7 +41,7 @@ pub fn page_router(api: Arc<Api>) -> Router {
         .route("/admin/key", get(key_info))
         .route("/admin/api/{method}", post(call))
         .layer(from_fn(origin::check))
-        .layer(from_fn_with_state(api.clone(), drain::track_calls))
+        .layer(from_fn_with_state(api.clone(), track_calls))
         .with_state(api)
 }
 
@@ -98,7 +96,7 @@ async fn login(State(api): State<Arc<Api>>, request: Request) -> Response {
 
 /// Clears the session cookie in this browser.
 async fn logout(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
-    redirect_to_page(api.session(&headers).is_some().then_some(session::CLEAR_COOKIE))
+    redirect_to_page(api.session(&headers).is_some().then_some(CLEAR_COOKIE))
 }
 
 /// Returns the name and the rights of the session's key.

@@ -1,31 +1,23 @@
 //! Dispatches a method by name: takes a JSON body and returns a JSON result. A batch calls many methods.
 use axum::response::Response;
-use futures_util::stream::{StreamExt as _, iter};
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use std::future::Future;
 use tokio::time::Instant;
 
+use super::Api;
+use super::concurrency::run_buffered;
 use super::error::ApiError;
-use super::methods::{self, Bool, FieldSpec, Json, List, Map, optional, required};
+use super::methods::{self, values::with_read_budget};
 use super::params::Params;
 use super::requester::{DEADLINE, REPLY_TIMEOUT};
-use super::results::ResultReply;
-use super::values::with_read_budget;
-use super::{Api, chunked_json};
+use super::response::chunked_json;
+use super::results::{ResultReply, to_raw};
+use super::schema::{Bool, FieldSpec, Json, List, Map, optional, required};
 use orbweb_config::ApiKey;
-use orbweb_protocol::codes::ErrorCode;
 
 /// Maximum number of commands in a batch.
 pub const BATCH_COMMANDS_MAX: usize = 1000;
-/// How many sub-requests of one call are in flight at once. Other callers then queue behind this many requests instead
-/// of a thousand. A lower value isn't better: fewer messages are batched to other nodes and clients, so everything
-/// takes longer. Measured next to a channel with 60 publications per call, other callers waited longer with 8, and
-/// longest with 2.
-const CONCURRENCY: usize = 32;
-/// Maximum number of rounds. Larger calls get a higher concurrency, so that they complete before their deadline.
-const ROUNDS_MAX: usize = 128;
 
 /// The parameters of `batch`.
 pub(super) const BATCH: &[FieldSpec] = &[
@@ -41,12 +33,6 @@ pub(super) const BATCH: &[FieldSpec] = &[
 #[derive(Serialize)]
 struct BatchReply {
     replies: Vec<BTreeMap<String, Box<RawValue>>>,
-}
-
-/// Runs the futures with bounded concurrency. They start in input order, and the results keep that order.
-pub(super) async fn run_buffered<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let concurrency = CONCURRENCY.max(futures.size_hint().0.div_ceil(ROUNDS_MAX));
-    iter(futures).buffered(concurrency).collect().await
 }
 
 impl Api {
@@ -175,38 +161,5 @@ fn only_field(command: &RawValue) -> Result<(String, &RawValue), ApiError> {
     match (fields.next(), fields.next()) {
         (Some(field), None) => Ok(field),
         _ => Err(ApiError::BadRequest("a command is an object of one field".to_owned())),
-    }
-}
-
-pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
-    to_raw_value(value).unwrap_or_else(|error| {
-        // Unreachable: our own types have string keys and no fields that fail to serialize.
-        tracing::error!(code = ErrorCode::Internal.code(), %error, "api.result.unserialisable");
-        RawValue::NULL.to_owned()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn concurrency_is_bounded_and_results_keep_their_order() {
-        let (running, peak) = (Cell::new(0), Cell::new(0));
-        let task = async |n: usize| {
-            running.update(|running| running + 1);
-            peak.set(peak.get().max(running.get()));
-            // Among concurrent tasks, the later ones finish first.
-            for _ in 0..CONCURRENCY - n % CONCURRENCY {
-                tokio::task::yield_now().await;
-            }
-            running.update(|running| running - 1);
-            n
-        };
-        let results = run_buffered((0..100).map(task)).await;
-        assert_eq!(results, Vec::from_iter(0..100));
-        assert_eq!(peak.get(), CONCURRENCY);
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::methods::*;
+use super::schema::*;
 use orbweb_protocol::ids::NodeName;
 
 /// A query to the nodes of the cluster.

@@ -7,11 +7,14 @@ use axum::response::Response;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::call::{BATCH_COMMANDS_MAX, run_buffered, to_raw};
+use super::call::BATCH_COMMANDS_MAX;
+use super::concurrency::run_buffered;
 use super::error::{ApiError, ErrorBody};
+use super::methods::values::with_read_budget;
 use super::params::Params;
-use super::values::with_read_budget;
-use super::{Api, json, trace};
+use super::response::json;
+use super::results::to_raw;
+use super::{Api, trace};
 use orbweb_config::ApiKey;
 
 struct Command<'a> {

@@ -7,10 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::channels::{KeyedMessage, PublicationKeys};
 use super::error::ApiError;
-use super::methods::*;
 use super::params::Params;
+use super::schema::*;
 use orbweb_protocol::message::{Message, TAG_BYTES_MAX};
 use orbweb_protocol::payload::{self, Payload, PayloadError};
 use orbweb_protocol::time::WallClock;
@@ -37,6 +36,18 @@ pub(super) const CONTENT: &[FieldSpec] = &[
     optional("version_epoch", KEY, "Versions of different epochs aren't compared."),
 ];
 const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
+
+/// A message and its deduplication keys.
+pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
+
+/// The keys by which the channel's owner detects a duplicate or outdated message.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PublicationKeys {
+    /// The caller's idempotency key.
+    pub(super) idempotency: Option<Arc<str>>,
+    /// The key derived from the message's version. It applies only if the message is stored in a history.
+    pub(super) version: Option<Arc<str>>,
+}
 
 /// The content parameters as given by the caller.
 #[derive(Default)]

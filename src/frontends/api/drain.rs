@@ -2,28 +2,12 @@
 //! every call that it has accepted. An API caller can request the drain and gets the outcome when it completes.
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Api;
-use super::error::ApiError;
-use super::methods::{ApiMethod, FieldSpec, Manage, Unsigned, object, required, run};
-use super::params::Params;
 use super::requester::REPLY_TIMEOUT;
-
-pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
-    name: "drain",
-    right: Manage,
-    summary: "Drains the node that receives the call, and returns when it has left the cluster.",
-    params: &[],
-    result: DRAIN_OUTCOME,
-    run: run!(drain_state.drain),
-}];
+use super::schema::{FieldSpec, Unsigned, object, required};
 
 /// The progress of a drain. The stage only advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -115,8 +99,10 @@ impl DrainState {
         self.stage.closed().await;
     }
 
-    /// Waits until the node has left.
-    async fn outcome(&self) -> DrainOutcome {
+    /// Requests the drain and waits until the node has left. The drain continues if the caller disconnects.
+    pub(super) async fn request(&self) -> DrainOutcome {
+        let _call = self.track_call(|calls| &mut calls.awaiting_drain);
+        self.advance_to(DrainStage::Requested);
         let mut stages = self.stage.subscribe();
         loop {
             if let DrainStage::Left(outcome) = *stages.borrow_and_update() {
@@ -141,34 +127,5 @@ impl DrainState {
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.0.calls.send_modify(|calls| *self.1(calls) -= 1);
-    }
-}
-
-/// Middleware for every route: counts calls in flight, and closes their connections once the node is closing.
-pub(super) async fn track_calls(
-    State(api): State<Arc<Api>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let call = api.drain_state.begin_call();
-    if call.is_none() && request.method() == Method::POST {
-        let mut refusal = ApiError::Busy.into_response();
-        *refusal.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        return refusal;
-    }
-    let mut response = next.run(request).await;
-    if api.drain_state.stage() >= DrainStage::Closing {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    response
-}
-
-impl DrainState {
-    /// Requests the drain and waits until the node has left. The drain continues if the caller disconnects.
-    async fn drain(&self, fields: Params<'_>) -> Result<DrainOutcome, ApiError> {
-        fields.reject_unknown()?;
-        let _call = self.track_call(|calls| &mut calls.awaiting_drain);
-        self.advance_to(DrainStage::Requested);
-        Ok(self.outcome().await)
     }
 }

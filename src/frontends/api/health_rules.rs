@@ -3,13 +3,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use humantime::format_duration;
+use serde::{Deserialize, Serialize};
 
+use self::Condition::{Cluster, EachNode};
+use self::Severity::{Advice, Critical, Info, Warning};
 use super::diagnostics::Diagnostics;
-use super::missing_values::MissingSlots;
-use super::problems::Condition::{Cluster, EachNode};
-use super::problems::Severity::{Advice, Critical, Info, Warning};
-use super::problems::{Problem, Rule, format_slots};
-use super::report::{NodeReport, NodeState, ServingState};
+use super::report::{MissingSlots, NodeReport, NodeState, ServingState};
 
 /// A disk that lags by this many seconds isn't keeping up.
 const DISK_LAG_MAX_S: u64 = 10;
@@ -45,6 +44,70 @@ pub(super) const RULES: &[Rule] = &[
     ("settings_mismatch", Advice, Cluster(settings_mismatch)),
     ("version_mismatch", Advice, Cluster(version_mismatch)),
 ];
+
+/// The urgency of a problem, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// A flaw in the setup, which only `orbweb doctor` reports.
+    Advice,
+    /// A transition that ends on its own.
+    Info,
+    /// The cluster works, but needs attention.
+    Warning,
+    /// Clients or data are at risk.
+    Critical,
+}
+
+/// A health rule: its name, its severity and its condition.
+pub(super) type Rule = (&'static str, Severity, Condition);
+
+/// The function that finds the problems of a rule.
+pub(super) enum Condition {
+    /// Judges each report on its own.
+    EachNode(fn(&NodeReport) -> Option<Problem>),
+    /// Judges all reports. The first is that of the queried node.
+    Cluster(fn(&[NodeReport]) -> Vec<Problem>),
+}
+
+/// The messages about one violation of a rule.
+pub(super) struct Problem {
+    pub(super) warning: Option<String>,
+    pub(super) diagnosis: Option<Diagnosis>,
+}
+
+/// A problem and its remedy.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// The problem.
+    pub description: String,
+    /// The action that solves it.
+    pub remedy: String,
+}
+
+impl Problem {
+    /// A problem that `orbweb doctor` doesn't report.
+    fn warning(text: String) -> Self {
+        Self { warning: Some(text), diagnosis: None }
+    }
+
+    /// A problem that only `orbweb doctor` reports.
+    fn diagnosis(description: impl Into<String>, remedy: &str) -> Self {
+        Self { warning: None, diagnosis: Some(Diagnosis::new(description, remedy)) }
+    }
+
+    /// Adds the sentence for the other views.
+    fn with_warning(self, text: impl Into<Option<String>>) -> Self {
+        Self { warning: text.into(), ..self }
+    }
+}
+
+impl Diagnosis {
+    /// Creates a diagnosis.
+    pub fn new(description: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { description: description.into(), remedy: remedy.into() }
+    }
+}
 
 fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
     let problem = |node: &NodeReport| {
@@ -323,6 +386,15 @@ fn disagreement<'a, T: Ord>(
 
 fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
     parts.collect::<Vec<_>>().join(separator)
+}
+
+/// Formats a number of slots. Returns `None` for 0.
+pub fn format_slots(count: u32) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("1 slot".to_owned()),
+        count => Some(format!("{count} slots")),
+    }
 }
 
 fn format_seconds(seconds: u64) -> String {

@@ -6,7 +6,8 @@ use axum::response::IntoResponse;
 use serde_json::{Map, Value, json};
 
 use super::call::BATCH;
-use super::methods::{self, ApiMethod, FieldKind, FieldSpec};
+use super::methods::{self, ApiMethod};
+use super::schema::{FieldKind, FieldSpec};
 use orbweb_protocol::codes::ErrorCode;
 
 /// The error codes that callers can get.

@@ -2,12 +2,11 @@
 //! state of users, because write access to the table must not grant operator rights.
 use std::sync::Arc;
 
-use super::call::run_buffered;
-use super::channels::PublicationKeys;
-use super::content::PublishFields;
+use super::concurrency::run_buffered;
+use super::content::{PublicationKeys, PublishFields};
 use super::error::ApiError;
+use super::methods::users::parse_send_params;
 use super::params::Params;
-use super::users::parse_send_params;
 use super::{Api, call, methods};
 
 /// The caller's label in the metrics.

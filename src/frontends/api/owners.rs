@@ -1,11 +1,11 @@
 //! Sends the server API's requests to the owners of channels and users, together with the channel options from the
 //! configuration.
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Requester;
-use super::channels::{feature_disabled, unexpected_reply};
 use super::error::ApiError;
 use super::results::ChangeResult;
 use orbweb_config::{Channels, Namespace};
@@ -143,4 +143,14 @@ impl OwnerClient {
             reply => Err(unexpected_reply(&reply)),
         }
     }
+}
+
+pub(super) fn feature_disabled(channel: &str, feature: &str) -> ApiError {
+    ApiError::NotAvailable(format!("`{channel}` has no {feature} enabled in its configuration"))
+}
+
+/// The error for a reply or response that doesn't match its request. This is a server bug.
+pub(super) fn unexpected_reply(reply: &impl Debug) -> ApiError {
+    tracing::error!(?reply, "api.reply.mismatched");
+    ApiError::Refused(ErrorCode::Internal)
 }

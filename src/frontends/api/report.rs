@@ -1,12 +1,12 @@
 //! A node's report about itself, which is one row of `orbweb status`. Other nodes and API callers get it as JSON.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::diagnostics::Diagnostics;
-use super::methods::*;
-use super::missing_values::{MISSING_SLOTS, MissingSlots};
+use super::schema::*;
+use orbweb_ownership::MissingValues;
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 
@@ -146,6 +146,43 @@ pub enum NodeState {
     Leaving,
     /// The node is known through gossip, but didn't respond to the request for its report. All its numbers are 0.
     Silent,
+}
+
+object! {
+    /// Slots whose latest values are stored only on missing nodes.
+    #[derive(Default)]
+    pub MissingSlots, MISSING_SLOTS:
+    waiting: u32 = required(Unsigned, "Slots that refuse requests for values until a replica is back.");
+    abandoned: u32 = required(Unsigned, "Slots that have resumed without their latest values.");
+    nodes: Vec<String> = required(List(&Text, UNBOUNDED), "The awaited nodes: names, or seed addresses.");
+}
+
+impl MissingSlots {
+    /// Returns the report of one node, or `None` if no values are missing.
+    pub fn from_missing(
+        MissingValues { waiting, abandoned, nodes }: MissingValues,
+    ) -> Option<Self> {
+        (waiting > 0 || abandoned > 0).then_some(Self { waiting, abandoned, nodes })
+    }
+
+    /// Sums the reports of several nodes.
+    pub fn sum<'a>(reports: impl Iterator<Item = &'a Self>) -> Self {
+        let (mut sum, mut nodes) = (Self::default(), BTreeSet::new());
+        for report in reports {
+            sum.waiting = sum.waiting.saturating_add(report.waiting);
+            sum.abandoned = sum.abandoned.saturating_add(report.abandoned);
+            nodes.extend(&report.nodes);
+        }
+        Self { nodes: nodes.into_iter().cloned().collect(), ..sum }
+    }
+
+    /// Lists the missing replicas for use in a message. A slot may also wait for nodes that know its replica set.
+    pub fn node_names(&self) -> String {
+        match self.nodes.is_empty() {
+            true => "other nodes".to_owned(),
+            false => self.nodes.join(", "),
+        }
+    }
 }
 
 /// [`Serving`] as it appears in JSON.

@@ -10,7 +10,7 @@ use tokio::task_local;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::ApiError;
-use super::tail::Tails;
+use super::tail_readers::Tails;
 use orbweb_client::mailbox::{EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver};
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};

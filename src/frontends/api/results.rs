@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::ser::{Error as _, Serializer};
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
-use super::methods::*;
+use super::schema::*;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message;
 use orbweb_protocol::peer::Attribute;
@@ -207,4 +208,12 @@ impl From<&[Attribute]> for AttributesResult {
 /// Parses the bytes as JSON. Returns `None` if they are empty or invalid.
 fn json(bytes: &[u8]) -> Option<Box<RawValue>> {
     serde_json::from_slice(bytes).ok()
+}
+
+pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
+    to_raw_value(value).unwrap_or_else(|error| {
+        // Unreachable: our own types have string keys and no fields that fail to serialize.
+        tracing::error!(code = ErrorCode::Internal.code(), %error, "api.result.unserialisable");
+        RawValue::NULL.to_owned()
+    })
 }

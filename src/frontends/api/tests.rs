@@ -1,10 +1,13 @@
 //! Tests of the API's formats, limits and errors, against a scripted state machine.
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use axum::body::to_bytes;
-use axum::http::{HeaderValue, StatusCode};
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use bytes::Bytes;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use prometheus_client::registry::Registry;
@@ -12,9 +15,10 @@ use serde_json::{Value, json};
 
 use super::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use super::*;
-use orbweb_client::mailbox::{ShardMessage, ShardSender};
-use orbweb_config::{Channels, Namespace, SecretString};
-use orbweb_delivery::event::{Event, Reply, RequestKind};
+use orbweb_client::mailbox::{EngineSender, ShardMessage, ShardSender};
+use orbweb_client::store::Store;
+use orbweb_config::{Channels, Config, Namespace, SecretString};
+use orbweb_delivery::event::{Event, Reply, RequestKind, ShardId};
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot, StreamEpoch};

@@ -1,16 +1,6 @@
-//! `GET /`: a plain-text page that tells a visitor what this server is and lists its endpoints. It is public, so it
+//! The text of `GET /`, which tells a visitor what this server is and lists its endpoints. It is public, so it
 //! reveals nothing specific to this node.
-use std::sync::Arc;
-
-use axum::extract::State;
-
-use super::Api;
 use orbweb_config::Config;
-
-/// `/`.
-pub(super) async fn page(State(api): State<Arc<Api>>) -> String {
-    api.welcome_text.clone()
-}
 
 /// The text of the page.
 pub(super) fn text(config: &Config) -> String {

@@ -1,4 +1,6 @@
 //! Tests of the admin page's routes: login, and the rights of a session.
+use std::convert::Infallible;
+
 use super::*;
 use orbweb_config::{ApiKeys, value::Raw, value::SettingValue as _};
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::call::BATCH;
-use crate::methods::{ApiMethod, FieldKind, FieldSpec};
+use crate::methods::ApiMethod;
 use crate::params::REQUESTED_FIELDS;
+use crate::schema::{FieldKind, FieldSpec};
 
 /// A sample value that every field of this kind accepts.
 fn sample(kind: FieldKind) -> Value {

@@ -1,4 +1,6 @@
 //! Tests of `rpc`, with a backend on the loopback interface.
+use axum::routing::post;
+
 use super::*;
 use crate::params::Params;
 use orbweb_config::value::{Raw, SettingValue as _};

@@ -1,6 +1,5 @@
 //! Tests of the methods for values, against a state machine that stores them in a map.
 use super::*;
-use crate::values::VALUES_READ_BYTES_MAX;
 use orbweb_protocol::value::*;
 
 /// The values of the scripted state machine. Their TTLs never run down.

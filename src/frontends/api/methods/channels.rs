@@ -1,21 +1,20 @@
 //! Server API methods for channels. Each validates the call, sends a request to the state machines, and responds in the
 //! format of Centrifugo's `cent` library. Channel options apply to the API; client permissions don't.
-use std::fmt::Debug;
-use std::sync::Arc;
-
 use serde::Serialize;
 
-use super::Api;
-use super::call::run_buffered;
-use super::content::{CONTENT, PublishFields};
-use super::error::{ApiError, ErrorBody};
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::Params;
-use super::results::{
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::concurrency::run_buffered;
+use crate::content::{CONTENT, KeyedMessage, PublishFields};
+use crate::error::{ApiError, ErrorBody};
+use crate::owners::{OwnerClient, feature_disabled, unexpected_reply};
+use crate::params::Params;
+use crate::results::{
     self, CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
     PresenceResult, PublishResult, StatsResult,
 };
+use crate::schema::*;
+use orbweb_config::ApiRight::{Manage, Publish, Read};
 use orbweb_config::Namespace;
 use orbweb_delivery::event::{HistoryQuery, Reply, RequestKind};
 use orbweb_delivery::shared::{ResponseEncoding, Shared};
@@ -23,7 +22,7 @@ use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::{ClientInfo, Message, Publication};
+use orbweb_protocol::message::{ClientInfo, Publication};
 use orbweb_protocol::peer::{OperationBody, Query, Response};
 
 /// Maximum number of channels in a broadcast.
@@ -134,18 +133,6 @@ impl PositionParam {
     }
 }
 
-/// A message and its deduplication keys.
-pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
-
-/// The keys by which the channel's owner detects a duplicate or outdated message.
-#[derive(Debug, Clone, Default)]
-pub(super) struct PublicationKeys {
-    /// The caller's idempotency key.
-    pub(super) idempotency: Option<Arc<str>>,
-    /// The key derived from the message's version. It applies only if the message is stored in a history.
-    pub(super) version: Option<Arc<str>>,
-}
-
 /// The result of a broadcast for one channel.
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -201,7 +188,7 @@ impl Api {
         Ok(BroadcastResult { responses })
     }
 
-    pub(super) async fn publish_to(
+    pub(crate) async fn publish_to(
         &self,
         name: &str,
         skip_history: bool,
@@ -239,7 +226,7 @@ impl Api {
         }
     }
 
-    pub(super) async fn presence(&self, fields: Params<'_>) -> Result<PresenceResult, ApiError> {
+    pub(crate) async fn presence(&self, fields: Params<'_>) -> Result<PresenceResult, ApiError> {
         let (channel, options) = self.owners.channel_with_presence(fields)?;
         let response = self.owners.read(channel, options.options(), Query::Presence).await?;
         let Response::Presence(clients) = &*response else {
@@ -250,7 +237,7 @@ impl Api {
         Ok(PresenceResult { presence })
     }
 
-    pub(super) async fn history(&self, mut fields: Params<'_>) -> Result<HistoryResult, ApiError> {
+    pub(crate) async fn history(&self, mut fields: Params<'_>) -> Result<HistoryResult, ApiError> {
         let name: String = fields.required("channel")?;
         let limit: i64 = fields.optional("limit")?.unwrap_or_default();
         let since = fields.optional("since")?.map(PositionParam::parse).transpose()?;
@@ -347,14 +334,4 @@ impl OwnerClient {
             Err(feature_disabled(&name, "presence"))
         }
     }
-}
-
-pub(super) fn feature_disabled(channel: &str, feature: &str) -> ApiError {
-    ApiError::NotAvailable(format!("`{channel}` has no {feature} enabled in its configuration"))
-}
-
-/// The error for a reply or response that doesn't match its request. This is a server bug.
-pub(super) fn unexpected_reply(reply: &impl Debug) -> ApiError {
-    tracing::error!(?reply, "api.reply.mismatched");
-    ApiError::Refused(ErrorCode::Internal)
 }

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Api;
-use super::context::NodeContext;
-use super::error::ApiError;
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::Params;
-use super::report::{KeyPlacement, NODE_REF, NodeReport, REPORT};
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::context::NodeContext;
+use crate::error::ApiError;
+use crate::owners::OwnerClient;
+use crate::params::Params;
+use crate::report::{KeyPlacement, NODE_REF, NodeReport, REPORT};
+use crate::schema::*;
+use orbweb_config::ApiRight::Read;
 use orbweb_delivery::interest::SEARCH_RESULTS_MAX;
 use orbweb_protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 use orbweb_protocol::ids::Incarnation;

@@ -1,9 +1,8 @@
 //! The latest publications of a channel or an inbox, as shown by `find`.
 use serde::Serialize;
 
-use crate::channels::unexpected_reply;
 use crate::error::ApiError;
-use crate::owners::OwnerClient;
+use crate::owners::{OwnerClient, unexpected_reply};
 use crate::results::{self, Encoded};
 use orbweb_config::Namespace;
 use orbweb_delivery::event::HistoryQuery;

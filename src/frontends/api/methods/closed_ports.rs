@@ -2,11 +2,13 @@
 //! firewall lets only replies through, existing links keep working, but only one side can re-establish them.
 use serde::{Deserialize, Serialize};
 
-use super::cluster_query::{ClusterQuery, QueryTarget, UnreachablePort};
-use super::context::NodeContext;
-use super::error::ApiError;
-use super::methods::*;
-use super::params::Params;
+use super::{ApiMethod, run};
+use crate::cluster_query::{ClusterQuery, QueryTarget, UnreachablePort};
+use crate::context::NodeContext;
+use crate::error::ApiError;
+use crate::params::Params;
+use crate::schema::*;
+use orbweb_config::ApiRight::Read;
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "closed_ports",

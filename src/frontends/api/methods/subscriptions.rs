@@ -2,14 +2,16 @@
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::channels::{POSITION, PositionParam, unexpected_reply};
+use super::channels::{POSITION, PositionParam};
 use super::connections::{CONNECTION_FILTER, parse_selection};
-use super::content::{client_payload, from_base64};
-use super::error::ApiError;
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::Params;
-use super::results::{CHANGE_RESULT, ChangeResult};
+use super::{ApiMethod, run};
+use crate::content::{client_payload, from_base64};
+use crate::error::ApiError;
+use crate::owners::{OwnerClient, unexpected_reply};
+use crate::params::Params;
+use crate::results::{CHANGE_RESULT, ChangeResult};
+use crate::schema::*;
+use orbweb_config::ApiRight::Manage;
 use orbweb_config::Namespace;
 use orbweb_delivery::event::{HistoryQuery, Recover};
 use orbweb_protocol::channel::Channel;

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::Api;
-use super::call::{run_buffered, to_raw};
-use super::channels::{KeyedMessage, unexpected_reply};
-use super::content::{PublishFields, client_payload};
-use super::error::{ApiError, ErrorBody};
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::{Params, missing_field};
-use super::results::{AttributesResult, CHANGE_RESULT, ChangeResult, PublishResult};
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::concurrency::run_buffered;
+use crate::content::{KeyedMessage, PublishFields, client_payload};
+use crate::error::{ApiError, ErrorBody};
+use crate::owners::{OwnerClient, unexpected_reply};
+use crate::params::{Params, missing_field};
+use crate::results::{AttributesResult, CHANGE_RESULT, ChangeResult, PublishResult, to_raw};
+use crate::schema::*;
+use orbweb_config::ApiRight::{Manage, Publish, Read};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response};
 use orbweb_protocol::user::{UserChange, UserState};
@@ -214,7 +215,7 @@ impl OwnerClient {
 }
 
 /// Parses the recipients and the payload of `send`.
-pub(super) fn parse_send_params(
+pub(crate) fn parse_send_params(
     mut fields: Params<'_>,
 ) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {
     let users: Vec<String> = fields.required("users")?;

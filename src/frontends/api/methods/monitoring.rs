@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::cluster_query::{
+use super::{ApiMethod, run};
+use crate::cluster_query::{
     BUSY_CHANNEL, BusyChannel, ClusterEvent, ClusterQuery, EVENT, HISTORY_SIZE, HistorySize,
     LARGE_CHANNEL, LargeChannel, NodeStats, PROCESS_CONNECTION, ProcessConnection, QueryTarget,
     REFUSAL_COUNT, RefusalCount, SLOW_CLIENT, SlowClient, merge_events,
 };
-use super::context::NodeContext;
-use super::error::ApiError;
-use super::methods::*;
-use super::params::Params;
+use crate::context::NodeContext;
+use crate::error::ApiError;
+use crate::params::Params;
+use crate::schema::*;
+use orbweb_config::ApiRight::{Manage, Read};
 
 /// Maximum number of entries in each list of `top`.
 const TOP_MAX: usize = 20;

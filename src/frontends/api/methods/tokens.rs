@@ -1,12 +1,13 @@
 //! Server API methods that revoke user tokens. The owner of the user's inbox stores the revocations.
-use super::Api;
-use super::channels::unexpected_reply;
 use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection};
-use super::error::ApiError;
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::Params;
-use super::results::{CHANGE_RESULT, ChangeResult};
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::error::ApiError;
+use crate::owners::{OwnerClient, unexpected_reply};
+use crate::params::Params;
+use crate::results::{CHANGE_RESULT, ChangeResult};
+use crate::schema::*;
+use orbweb_config::ApiRight::Manage;
 use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
 use orbweb_protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
@@ -126,7 +127,7 @@ impl Api {
         Ok(ChangeResult { copies: Some(copies) })
     }
 
-    pub(super) fn unix_seconds(&self) -> u64 {
+    pub(crate) fn unix_seconds(&self) -> u64 {
         (self.wall_clock)().as_secs()
     }
 }

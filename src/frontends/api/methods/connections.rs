@@ -7,11 +7,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::content::client_payload;
-use super::error::ApiError;
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::{Params, missing_field};
+use super::{ApiMethod, run};
+use crate::content::client_payload;
+use crate::error::ApiError;
+use crate::owners::OwnerClient;
+use crate::params::{Params, missing_field};
+use crate::schema::*;
+use orbweb_config::ApiRight::{Manage, Read};
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};

@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::Api;
-use super::cluster_query::{
+use super::connections::CONNECTION_INFO;
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::cluster_query::{
     ClusterQuery, FindResponse, QueryTarget, SubscribedClient, UserIncident,
 };
-use super::connections::CONNECTION_INFO;
-use super::error::ApiError;
-use super::methods::*;
-use super::owners::OwnerClient;
-use super::params::Params;
-use super::report::{KeyPlacement, NodeReport};
+use crate::error::ApiError;
+use crate::owners::OwnerClient;
+use crate::params::Params;
+use crate::report::{KeyPlacement, NodeReport};
+use crate::schema::*;
+use orbweb_config::ApiRight::Read;
 use orbweb_protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::pattern::escape;
@@ -377,6 +379,6 @@ fn merge_responses(
 
 /// Whether a node is unresponsive or doesn't serve.
 fn is_unavailable(node: &NodeReport) -> bool {
-    use super::report::{NodeState, ServingState};
+    use crate::report::{NodeState, ServingState};
     node.state == NodeState::Silent || node.serving == ServingState::No
 }

@@ -18,7 +18,7 @@ const ADDRESSES_MAX: usize = 1024;
 
 /// The number of attempts and the start of the window, per address.
 #[derive(Debug, Default)]
-pub(crate) struct LoginLimiter(Mutex<HashMap<IpAddr, (u32, Instant)>>);
+pub(super) struct LoginLimiter(Mutex<HashMap<IpAddr, (u32, Instant)>>);
 
 impl LoginLimiter {
     /// Counts an attempt. Returns `false` if the limit is exceeded.

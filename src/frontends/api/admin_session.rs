@@ -18,11 +18,11 @@ pub(super) const CLEAR_COOKIE: &str = "orbweb_admin=; Max-Age=0; HttpOnly; SameS
 
 /// Signs and verifies session cookies.
 #[derive(Clone)]
-pub(crate) struct AdminSessions(Arc<Key>);
+pub(super) struct AdminSessions(Arc<Key>);
 
 impl AdminSessions {
     /// Derives the signing key from the cluster secret. A node without a secret is standalone and uses a random one.
-    pub(crate) fn new(secret: Option<&SecretString>) -> Self {
+    pub(super) fn new(secret: Option<&SecretString>) -> Self {
         let random_secret: [u8; 32] = rand::random();
         let secret = secret.map_or(random_secret.as_slice(), |secret| secret.expose().as_bytes());
         let derived = sign(&Key::new(HMAC_SHA256, secret), KEY_CONTEXT);

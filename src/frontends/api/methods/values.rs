@@ -7,10 +7,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::task_local;
 
-use super::error::ApiError;
-use super::methods::*;
-use super::params::{Params, missing_field};
-use orbweb_client::store::{Store, StoreError};
+use super::{ApiMethod, run};
+use crate::error::ApiError;
+use crate::params::{Params, missing_field};
+use crate::schema::*;
+use crate::state::ApiValues;
+use orbweb_client::store::StoreError;
+use orbweb_config::ApiRight::{Manage, Read};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::value::{
     Condition, KeySpace, StepStatus, StoredValue, Transaction, Ttl, VALUE_BYTES_MAX,
@@ -108,13 +111,9 @@ object! {
 }
 
 /// Runs the commands of one request, which share [`VALUES_READ_BYTES_MAX`].
-pub(super) async fn with_read_budget<F: Future>(commands: F) -> F::Output {
+pub(crate) async fn with_read_budget<F: Future>(commands: F) -> F::Output {
     READ_BYTES.scope(Cell::new(0), commands).await
 }
-
-/// The server API's access to the cluster's values.
-#[derive(Clone)]
-pub(super) struct ApiValues(pub(super) Store);
 
 impl ApiValues {
     async fn get(&self, mut fields: Params<'_>) -> Result<GetResult, ApiError> {

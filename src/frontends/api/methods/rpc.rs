@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::Api;
-use super::error::ApiError;
-use super::methods::*;
-use super::params::Params;
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::error::ApiError;
+use crate::params::Params;
+use crate::schema::*;
+use orbweb_config::ApiRight::Manage;
 use orbweb_hooks::{BackendError, Decision, HookError, HookRequest};
 use orbweb_protocol::codes::ErrorCode;
 
@@ -28,7 +30,7 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
 }];
 
 #[derive(Serialize)]
-pub(super) struct RpcResult {
+pub(crate) struct RpcResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<Box<RawValue>>,
 }
@@ -43,7 +45,7 @@ struct BackendResult<'a> {
 }
 
 impl Api {
-    pub(super) async fn rpc(&self, mut fields: Params<'_>) -> Result<RpcResult, ApiError> {
+    pub(crate) async fn rpc(&self, mut fields: Params<'_>) -> Result<RpcResult, ApiError> {
         // Clients call it `data`.
         let (params, data) = (fields.payload("params"), fields.payload("data"));
         let method: String = fields.required("method")?;

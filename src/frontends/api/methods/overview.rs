@@ -7,13 +7,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Api;
-use super::cluster_query::{ClusterEvent, EVENT};
-use super::error::ApiError;
-use super::methods::*;
-use super::params::Params;
-use super::problems::{self, HEALTH_WARNING, HealthWarning, Severity};
-use super::report::{NodeReport, REPORT};
+use super::{ApiMethod, run};
+use crate::Api;
+use crate::cluster_query::{ClusterEvent, EVENT};
+use crate::error::ApiError;
+use crate::params::Params;
+use crate::problems::{self, HEALTH_WARNING, HealthWarning, Severity};
+use crate::report::{NodeReport, REPORT};
+use crate::schema::*;
+use orbweb_config::ApiRight::Read;
 
 /// How long a call waits for new events.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
