@@ -107,7 +107,7 @@ pub use procedures::claim::MissingValues;
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
-pub use slot::{counters, headroom, journal, output, parked, presence, replication, subscribers};
+pub use slot::{counters, headroom, journal, output, parked, presence, subscribers};
 
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@ use super::procedures::registration::Registrations;
 use super::procedures::replication::ReplicationTimers;
 pub use super::procedures::slots::Roles;
 use super::procedures::slots::Slots;
+use super::procedures::snapshot_transfer::PendingSnapshots;
 use super::procedures::webhooks::WebhookDispatch;
 pub use super::slot::counters::SlotCounters;
 use super::slot::headroom::MemoryUsage;
@@ -40,6 +41,7 @@ pub struct Ownership {
     pub(super) configured_replication_factor: u8,
     pub(super) claims: Claims,
     pub(super) pulls: Pulls,
+    pub(super) pending_snapshots: PendingSnapshots,
     pub(super) orphans: Orphans,
     pub(super) leases: Leases,
     pub(super) registrations: Registrations,
@@ -64,6 +66,7 @@ impl Ownership {
             configured_replication_factor: replication_factor,
             claims: Claims::new(seed),
             pulls: Pulls::default(),
+            pending_snapshots: PendingSnapshots::default(),
             orphans: Orphans::default(),
             leases: Leases::default(),
             registrations: Registrations::default(),

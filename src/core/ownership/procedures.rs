@@ -1,5 +1,8 @@
 //! Procedures that span many slots: claims, snapshot transfers, replication, leases, handoff and recovery from the
 //! disk.
+//!
+//! These files and `owner.rs` are one type, `Ownership`, so they import each other. Each file has the methods of one
+//! procedure, and defines the field with its state.
 pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod learner;
@@ -15,5 +18,5 @@ pub mod replication_report;
 mod requests;
 pub mod restore;
 pub(crate) mod slots;
-mod snapshot_transfer;
+pub(crate) mod snapshot_transfer;
 pub mod webhooks;

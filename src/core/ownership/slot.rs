@@ -1,5 +1,8 @@
 //! One slot: its state (`slot/state.rs`), and the logic of its owner (`slot/owned.rs`) and its followers. Nothing here
 //! knows about other slots. `slot/node_state.rs` has the state that all slots share.
+//!
+//! Most files here are one type, so they import each other: they have the methods of `SlotState` and of `OwnedSlot`,
+//! its view for the owner, by topic. `counters`, `log`, `output`, `parked` and `subscribers` use neither type.
 mod channel_members;
 mod connections;
 pub mod counters;
@@ -21,7 +24,7 @@ mod pending_replies;
 pub mod presence;
 mod refusals;
 pub(crate) mod registry;
-pub mod replication;
+mod replication;
 mod requests;
 pub(crate) mod state;
 mod step_down;

@@ -3,15 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
-use super::queries::{QUERY_TIMEOUT_MS, Queries};
-use super::subscriptions::Subscriptions;
+use super::queries::QUERY_TIMEOUT_MS;
 use crate::interest::Interests;
-use orbweb_ownership::subscribers::split_interest;
-use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, without};
-use orbweb_protocol::peer::{
-    Lane, PeerFrame, SlotComparison, SlotDigest, SlotInterest, UNSOLICITED,
-};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 
 /// How long after its response a duplicate of a query may still reach an owner: it may have been in flight, and then
@@ -50,6 +46,15 @@ impl AntiEntropy {
     /// Records that interest in a slot was removed.
     pub(super) fn mark_removed(&mut self, slot: Slot, now: Millis) {
         self.stale_until.insert(slot, now + STALE_QUERY_WINDOW_MS);
+    }
+
+    /// Stops comparing a slot whose owner has confirmed that this node has no interest, unless an earlier query may
+    /// still reach an owner.
+    pub(super) fn confirm_removed(&mut self, slot: Slot, now: Millis) {
+        if self.stale_until.get(&slot).is_none_or(|until| now >= *until) {
+            self.reported.remove(&slot);
+            self.stale_until.remove(&slot);
+        }
     }
 
     /// Starts a new round at the next tick, because deliveries from owners may have been lost with a link.
@@ -97,44 +102,6 @@ impl AntiEntropy {
         }
         for (owner, slots) in digests {
             context.out.send(owner, Lane::Data, PeerFrame::Digest { slots });
-        }
-    }
-}
-
-impl Subscriptions {
-    /// Handles the response to a comparison. Sends the interest if the owner's differs, and queries the owner if it has
-    /// newer data.
-    pub(super) fn handle_digest_response(
-        &mut self,
-        from: Incarnation,
-        SlotComparison { slot, equal, positions_digest }: SlotComparison,
-        queries: &mut Queries,
-        context: &mut Context<'_>,
-    ) {
-        let promised = context.ownership.promised(slot);
-        let AntiEntropy { reported, stale_until, .. } = &mut self.anti_entropy;
-        if equal && positions_digest != UNSOLICITED && self.interests.is_empty(slot) {
-            // Another owner may have inherited this node's earlier interest, or may receive a query late. In both cases
-            // the slot must be compared again.
-            let is_current_owner = promised == Epoch::NONE || promised.owner == from;
-            let may_arrive_late = stale_until.get(&slot).is_some_and(|until| context.now < *until);
-            if is_current_owner && !may_arrive_late {
-                reported.remove(&slot);
-                stale_until.remove(&slot);
-            }
-        } else if !equal {
-            for (channels, span) in split_interest(self.interests.for_slot(slot)) {
-                let interest = SlotInterest { slot, channels };
-                context.out.send(from, Lane::Data, PeerFrame::Interest { interest, span });
-            }
-        } else if self.interests.positions_digest(slot).is_some_and(|ours| ours != positions_digest)
-        {
-            for channel in self.interests.resumable_channels(slot) {
-                self.catch_up(slot, &channel, queries, context);
-            }
-            for channel in self.interests.user_channels(slot) {
-                self.query_user_state(slot, &channel, queries, context);
-            }
         }
     }
 }

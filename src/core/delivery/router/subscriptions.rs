@@ -7,12 +7,15 @@ use super::queries::{Purpose, Queries};
 use crate::event::{Reply, RequestId};
 use crate::interest::{Interest, Interests, PendingSubscriber, Subscriber};
 use crate::operations::Destination;
+use orbweb_ownership::subscribers::split_interest;
 use orbweb_ownership::user::user_digest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{ClientId, Position, Slot};
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::message::Recover;
-use orbweb_protocol::peer::{Lane, PeerFrame, Query, Response, Subscribed};
+use orbweb_protocol::peer::{
+    Lane, PeerFrame, Query, Response, SlotComparison, SlotInterest, Subscribed, UNSOLICITED,
+};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserState;
 
@@ -123,6 +126,37 @@ impl Subscriptions {
         }
         if in_presence || pending.is_some() || interest.is_empty() {
             self.send_unsubscribe(slot, channel, client, queries, context);
+        }
+    }
+
+    /// Handles the response to a comparison. Sends the interest if the owner's differs, and queries the owner if it has
+    /// newer data.
+    pub(super) fn handle_digest_response(
+        &mut self,
+        from: Incarnation,
+        SlotComparison { slot, equal, positions_digest }: SlotComparison,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        let promised = context.ownership.promised(slot);
+        if equal && positions_digest != UNSOLICITED && self.interests.is_empty(slot) {
+            // Another owner may have inherited this node's earlier interest. The slot must then be compared again.
+            if promised == Epoch::NONE || promised.owner == from {
+                self.anti_entropy.confirm_removed(slot, context.now);
+            }
+        } else if !equal {
+            for (channels, span) in split_interest(self.interests.for_slot(slot)) {
+                let interest = SlotInterest { slot, channels };
+                context.out.send(from, Lane::Data, PeerFrame::Interest { interest, span });
+            }
+        } else if self.interests.positions_digest(slot).is_some_and(|ours| ours != positions_digest)
+        {
+            for channel in self.interests.resumable_channels(slot) {
+                self.catch_up(slot, &channel, queries, context);
+            }
+            for channel in self.interests.user_channels(slot) {
+                self.query_user_state(slot, &channel, queries, context);
+            }
         }
     }
 

@@ -41,8 +41,8 @@ use ranges::ChangeRanges;
 pub use ranges::RANGES_MAX;
 pub use removed::REMOVED_POSITIONS_MAX;
 use removed::Removals;
+pub(crate) use sized_map::SizeGuard;
 use sized_map::SizedMap;
-pub(crate) use sized_map::{ALLOC_OVERHEAD, MemorySize, SizeGuard};
 pub use snapshot::SNAPSHOT_PART_BYTES;
 pub(crate) use snapshot::{ENTRY_OVERHEAD_BYTES, snapshot_bytes};
 

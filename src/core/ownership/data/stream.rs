@@ -12,7 +12,7 @@ mod removal;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::data::slot_data::{ALLOC_OVERHEAD, MemorySize};
+use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 pub use entry::Entry;
 use forks::Forks;
 pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};

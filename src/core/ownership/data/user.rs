@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::data::slot_data::{ALLOC_OVERHEAD, MemorySize};
+use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch};

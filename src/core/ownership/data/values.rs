@@ -15,7 +15,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::data::lazy_box::HasEmpty;
-use crate::data::slot_data::ALLOC_OVERHEAD;
+use crate::data::memory_size::ALLOC_OVERHEAD;
 use changes::BufferedChanges;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 use orbweb_protocol::ids::Epoch;

@@ -43,8 +43,6 @@ use values::ValueRecovery;
 /// After a lost claim, a node backs off before it claims the slot again. If it then keeps the slot for this long, the
 /// backoff is reset.
 const BACKOFF_RESET_MS: u64 = 20_000;
-/// The claim number of a pull that belongs to no claim.
-pub(crate) const NO_CLAIM: u64 = 0;
 /// The maximum number of streams and slots in one `Pull`. That keeps the frame under about 3 MB.
 const PULL_ENTRIES_MAX: usize = 10_000;
 
@@ -270,7 +268,7 @@ impl Ownership {
         for slot in &due {
             let [before, epoch] = self.slots.start_claim(*slot, number, self.node.me);
             // The previous owner may be dead, and this node would retry the snapshot pull forever.
-            self.pulls.pending_snapshots.cancel(*slot);
+            self.pending_snapshots.cancel(*slot);
             claimed.push((*slot, epoch.term));
             if before != Epoch::NONE && !self.node.cluster.is_live(before.owner) {
                 // The previous owner isn't asked to promise, because it seems dead. If it is alive, it must learn that

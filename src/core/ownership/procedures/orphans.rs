@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::slots::Slots;
 use crate::owner::Ownership;
-use crate::procedures::claim::NO_CLAIM;
+use crate::procedures::pull::NO_CLAIM;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::pending::OrphanReportTimer;

@@ -48,7 +48,7 @@ impl Ownership {
             // notify it. If all nodes did, healing a partition would take a quadratic number of frames.
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
-        self.pulls.pending_snapshots.cancel(slot);
+        self.pending_snapshots.cancel(slot);
         if self.slots.get(slot).is_some_and(SlotState::has_data) {
             // The slot's owner may be missing some of this node's data.
             self.node.pending.orphan_report.schedule_soon(now);

@@ -8,8 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::slots::Slots;
 use crate::data::slot_data::SnapshotAssembler;
 use crate::owner::Ownership;
-use crate::procedures::claim::NO_CLAIM;
-use crate::procedures::snapshot_transfer::PendingSnapshots;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
@@ -17,6 +15,8 @@ use orbweb_protocol::time::Millis;
 pub use sender::PARTS_IN_FLIGHT;
 pub(crate) use sender::ServedPulls;
 
+/// The claim number of a pull that belongs to no claim.
+pub(crate) const NO_CLAIM: u64 = 0;
 /// Sent in place of a part's number to cancel the pull.
 const CANCEL_PULL: u64 = 0;
 /// Both sides abandon a pull that has made no progress for this long.
@@ -50,15 +50,13 @@ impl Pull {
     }
 }
 
-/// The pulls that this node has started, by number, the snapshots that it has yet to pull, and the pulls that it
-/// serves.
+/// The pulls that this node has started, by number, and the pulls that it serves.
 #[derive(Debug, Default)]
 pub(crate) struct Pulls {
     open: BTreeMap<u64, Pull>,
     started: u64,
     /// Slots for which a snapshot didn't continue the local data. The next pull requests everything.
     needs_full_pull: BTreeSet<Slot>,
-    pub(crate) pending_snapshots: PendingSnapshots,
     /// The pulls of other nodes.
     pub(crate) served: ServedPulls,
 }
@@ -226,7 +224,7 @@ impl Ownership {
             let slot = snapshot.slot;
             let Some(state) = self.slots.get_mut(slot) else { continue };
             if !snapshot.detached.is_empty() {
-                self.pulls.pending_snapshots.record_detached(slot, pull);
+                self.pending_snapshots.record_detached(slot, pull);
             }
             let had_data = state.has_data();
             let merged = state.merge(snapshot, from, now, &mut self.node);
@@ -245,7 +243,7 @@ impl Ownership {
                 && self.pulls.open.get(&pull).is_some_and(|open| open.orphans.is_empty());
             if merged.is_refused && is_follower_pull {
                 // The other slots of the pull needn't wait. The owner asks again after it has merged this node's table.
-                self.pulls.pending_snapshots.refuse(slot, pull);
+                self.pending_snapshots.refuse(slot, pull);
             }
             if !merged.is_complete || merged.is_refused && !is_follower_pull {
                 // Another snapshot has replaced the branch that this part continues, or this node has lost the slot.

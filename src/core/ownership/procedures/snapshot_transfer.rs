@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::owner::Ownership;
-use crate::procedures::claim::NO_CLAIM;
-use crate::procedures::pull::Pulls;
+use crate::procedures::pull::{NO_CLAIM, Pulls};
 use crate::slot::follower::FollowerState;
 use crate::slot::output::Output;
 use crate::slot::state::SlotState;
@@ -126,7 +125,7 @@ impl Ownership {
             {
                 data.commit_all(epoch);
                 self.node.journal.commit_all(slot);
-                self.pulls.pending_snapshots.cancel(slot);
+                self.pending_snapshots.cancel(slot);
                 completed.push(FollowAck { slot, term, number: snapshot_id });
             } else if self.node.journal.unsynced.has_snapshot(FollowAck {
                 slot,
@@ -134,7 +133,7 @@ impl Ownership {
                 number: snapshot_id,
             }) {
                 // The owner has retried, because the disk is slow.
-            } else if let Some(pending) = self.pulls.pending_snapshots.0.get_mut(&slot)
+            } else if let Some(pending) = self.pending_snapshots.0.get_mut(&slot)
                 && (pending.term, pending.snapshot_id) == (term, snapshot_id)
             {
                 pending.urgent |= urgent;
@@ -154,7 +153,7 @@ impl Ownership {
                     urgent,
                     pull,
                 };
-                self.pulls.pending_snapshots.0.insert(slot, pending);
+                self.pending_snapshots.0.insert(slot, pending);
             }
         }
         self.node.journal.unsynced.ack_snapshots(owner, completed, out);
@@ -163,14 +162,14 @@ impl Ownership {
 
     /// Pulls the pending snapshots, a few at a time.
     pub(crate) fn pull_snapshots(&mut self, now: Millis, out: &mut Output) {
-        while let Some((owner, slots)) = self.pulls.pending_snapshots.next_pull(&self.pulls) {
+        while let Some((owner, slots)) = self.pending_snapshots.next_pull(&self.pulls) {
             let missing =
                 slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot)).collect();
             let pull = self.pulls.start(owner, NO_CLAIM, missing, now, out);
             for slot in slots {
                 let following = self.slots.get(slot).and_then(SlotState::follower);
                 let snapshot_index = following.map_or(0, FollowerState::committed);
-                self.pulls.pending_snapshots.record_pull(slot, pull, snapshot_index);
+                self.pending_snapshots.record_pull(slot, pull, snapshot_index);
             }
         }
     }
@@ -185,7 +184,7 @@ impl Ownership {
     ) {
         let mut completed = Vec::new();
         for (slot, PendingSnapshot { term, snapshot_id, owner_has_data, snapshot_index, .. }) in
-            self.pulls.pending_snapshots.take(pull)
+            self.pending_snapshots.take(pull)
         {
             // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
             // snapshot.

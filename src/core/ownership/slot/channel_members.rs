@@ -3,8 +3,9 @@
 //! offline.
 use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
-use super::subscribers::{self, PresenceChange};
+use super::subscribers::PresenceChange;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::peer::{Lane, PeerFrame};
 
 impl PresenceTracker<'_, '_> {
     /// Notifies gateways that clients have `joined`, or have left, and syncs the presence entries of their users.
@@ -15,13 +16,13 @@ impl PresenceTracker<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) {
         let mut entries = Vec::new();
-        let filter = &cx.node.webhook_filter;
-        let inspected = changes.into_iter().inspect(|PresenceChange { channel, info, .. }| {
-            if filter.includes_members(channel) {
+        for PresenceChange { channel, gateways, info } in changes {
+            if cx.node.webhook_filter.includes_members(&channel) {
                 entries.extend(channel.presence_entry(&info.user));
             }
-        });
-        subscribers::broadcast_presence(self.slot.id, inspected, joined, cx.out);
+            let frame = PeerFrame::Presence { slot: self.slot.id, channel, info, joined };
+            cx.out.send_all(&gateways, Lane::Data, frame);
+        }
         entries.iter().for_each(|entry| self.sync_status(entry, cx));
     }
 

@@ -5,12 +5,11 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use crate::data::slot_data::{CommittedPublication, SlotData};
-use crate::slot::log::ChangeTarget;
+use crate::slot::log::{ChangeTarget, UncommittedValues};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::requests::delivery_frame;
 use crate::slot::state::SlotState;
-use crate::slot::values::UncommittedValues;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};

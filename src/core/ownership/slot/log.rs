@@ -5,18 +5,20 @@
 mod followers;
 mod outcomes;
 mod uncommitted;
+mod values;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::data::slot_data::ENTRY_OVERHEAD_BYTES;
-pub(crate) use followers::FollowerProgress;
+pub(crate) use followers::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::small_map::SmallMap;
 pub(crate) use uncommitted::{ChangeTarget, DEFERRED_MAX, UncommittedChange, Waiters};
+pub(crate) use values::{DeferredResponse, UncommittedValues};
 
 /// The maximum number of committed changes per slot that are retained for lagging followers. A follower that lags
 /// further pulls a snapshot instead.

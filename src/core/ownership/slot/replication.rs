@@ -8,7 +8,6 @@ use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::delivery_frame;
 use crate::data::slot_data::CommittedPublication;
-pub use followers::FOLLOWER_TIMEOUT_MS;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, without};

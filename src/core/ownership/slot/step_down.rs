@@ -1,8 +1,7 @@
 //! Cleanup after an owner has lost a slot. Gateways that wait for its changes are redirected to the new owner.
-use super::log::{ChangeTarget, UncommittedChange};
+use super::log::{ChangeTarget, DeferredResponse, UncommittedChange};
 use super::node_state::NodeState;
 use super::owned::OwnerState;
-use super::values::DeferredResponse;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Outcome, PeerFrame};
 

@@ -8,14 +8,11 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::data::slot_data::hash_position;
-use crate::slot::output::Output;
 pub use channel::{ChannelSubscribers, PresenceStats};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
+use orbweb_protocol::ids::{ClientId, Incarnation, Position};
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::{
-    ChannelInterest, FRAME_BYTES_MAX, InterestBound, InterestSpan, Lane, PeerFrame,
-};
+use orbweb_protocol::peer::{ChannelInterest, FRAME_BYTES_MAX, InterestBound, InterestSpan};
 use orbweb_protocol::small_map::SmallMap;
 
 /// The maximum number of clients in the presence of a channel. Further clients are subscribed, but not listed.
@@ -41,18 +38,6 @@ pub struct PresenceChange {
     pub gateways: GatewayNodes,
     /// The client.
     pub info: ClientInfo,
-}
-
-/// Notifies gateways that clients have `joined`, or have left.
-pub(crate) fn broadcast_presence(
-    slot: Slot,
-    changes: impl IntoIterator<Item = PresenceChange>,
-    joined: bool,
-    out: &mut Output,
-) {
-    for PresenceChange { channel, gateways, info } in changes {
-        out.send_all(&gateways, Lane::Data, PeerFrame::Presence { slot, channel, info, joined });
-    }
 }
 
 /// The subscribers of all channels of one slot.

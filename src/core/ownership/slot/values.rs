@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::log::ChangeTarget;
+use super::log::{ChangeTarget, UncommittedValues};
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use crate::data::lazy_box::HasEmpty;
@@ -25,7 +25,6 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueRequest};
-pub(crate) use reads::{DeferredResponse, UncommittedValues};
 pub(crate) use replicas::{OwnerValueState, ValueSource};
 pub(crate) use workers::IdleWorkers;
 

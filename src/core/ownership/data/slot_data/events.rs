@@ -2,8 +2,9 @@
 //! records and streams, so an event is as durable as its change.
 use std::collections::BTreeMap;
 
-use super::{ALLOC_OVERHEAD, SlotData};
+use super::SlotData;
 use crate::data::lazy_box::HasEmpty;
+use crate::data::memory_size::ALLOC_OVERHEAD;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Position};
 use orbweb_protocol::message::Publication;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{ALLOC_OVERHEAD, SlotData};
+use super::SlotData;
 use crate::data::lazy_box::{HasEmpty, LazyBox};
+use crate::data::memory_size::ALLOC_OVERHEAD;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;

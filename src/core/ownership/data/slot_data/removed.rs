@@ -2,8 +2,9 @@
 //! long as any node may retain the publications. So a returning node that still has them can't resurrect them.
 use std::collections::BTreeMap;
 
-use super::{ALLOC_OVERHEAD, SlotData};
+use super::SlotData;
 use crate::data::lazy_box::HasEmpty;
+use crate::data::memory_size::ALLOC_OVERHEAD;
 use crate::data::stream::{FORKS_MAX, LINEAGE_LEN_MAX};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};

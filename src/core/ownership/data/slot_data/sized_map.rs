@@ -2,17 +2,9 @@
 //! their size before and after.
 use std::ops::{Deref, DerefMut};
 
+use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::small_map::{Iter, SmallMap};
-
-/// Bytes that the allocator adds to each allocation for its header and for rounding.
-pub(crate) const ALLOC_OVERHEAD: usize = 16;
-
-/// A value that can report its memory usage, including its own size.
-pub(crate) trait MemorySize {
-    /// The current size in bytes. This runs on every change, so it must be fast.
-    fn memory_size(&self) -> usize;
-}
 
 /// A map keyed by channel, with a running total of its memory usage.
 #[derive(Clone, Debug)]

@@ -1,5 +1,5 @@
 //! A stream entry: one publication with its identity, and its conversion to and from a snapshot.
-use crate::data::slot_data::ALLOC_OVERHEAD;
+use crate::data::memory_size::ALLOC_OVERHEAD;
 use orbweb_protocol::message::{Message, OperationId, Publication};
 use orbweb_protocol::peer::EntrySnapshot;
 use orbweb_protocol::time::Millis;

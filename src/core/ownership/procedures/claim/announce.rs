@@ -3,8 +3,8 @@
 //! other.
 use std::collections::BTreeMap;
 
-use super::NO_CLAIM;
 use crate::owner::Ownership;
+use crate::procedures::pull::NO_CLAIM;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, without};

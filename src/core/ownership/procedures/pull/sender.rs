@@ -2,8 +2,7 @@
 //! them.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, IDLE_TIMEOUT_MS};
-use crate::procedures::claim::NO_CLAIM;
+use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, IDLE_TIMEOUT_MS, NO_CLAIM};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};

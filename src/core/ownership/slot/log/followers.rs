@@ -4,11 +4,12 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
-use crate::slot::replication::FOLLOWER_TIMEOUT_MS;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::time::Millis;
 
+/// If a follower acknowledges nothing for this long while a commit waits, another node substitutes for it.
+pub(crate) const FOLLOWER_TIMEOUT_MS: u64 = 250;
 /// The maximum number of unacknowledged changes in flight to a follower.
 const WINDOW: u64 = 1_024;
 /// The window for retransmissions to an unresponsive follower. The link may have lost the changes. But if the follower

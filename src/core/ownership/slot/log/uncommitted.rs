@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::Log;
+use super::{Log, UncommittedValues};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
-use crate::slot::values::UncommittedValues;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{Message, OperationId};

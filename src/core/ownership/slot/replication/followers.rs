@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::data::slot_data::SlotData;
-use crate::slot::log::{FollowerProgress, Log};
+use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, FollowRequest, SlotTail, SlotTerm, TailAck};
 use orbweb_protocol::time::Millis;
 
-/// If a follower acknowledges nothing for this long while a commit waits, another node substitutes for it.
-pub const FOLLOWER_TIMEOUT_MS: u64 = 250;
 /// If a follower is unresponsive for this long, its substitute is promoted and gets a snapshot.
 const PROMOTE_SUBSTITUTE_MS: u64 = 3_000;
 /// The maximum backoff for retransmissions to an unresponsive follower.

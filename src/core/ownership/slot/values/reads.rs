@@ -1,67 +1,18 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
-use std::sync::Arc;
-
 use super::OwnedValues;
 use super::execution::Execution;
 use crate::data::lazy_box::HasEmpty as _;
-use crate::data::slot_data::SlotData;
 use crate::data::values::ValueTable;
-use crate::slot::log::{ChangeTarget, DEFERRED_MAX};
+use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::output::Output;
 use crate::slot::state::SlotState;
-use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, without};
-use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Response, ValuesSnapshot};
+use orbweb_protocol::peer::{Lane, PeerFrame, Response, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{ValueKey, ValueQuery, ValueResponse, ValueState};
-
-/// A response for a gateway.
-#[derive(Clone, Debug)]
-pub(crate) struct DeferredResponse {
-    pub(crate) to: Incarnation,
-    /// The gateway's number for its query.
-    pub(crate) number: u64,
-    pub(super) response: Response,
-}
-
-impl DeferredResponse {
-    pub(super) fn send(self, out: &mut Output) {
-        let Self { to, number, response } = self;
-        out.send(to, Lane::Data, PeerFrame::Response { number, response });
-    }
-}
-
-/// An uncommitted change of values, and the responses that wait for it.
-#[derive(Clone, Debug)]
-pub(crate) struct UncommittedValues {
-    change: Arc<ValuesSnapshot>,
-    index: u64,
-    pub(crate) responses: Vec<DeferredResponse>,
-}
-
-impl UncommittedValues {
-    pub(crate) fn new(change: Arc<ValuesSnapshot>, index: u64) -> Self {
-        Self { change, index, responses: Vec::new() }
-    }
-
-    /// Marks the change as committed in the data.
-    pub(crate) fn commit(&self, data: &mut SlotData) {
-        if let Some(table) = data.values.existing_mut() {
-            table.commit(Stamp { epoch: self.change.epoch, index: self.index });
-        }
-    }
-
-    /// Sends the deferred responses, and returns the outcome of the change's operation.
-    pub(crate) fn release(self, out: &mut Output) -> Outcome {
-        self.responses.into_iter().for_each(|response| response.send(out));
-        let reply = self.change.replies.first().and_then(|first| first.reply.clone());
-        reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
-    }
-}
 
 impl SlotState {
     /// The state of a key of an owned slot, if the owner may serve it at once.

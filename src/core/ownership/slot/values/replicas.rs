@@ -9,10 +9,9 @@
 use std::sync::Arc;
 
 use super::OwnedValues;
-use crate::slot::log::FollowerProgress;
+use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
-use crate::slot::replication::FOLLOWER_TIMEOUT_MS;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::mutant::{Rule, without};
 use orbweb_protocol::peer::{Change, ReplicaSet, ValuesSnapshot};

@@ -3,8 +3,9 @@
 //! so none of this is replicated.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{DeferredResponse, OwnedValues};
+use super::OwnedValues;
 use crate::cluster::state::ClusterState;
+use crate::slot::log::DeferredResponse;
 use crate::slot::node_state::SlotContext;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
