@@ -18,7 +18,7 @@ use super::open_files;
 use orbweb_config::Config;
 use orbweb_gateway::Threads;
 use orbweb_gateway::socket::tls::{Certificate, TlsListener};
-use orbweb_membership::seeds::system_resolver;
+use orbweb_membership::config::system_resolver;
 use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_runtime::linger;
 use orbweb_runtime::tasks::Spawner;

@@ -1,17 +1,22 @@
 //! The configuration that the node passes to membership at startup.
 use std::collections::BTreeSet;
 use std::fmt;
+use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
+use std::pin::Pin;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
-use super::seeds::{AddressLookup, Resolver, SEEDS_MAX, Seed, system_resolver};
 use super::{MembershipError, metadata};
 use orbweb_config::Partition;
-use orbweb_protocol::ids::NodeId;
+use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::tasks::Spawner;
+
+/// Maximum number of seeds of a node; two or three are enough.
+pub const SEEDS_MAX: usize = 64;
 
 /// This node's identity, and how it discovers its peers.
 #[derive(Clone)]
@@ -173,5 +178,72 @@ impl fmt::Debug for MembershipConfig {
             .field("link_address", &self.link_address)
             .field("seeds", &self.seeds)
             .finish_non_exhaustive()
+    }
+}
+
+/// A pending DNS lookup.
+pub type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+/// Resolves a `HOST:PORT`.
+pub type Resolver = Arc<dyn Fn(String) -> LookupFuture + Send + Sync>;
+
+/// Returns the operating system's resolver.
+pub fn system_resolver() -> Resolver {
+    Arc::new(|name| Box::pin(async move { Ok(tokio::net::lookup_host(name).await?.collect()) }))
+}
+
+/// Returns the node that responded at an address. A seed address can differ from the address that its node advertises.
+#[derive(Clone)]
+pub struct AddressLookup(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
+
+impl fmt::Debug for AddressLookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AnsweredAt")
+    }
+}
+
+/// A seed as configured.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Seed {
+    /// An IP address with a port.
+    Address(SocketAddr),
+    /// A `HOST:PORT` that must be resolved.
+    Name(String),
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::Name(name) => f.write_str(name),
+        }
+    }
+}
+
+impl FromStr for Seed {
+    type Err = ();
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if let Ok(address) = text.parse() {
+            return Ok(Self::Address(address));
+        }
+        let (host, port) = text.rsplit_once(':').ok_or(())?;
+        let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
+        let is_valid_host = (1..=253).contains(&host.len()) && host.bytes().all(allowed);
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
+        if is_valid_host && is_valid_port { Ok(Self::Name(text.to_owned())) } else { Err(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_are_host_and_port() {
+        let parse = |text: &str| text.parse::<Seed>();
+        assert_eq!(parse("[::1]:7400"), Ok(Seed::Address(([0, 0, 0, 0, 0, 0, 0, 1], 7400).into())));
+        assert_eq!(parse("a.example:7400"), Ok(Seed::Name("a.example:7400".to_owned())));
+        for text in ["", "a", "a:", ":1", "a:0", "a:70000", "a b:1", "udp://a:1"] {
+            assert_eq!(parse(text), Err(()), "{text:?} was accepted");
+        }
     }
 }

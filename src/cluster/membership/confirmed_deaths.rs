@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::config::FailureDetector;
-use super::liveness::MEMBERS_MAX;
+use super::snapshot::MEMBERS_MAX;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::reachability::{PortStatus, ProbeResult};
 use orbweb_protocol::time::Millis;

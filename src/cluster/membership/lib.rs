@@ -70,7 +70,7 @@ pub enum MembershipError {
     #[error("seed {0:?} is not HOST:PORT")]
     Seed(String),
     /// More seeds than a node can probe in time.
-    #[error("{0} seeds are configured, at most {max} are allowed", max = seeds::SEEDS_MAX)]
+    #[error("{0} seeds are configured, at most {max} are allowed", max = config::SEEDS_MAX)]
     Seeds(usize),
     /// A client URL that is too long to gossip.
     #[error("client URL is {0} bytes long, at most {max} are allowed", max = metadata::URL_BYTES_MAX)]

@@ -4,13 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::confirmed_deaths::ConfirmedDeaths;
-use super::snapshot::LiveMember;
+use super::snapshot::{LiveMember, MEMBERS_MAX};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::time::Millis;
-
-/// Maximum number of nodes that count as live. Gossip carries far fewer; the bound keeps a faulty
-/// member from filling the memory of the others.
-pub const MEMBERS_MAX: usize = 2_048;
 
 /// A process that gossip reports as live.
 #[derive(Clone, PartialEq, Eq, Debug)]

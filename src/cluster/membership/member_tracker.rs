@@ -3,14 +3,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::config::MembershipConfig;
+use super::config::{AddressLookup, MembershipConfig};
 use super::confirmed_deaths::ConfirmedDeaths;
 use super::links::LinkReport;
 use super::liveness::{Liveness, MemberObservation};
 use super::metadata::MemberState;
 use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
-use super::seeds::{AddressLookup, Seeds};
+use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest};
 use super::stall::StallDetector;
 use super::view_tracker::ViewTracker;

@@ -1,25 +1,17 @@
 //! Resolves the addresses of the configured seeds. Host names are resolved periodically, because a seed may start late
 //! or move. IP addresses are used as they are.
-use std::fmt;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::config::MembershipConfig;
+use super::config::{MembershipConfig, Resolver, Seed};
 use super::metadata::MemberState;
-use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
 
-/// Maximum number of seeds of a node; two or three are enough.
-pub const SEEDS_MAX: usize = 64;
 /// Maximum number of addresses used per host name: a Kubernetes headless service may list every node.
 pub const ADDRESSES_MAX: usize = 64;
 /// The interval between DNS lookups.
@@ -31,58 +23,6 @@ pub const STARTUP_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 /// The timeout of one DNS lookup.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A pending DNS lookup.
-pub type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
-/// Resolves a `HOST:PORT`.
-pub type Resolver = Arc<dyn Fn(String) -> LookupFuture + Send + Sync>;
-
-/// Returns the operating system's resolver.
-pub fn system_resolver() -> Resolver {
-    Arc::new(|name| Box::pin(async move { Ok(tokio::net::lookup_host(name).await?.collect()) }))
-}
-
-/// Returns the node that responded at an address. A seed address can differ from the address that its node advertises.
-#[derive(Clone)]
-pub struct AddressLookup(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
-
-impl fmt::Debug for AddressLookup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AnsweredAt")
-    }
-}
-
-/// A seed as configured.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seed {
-    /// An IP address with a port.
-    Address(SocketAddr),
-    /// A `HOST:PORT` that must be resolved.
-    Name(String),
-}
-
-impl fmt::Display for Seed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Address(address) => address.fmt(f),
-            Self::Name(name) => f.write_str(name),
-        }
-    }
-}
-
-impl FromStr for Seed {
-    type Err = ();
-    fn from_str(text: &str) -> Result<Self, ()> {
-        if let Ok(address) = text.parse() {
-            return Ok(Self::Address(address));
-        }
-        let (host, port) = text.rsplit_once(':').ok_or(())?;
-        let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-        let is_valid_host = (1..=253).contains(&host.len()) && host.bytes().all(allowed);
-        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
-        if is_valid_host && is_valid_port { Ok(Self::Name(text.to_owned())) } else { Err(()) }
-    }
-}
 
 /// The seed addresses resolved so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -223,15 +163,5 @@ mod tests {
         let missing =
             seeds.missing(address("10.0.0.1:1"), |candidate| candidate == address("10.0.0.2:1"));
         assert_eq!(missing, ["10.0.0.3:1", "n4:1"]);
-    }
-
-    #[test]
-    fn seeds_are_host_and_port() {
-        let parse = |text: &str| text.parse::<Seed>();
-        assert_eq!(parse("[::1]:7400"), Ok(Seed::Address(([0, 0, 0, 0, 0, 0, 0, 1], 7400).into())));
-        assert_eq!(parse("a.example:7400"), Ok(Seed::Name("a.example:7400".to_owned())));
-        for text in ["", "a", "a:", ":1", "a:0", "a:70000", "a b:1", "udp://a:1"] {
-            assert_eq!(parse(text), Err(()), "{text:?} was accepted");
-        }
     }
 }

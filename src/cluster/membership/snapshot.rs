@@ -11,6 +11,10 @@ use orbweb_protocol::link::PROTOCOL_OF_REPLICA_SETS;
 use orbweb_protocol::reachability::DialTarget;
 use orbweb_runtime::memory::Headroom;
 
+/// Maximum number of nodes that count as live. Gossip carries far fewer; the bound keeps a faulty
+/// member from filling the memory of the others.
+pub const MEMBERS_MAX: usize = 2_048;
+
 /// A live node of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LiveMember {

@@ -331,7 +331,7 @@ async fn seed_names_are_looked_up_until_they_resolve() {
     let mut mesh = Mesh::default();
     let lookups = Arc::new(AtomicUsize::new(0));
     let count = lookups.clone();
-    let resolver: seeds::Resolver = Arc::new(move |name| {
+    let resolver: config::Resolver = Arc::new(move |name| {
         assert_eq!(name, "orbweb.internal:7400");
         let nth = count.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {

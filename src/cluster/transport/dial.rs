@@ -1,5 +1,7 @@
 //! Schedules dials: to targets, whose links are maintained, and to addresses for which gossip has a message. It backs
 //! off with jitter, and never dials this node's own advertised address.
+mod reconnect;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -16,11 +18,11 @@ use super::Mesh;
 use super::dial_failure::DialFailure;
 use super::endpoint::dial;
 use super::link::Link;
-use super::reconnect::maintain_link;
 use super::refusal::HandshakeFailure;
 use orbweb_protocol::link::LinkFrame;
 use orbweb_protocol::reachability::DialTarget;
 use orbweb_runtime::tasks::lock;
+use reconnect::maintain_link;
 
 /// Initial backoff between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -66,7 +68,7 @@ impl DialBackoff {
 
 /// Dials of the same kind share a concurrency limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum DialKind {
+enum DialKind {
     /// A node that gossip reports as alive.
     Member { has_failed: bool },
     /// A seed, or a member that was lost.
@@ -125,7 +127,7 @@ impl Dials {
     }
 
     /// Waits for a permit, and then dials if `still_needed` returns true.
-    pub(super) async fn with_permit(
+    async fn with_permit(
         &self,
         kind: DialKind,
         still_needed: impl FnOnce() -> bool,
@@ -147,7 +149,7 @@ impl Dials {
         Some(dial.await)
     }
 
-    pub(super) fn set_failure(&self, target: &DialTarget, failure: Option<DialFailure>) {
+    fn set_failure(&self, target: &DialTarget, failure: Option<DialFailure>) {
         if let Some(entry) = lock(&self.state).targets.get_mut(target) {
             entry.failure = failure;
         }

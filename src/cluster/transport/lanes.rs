@@ -8,9 +8,9 @@ use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use super::backlog::{BacklogLimits, LinkBacklog};
+use super::backlog::LinkBacklog;
 use super::frames::{FrameError, FrameReader, LANE_FRAME_BYTES_MAX, LaneFrame, decode};
-use super::link::{Link, LinkCloseReason};
+use super::link::{LANES, Link, LinkCloseReason};
 use super::{Mesh, PeerEvent};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::{CloseCode, LinkFrame};
@@ -18,13 +18,7 @@ use orbweb_protocol::peer::{Lane, PeerFrame};
 
 /// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lanes";
-/// Each lane with the first byte of its stream and its backlog limits. The link stream starts with [`LINK_STREAM`].
-pub(super) const LANES: [(Lane, u8, BacklogLimits); 3] = [
-    (Lane::Control, 1, BacklogLimits::CONTROL),
-    (Lane::Data, 2, BacklogLimits::DATA),
-    (Lane::Bulk, 3, BacklogLimits::BULK),
-];
-/// The first byte of the link stream.
+/// The first byte of the link stream. [`LANES`] has those of the other streams.
 pub(super) const LINK_STREAM: u8 = 0;
 
 /// Both directions of the link stream, which carried the hellos.

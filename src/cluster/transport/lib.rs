@@ -17,7 +17,6 @@ mod lanes;
 mod limiter;
 mod link;
 pub mod liveness;
-mod reconnect;
 mod refusal;
 mod registry;
 mod relay;

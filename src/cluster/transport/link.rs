@@ -14,12 +14,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::backlog::{BacklogFull, BacklogLimits, LinkBacklog};
 use super::frames::{FrameError, WireFrame};
-use super::lanes::LANES;
 use super::stats::{LinkCounters, LinkStatus};
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::{CloseCode, Hello, LinkFrame};
 use orbweb_protocol::peer::Lane;
 
+/// Each lane with the first byte of its stream and its backlog limits.
+pub(super) const LANES: [(Lane, u8, BacklogLimits); 3] = [
+    (Lane::Control, 1, BacklogLimits::CONTROL),
+    (Lane::Data, 2, BacklogLimits::DATA),
+    (Lane::Bulk, 3, BacklogLimits::BULK),
+];
 /// If a node doesn't respond to a ping within this time, a new node with the same name may replace it.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_millis(500);
 

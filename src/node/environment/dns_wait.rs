@@ -21,7 +21,8 @@ use super::advertise::{AddressFamilies, AddressSelector};
 use orbweb_api::Readiness;
 use orbweb_config::HostPort;
 use orbweb_gateway::socket::tls::{Certificate, TlsSocket};
-use orbweb_membership::seeds::{LOOKUP_TIMEOUT, Resolver, STARTUP_LOOKUP_INTERVAL};
+use orbweb_membership::config::Resolver;
+use orbweb_membership::seeds::{LOOKUP_TIMEOUT, STARTUP_LOOKUP_INTERVAL};
 use orbweb_runtime::tasks;
 
 /// The number of lookups between two warnings in the log: about one minute.

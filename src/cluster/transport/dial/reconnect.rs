@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Mesh;
-use super::dial::{DialBackoff, DialKind};
-use super::dial_failure::{DialAttempts, DialFailure, DialFailureCause};
-use super::endpoint::{dial, dial_from_new_port};
-use super::link::Link;
-use super::refusal::HandshakeFailure;
+use super::{DialBackoff, DialKind};
+use crate::Mesh;
+use crate::dial_failure::{DialAttempts, DialFailure, DialFailureCause};
+use crate::endpoint::{dial, dial_from_new_port};
+use crate::link::Link;
+use crate::refusal::HandshakeFailure;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::reachability::DialTarget;
 
