@@ -5,8 +5,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use super::shared::SharedHandles;
 use super::task_set::TaskSet;
-use super::wiring::SharedHandles;
 use orbweb_api::Api;
 use orbweb_client::bus::{BridgedNamespace, BridgedSpace, Bus, BusMembers, BusSpace};
 use orbweb_client::mailbox::ShardReceiver;

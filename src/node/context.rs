@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::metrics::NodeMetrics;
 use super::query_handler::QueryHandler;
 use super::self_check::SelfCheck;
-use super::wiring::SharedHandles;
+use super::shared::SharedHandles;
 use crate::node::maintenance::event_log::EventLog;
 use crate::node::maintenance::readiness;
 use orbweb_api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use super::environment::listen;
 use super::forwarder::Forwarder;
 use super::shards::ShardMailboxes;
-use super::wiring::SharedHandles;
+use super::shared::SharedHandles;
 use orbweb_config::{self as config, Config, HostPort};
 use orbweb_gateway::socket::Listener;
 use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};

@@ -16,6 +16,7 @@ use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Membership, Snapshot};
 use orbweb_ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
+use orbweb_redis::{RedisContext, RedisService};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_workerman::{ChannelService, GlobalDataService};
 
@@ -84,8 +85,22 @@ impl PortSockets {
         });
         unassigned
             .serve(PortProtocol::GlobalData, || Arc::new(GlobalDataService::new(store.clone())));
-        unassigned.serve(PortProtocol::Redis, || super::redis::service(deps, registry));
+        unassigned.serve(PortProtocol::Redis, || redis_service(deps, registry));
     }
+}
+
+fn redis_service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<RedisService> {
+    let context = RedisContext {
+        store: deps.store.clone(),
+        bus: deps.bus.clone(),
+        ports: deps.ports.clone(),
+        memory: deps.memory.clone(),
+        wall_clock: deps.wall,
+        addresses: deps.redis.clone(),
+        sentinel_name: deps.config.ports.redis.sentinel_name.clone(),
+        replication_factor: deps.config.copies.into(),
+    };
+    Arc::new(RedisService::new(context, registry))
 }
 
 /// The listeners that aren't assigned to a protocol yet.

@@ -5,17 +5,15 @@ use std::fmt::{self, Write as _};
 
 use anyhow::ensure;
 
-use self::changes::changes;
+use super::config_changes::changes;
+use super::routes::routes;
 use super::settings::{BackendHandles, reloadable_gateway_config};
-use super::wiring::routes;
 use super::{Node, certificates};
 use orbweb_config::settings::{Setting, find_setting};
 use orbweb_config::{Config, HookName, SettingOrigin};
 use orbweb_gateway::socket::Listener;
 use orbweb_ports::PortSettings;
 use orbweb_runtime::log::SetLevel;
-
-pub(super) mod changes;
 
 /// The callbacks that the CLI provides for a reload.
 pub struct ConfigSource {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use ring::hmac;
 
-use super::reload::changes::{changes, compare_namespace};
+use super::config_changes::{changes, compare_namespace};
 use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
 use orbweb_config::settings::find_setting;
 use orbweb_config::{Config, Namespace, SecretString};

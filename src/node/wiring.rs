@@ -3,12 +3,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use axum::extract::Request;
-use axum::middleware::map_request;
-use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use super::certificates::clients;
-use super::clock::Clocks;
 use super::cluster::{self, LocalMember, join};
 use super::context::{LocalNodeContext, PendingQueries};
 use super::environment::{Environment, MeshSockets};
@@ -18,48 +15,42 @@ use super::outbox::{OutboxReader, outbox_settings};
 use super::port_probe::PortProbe;
 use super::ports::{PortDependencies, PortSockets, redis_addresses};
 use super::query_handler::QueryHandler;
+use super::routes::routes;
 use super::self_check::SelfCheck;
-use super::settings::{
-    BackendHandles, gateway_config, pusher_apps, state_machine_settings, webhook_recipients,
-};
+use super::settings::{BackendHandles, gateway_config, state_machine_settings, webhook_recipients};
 use super::shards::ShardMailboxes;
+use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use super::traces;
 use super::{Node, cluster_refusal_error};
 use crate::node::maintenance::event_log::{self, EventLog};
 use crate::node::maintenance::memory_monitor::MemoryMonitor;
 use crate::node::maintenance::persistence::Persistence;
-use crate::node::maintenance::restart_quorum::StableMembership;
 use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
-use orbweb_api::admin::{CallerAddress, page_router};
-use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext, admin_router, client_router};
+use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext};
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
-use orbweb_client::store::{LocalReader, Outage, Store};
-use orbweb_client::traces::Tracer;
+use orbweb_client::store::{LocalReader, Store};
 use orbweb_config::Config;
-use orbweb_delivery::event::{Event, StateMachineStatus};
+use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::{Engine, EngineHandle, LinkNotification, Progress};
 use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
-use orbweb_gateway::{ClientAddress, ForwardedCommands, Gateway, GatewayConfig, Routes};
+use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig};
 use orbweb_gatewayworker::GatewayWorker;
 use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_membership::Membership;
-use orbweb_ownership::state::ClusterState;
 use orbweb_ports::{PortSettings, Ports};
 use orbweb_postgres as outbox_table;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
-use orbweb_pusher::{self as pusher, Apps};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
-use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_transport::{PeerEvent, Peers};
 
 /// The maximum number of queued requests and notifications from links. Most are forwarded client commands, which the
@@ -68,30 +59,6 @@ const NOTIFICATIONS_LEN: usize = 8_192;
 
 /// Closures to run on the state machine, for work that isn't an event.
 type EngineCalls = mpsc::Receiver<Box<dyn FnOnce(&mut StateMachine, Millis) + Send>>;
-
-/// The values and handles that many components of a node share.
-pub(super) struct SharedHandles {
-    pub(super) config: Config,
-    pub(super) id: NodeId,
-    /// The client URL that is advertised to others.
-    pub(super) client_url: String,
-    pub(super) clocks: Clocks,
-    pub(super) memory: MemoryBudget,
-    pub(super) engine: EngineSender,
-    /// Carries messages between application processes.
-    pub(super) bus: Bus,
-    /// Receives the link traffic that isn't for the state machines.
-    pub(super) notifications: mpsc::Sender<LinkNotification>,
-    pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
-    pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
-    pub(super) outage: Arc<Outage>,
-    /// The age of the cluster.
-    pub(super) cluster_clock: Arc<ClusterClock>,
-    pub(super) stable_membership: Arc<StableMembership>,
-    /// Wakes the task that writes to the disk.
-    disk_wakeup: Arc<Notify>,
-    pub(super) tracer: Tracer,
-}
 
 pub(super) async fn start<L: Listener>(
     config: Config,
@@ -448,24 +415,6 @@ fn start_diagnostics<L: Listener>(
         wall_clock: shared.clocks.wall,
     };
     node.tasks.spawn_critical("event log", event_log::run(event_log, sources));
-}
-
-/// Returns the HTTP routes of an API, for the gateway.
-pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
-    let page = page_router(api.clone()).layer(map_request(set_caller_address));
-    let admin = admin_router(api.clone()).merge(page);
-    let clients = client_router(api.clone());
-    let apps = Apps::new(pusher_apps(config, &LocalEvents::default()));
-    let pusher_routes = apps.map(|apps| pusher::routes(apps, api.clone()));
-    Routes { clients: clients.merge(pusher_routes.unwrap_or_default()), admin }
-}
-
-/// Passes the client address of a request to the API.
-async fn set_caller_address(mut request: Request) -> Request {
-    if let Some(ClientAddress(from)) = request.extensions().get().copied() {
-        request.extensions_mut().insert(CallerAddress(from));
-    }
-    request
 }
 
 /// Handles the requests of other nodes, and their responses to this node's requests.

@@ -21,7 +21,6 @@ use orbweb_runtime::tasks::lock;
 
 mod local_node;
 mod members;
-mod missing;
 mod refusals;
 
 use local_node::LocalNodeReporter;

@@ -1,8 +1,10 @@
 //! Events about members that join, leave or fail.
+mod missing;
+
 use std::collections::BTreeMap;
 
 use super::NewEvent;
-use super::missing::MissingNodes;
+use missing::MissingNodes;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 

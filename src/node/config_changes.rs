@@ -6,7 +6,7 @@ use orbweb_config::settings::{CHANNEL_SETTINGS, settings};
 use orbweb_config::{Config, Namespace};
 
 /// Returns the keys whose values differ, with the new values formatted as in `config show`.
-pub(in crate::node) fn changes(old: &Config, new: &Config) -> Vec<(String, String)> {
+pub(super) fn changes(old: &Config, new: &Config) -> Vec<(String, String)> {
     let differing = settings().filter(|setting| setting.differs(old, new));
     let mut changed: Vec<_> = differing
         .map(|setting| (setting.key.to_owned(), display_value(setting.get(new))))
@@ -29,7 +29,7 @@ pub(in crate::node) fn changes(old: &Config, new: &Config) -> Vec<(String, Strin
 }
 
 /// Compares the options of a channel group. `None` means that the group doesn't exist.
-pub(in crate::node) fn compare_namespace(
+pub(super) fn compare_namespace(
     table: &str,
     old: Option<&Namespace>,
     new: Option<&Namespace>,

@@ -2,7 +2,7 @@
 //! discovery, a node that is gone also disappears from the targets.
 use std::collections::BTreeSet;
 
-use super::members::MemberStates;
+use super::MemberStates;
 use orbweb_membership::MemberState;
 use orbweb_protocol::ids::NodeName;
 

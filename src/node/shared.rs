@@ -1,0 +1,43 @@
+//! The values and handles that `wiring` creates first, and passes to the components that it starts.
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{Notify, mpsc};
+
+use super::clock::Clocks;
+use crate::node::maintenance::restart_quorum::StableMembership;
+use orbweb_client::bus::Bus;
+use orbweb_client::mailbox::EngineSender;
+use orbweb_client::store::Outage;
+use orbweb_client::traces::Tracer;
+use orbweb_config::Config;
+use orbweb_delivery::event::StateMachineStatus;
+use orbweb_engine::LinkNotification;
+use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::ids::NodeId;
+use orbweb_runtime::memory::MemoryBudget;
+use orbweb_storage::cluster_clock::ClusterClock;
+
+/// The values and handles that many components of a node share.
+pub(super) struct SharedHandles {
+    pub(super) config: Config,
+    pub(super) id: NodeId,
+    /// The client URL that is advertised to others.
+    pub(super) client_url: String,
+    pub(super) clocks: Clocks,
+    pub(super) memory: MemoryBudget,
+    pub(super) engine: EngineSender,
+    /// Carries messages between application processes.
+    pub(super) bus: Bus,
+    /// Receives the link traffic that isn't for the state machines.
+    pub(super) notifications: mpsc::Sender<LinkNotification>,
+    pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
+    pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
+    pub(super) outage: Arc<Outage>,
+    /// The age of the cluster.
+    pub(super) cluster_clock: Arc<ClusterClock>,
+    pub(super) stable_membership: Arc<StableMembership>,
+    /// Wakes the task that writes to the disk.
+    pub(super) disk_wakeup: Arc<Notify>,
+    pub(super) tracer: Tracer,
+}
