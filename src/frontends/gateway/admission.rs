@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode};
 
-use super::frontend::{Frontend, RefusedRequest};
+use super::frontend::Frontend;
 use super::limits::ConnectionQuota;
-use super::origin::check_origin;
+use super::origin::{Origins, check_origin};
 use super::permits::ConnectionPermit;
 use super::proxies::client_address;
 use super::refusals::{Cause, Refusals};
-use super::rules::{Origins, Rules};
+use super::refused_request::RefusedRequest;
+use super::rules::Rules;
 use super::socket::Listener;
 use orbweb_hooks::{Backend, ClientHeaders};
 

@@ -9,8 +9,7 @@ use super::deferred::DeferredCommands;
 use super::large_reads::LargeReads;
 use super::permits::ConnectionPermit;
 use super::rules::Rules;
-use super::session::Session;
-use super::shard::{ClientSetup, QueueFlags};
+use super::session::{Effects, Session};
 use super::socket::Socket;
 use super::timer_wheel::ticks;
 use super::wire::WireFormat;
@@ -20,10 +19,12 @@ use orbweb_runtime::rate_limit::TokenBucket;
 
 mod commands;
 mod deadlines;
+mod setup;
 mod writing;
 
 pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use deadlines::Deadlines;
+pub(super) use setup::ClientSetup;
 pub(super) use writing::WriteOutcome;
 
 /// Identifies a connection within a shard. A later connection that reuses the index has a different generation.
@@ -70,6 +71,15 @@ pub(super) struct Connection<S> {
     pub(super) stalled: bool,
     pub(super) deadlines: Deadlines,
     _permit: ConnectionPermit,
+}
+
+/// The shard's write queues that a connection is in.
+#[derive(Debug, Default)]
+pub(super) struct QueueFlags {
+    pub(super) batch: bool,
+    /// One bit for each size class of large channels.
+    pub(super) size_classes: u16,
+    pub(super) large_backlog: bool,
 }
 
 /// The deadlines, in ticks, of a connection that a draining node is closing.
@@ -139,6 +149,11 @@ impl<S: Socket> Connection<S> {
 }
 
 impl<S> Connection<S> {
+    /// Creates empty effects for a call into the session.
+    pub(super) fn new_effects(&self) -> Effects {
+        Effects::new(self.wire, self.session.dialect.clone())
+    }
+
     /// Whether output or input is backed up. The client's pongs may then be late.
     pub(super) fn is_backlogged(&self) -> bool {
         self.writer.is_some() || self.reader.is_none() || !self.deferred.is_empty()

@@ -9,8 +9,8 @@ use std::time::Duration;
 use axum::http::Uri;
 use bytes::Bytes;
 
+use super::origin::Origins;
 use super::refusals::Cause;
-use super::rules::Origins;
 use super::token::Grant;
 use orbweb_centrifuge::Push;
 use orbweb_protocol::channel::Channel;

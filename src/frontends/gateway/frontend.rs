@@ -4,27 +4,23 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use axum::Router;
-use axum::extract::{Query, State};
-use axum::http::{Extensions, HeaderMap, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
 use bytes::Bytes;
-use serde::Deserialize;
 
-use super::emulation::{CommandForwarder, CommandSink};
+use super::connection::ClientSetup;
+use super::forwarding::{CommandForwarder, CommandSink};
 use super::hijack::Hijack;
-use super::http::ClientAddress;
 use super::limits::ConnectionQuota;
-use super::origin::{check_origin, with_cors};
-use super::overload::retry_later;
+use super::origin::check_origin;
 use super::permits::{ConnectionPermit, ConnectionPermits};
-use super::refusals::{Cause, Refusals};
+use super::refusals::Cause;
+use super::refused_request::RefusedRequest;
 use super::request_head::TYPICAL_HEAD_BYTES;
 use super::rules::Rules;
-use super::shard::{Accepted, ClientSetup};
+use super::shard::Accepted;
 use super::socket::Listener;
 use super::stats::GatewayStats;
-use super::{emulation, handshake, streaming};
 
 /// Maximum bytes that a client may send after its request, before the response.
 const EARLY_BYTES_MAX: usize = TYPICAL_HEAD_BYTES;
@@ -50,96 +46,6 @@ type Dispatch<L> = Box<dyn Fn(Accepted<<L as Listener>::Transport>) -> bool + Se
 impl<L: Listener> std::fmt::Debug for Frontend<L> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Frontend").field("rules", &self.rules).finish_non_exhaustive()
-    }
-}
-
-/// The query parameters of a client's URL.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct UrlParameters {
-    pub(super) user: Option<Box<str>>,
-    pub(super) cf_protocol: Option<String>,
-    /// The same parameter under the name that older SDKs use.
-    pub(super) format: Option<String>,
-    /// If `true`, pings are WebSocket ping frames, which developer tools answer automatically.
-    pub(super) cf_ws_frame_ping_pong: Option<String>,
-    /// The client's connect command, if it has no other way to send it.
-    pub(super) cf_connect: Option<String>,
-    /// The id of the last event that the predecessor of a new `EventSource` received.
-    pub(super) last_event_id: Option<String>,
-}
-
-impl UrlParameters {
-    pub(super) fn from_uri(uri: &Uri) -> Self {
-        Query::try_from_uri(uri).map(|Query(parameters)| parameters).unwrap_or_default()
-    }
-}
-
-/// The refusal of a client's request.
-#[derive(Debug)]
-pub(super) struct RefusedRequest {
-    pub(super) status: StatusCode,
-    /// `None` if the refusal is already counted and logged, or isn't worth logging.
-    pub(super) cause: Option<Cause>,
-    pub(super) message: String,
-}
-
-impl RefusedRequest {
-    pub(super) fn new(status: StatusCode, cause: Cause, message: impl Into<String>) -> Self {
-        Self { status, cause: Some(cause), message: message.into() }
-    }
-
-    pub(super) fn respond(self, refusals: &Refusals) -> Response {
-        self.respond_to(false, refusals)
-    }
-
-    /// An `EventSource` needs a special response, because it never reconnects after a status other than 200.
-    fn respond_to(self, is_event_source: bool, refusals: &Refusals) -> Response {
-        if let Some(cause) = self.cause {
-            refusals.record(cause, || self.message.clone());
-        }
-        match self.status {
-            StatusCode::SERVICE_UNAVAILABLE => retry_later(self.message, is_event_source),
-            StatusCode::UPGRADE_REQUIRED => {
-                // A 426 response must name the required protocol (RFC 9110, 15.5.22 and RFC 6455, 4.2.2).
-                let required = [
-                    (header::UPGRADE, "websocket"),
-                    (header::CONNECTION, "upgrade"),
-                    (header::SEC_WEBSOCKET_VERSION, "13"),
-                ];
-                (self.status, required, self.message).into_response()
-            }
-            status => (status, self.message).into_response(),
-        }
-    }
-}
-
-/// Adds the client routes to `routes`.
-pub(super) fn with_client_routes<L: Listener>(
-    routes: Router,
-    frontend: &Arc<Frontend<L>>,
-) -> Router {
-    routes
-        .merge(handshake::routes(frontend))
-        .merge(streaming::routes(frontend))
-        .merge(emulation::routes(frontend))
-}
-
-/// Handles a CORS preflight request.
-pub(super) async fn preflight<L: Listener, K>(
-    State((frontend, _)): State<(Arc<Frontend<L>>, K)>,
-    headers: HeaderMap,
-) -> Response {
-    match frontend.check_host_and_origin(&headers) {
-        Ok(()) => {
-            let allowed = [
-                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST"),
-                (header::ACCESS_CONTROL_ALLOW_HEADERS, "*"),
-                (header::ACCESS_CONTROL_MAX_AGE, "600"),
-            ];
-            with_cors(&headers, (StatusCode::NO_CONTENT, allowed).into_response())
-        }
-        Err(refused) => refused.respond(&frontend.stats.refusals),
     }
 }
 
@@ -237,20 +143,4 @@ impl<L: Listener> Frontend<L> {
             self.stats.refusals.record(Cause::Busy, || "all client threads are overloaded".into());
         }
     }
-}
-
-/// The client address of a request.
-pub(super) fn request_address(extensions: &Extensions) -> IpAddr {
-    let from = extensions.get::<ClientAddress>();
-    from.expect("the server adds it to every request").0
-}
-
-/// The handle with which a route takes over the connection of its request.
-pub(super) fn hijack_handle<L: Listener>(extensions: &Extensions) -> Hijack<L::Io> {
-    extensions.get::<Hijack<L::Io>>().cloned().expect("the server adds it to every request")
-}
-
-/// A header value as a string; empty if it is missing.
-pub(super) fn header_str(headers: &HeaderMap, name: header::HeaderName) -> &str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

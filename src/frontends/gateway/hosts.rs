@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 
-use super::frontend::{RefusedRequest, header_str};
+use super::headers::header_str;
+use super::origin::{Origins, is_loopback};
 use super::refusals::Cause;
-use super::rules::Origins;
+use super::refused_request::RefusedRequest;
 use orbweb_config::web_origin::normalize;
 
 /// Domain suffixes that no public site has.
@@ -60,14 +61,6 @@ impl AllowedHosts {
             }
         }
     }
-}
-
-/// Whether this name or address always resolves to the local machine.
-pub(super) fn is_loopback(name: &str) -> bool {
-    let address = name.parse::<IpAddr>();
-    name == "localhost"
-        || name.ends_with(".localhost")
-        || address.is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 /// Whether the origin of this host is allowed.

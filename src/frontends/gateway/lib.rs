@@ -9,11 +9,11 @@ pub mod backlog;
 mod body;
 mod connection;
 mod deferred;
-mod deflate;
 pub mod dialect;
-mod emulation;
+mod endpoints;
+mod forwarding;
 mod frontend;
-mod handshake;
+mod headers;
 mod hijack;
 mod hosts;
 mod http;
@@ -28,6 +28,7 @@ mod permits;
 mod proxies;
 mod rebalance;
 mod refusals;
+mod refused_request;
 mod request_head;
 mod rules;
 mod session;
@@ -37,7 +38,6 @@ mod slow_consumers;
 pub mod socket;
 mod sse_cursor;
 mod stats;
-mod streaming;
 mod subscriber_list;
 mod timer_wheel;
 pub mod token;
@@ -66,18 +66,19 @@ pub use admission::{
     AdmissionControl, AdmissionError, AdmissionPermit, AdmissionPolicy, ConnectHook,
 };
 pub use connection::{COMMANDS_BURST, COMMANDS_PER_SECOND};
-pub use emulation::{AckCallback, CommandForwarder, CommandSink, ForwardedCommands};
-pub use handshake::PATH;
+pub use endpoints::PATH;
+pub use forwarding::{AckCallback, CommandForwarder, CommandSink, ForwardedCommands};
 pub use hosts::AllowedHosts;
 pub use http::ClientAddress;
 pub use large_reads::UNREAD_REPLY_BYTES_MAX;
 pub use limits::{ConnectionQuota, LimitExceeded, QuotaTracker, Quotas};
+pub use origin::Origins;
 pub use rebalance::Rebalancer;
 pub use refusals::{Cause, Incident, Refusals, excerpt};
 pub use request_head::HEAD_BYTES_MAX;
 pub use rules::{
     CHANNELS_MAX, COMMAND_BYTES_MAX, ClientPermissions, ConnectionLimits, GatewayConfig,
-    GatewayConfigError, HISTORY_BYTES_MAX, HISTORY_MAX, Origins, REQUESTS_MAX, Threading, Timeouts,
+    GatewayConfigError, HISTORY_BYTES_MAX, HISTORY_MAX, REQUESTS_MAX, Threading, Timeouts,
 };
 pub use slow_consumers::{SLOW_CONSUMERS_MAX, SlowConsumer, SlowConsumerSearch};
 pub use stats::GatewayStats;
@@ -245,7 +246,7 @@ impl<L: Listener> Gateway<L> {
             }
             None => clients.merge(admin),
         };
-        self.servers.0.set_routes(frontend::with_client_routes(clients, &self.frontend));
+        self.servers.0.set_routes(endpoints::with_client_routes(clients, &self.frontend));
     }
 
     /// Applies the channels, permissions, tokens, origins and limits of a new configuration, and ignores its other
@@ -285,12 +286,12 @@ impl<L: Listener> Gateway<L> {
 
     /// A function that finds the slowest consumers.
     pub fn slow_consumer_search(&self) -> SlowConsumerSearch {
-        slow_consumers::search(self.shards.clone())
+        shard::slow_consumer_search(self.shards.clone())
     }
 
     /// A function that lists subscribers of a channel.
     pub fn subscriber_lister(&self) -> SubscriberLister {
-        subscriber_list::subscriber_lister(self.shards.clone())
+        shard::subscriber_lister(self.shards.clone())
     }
 
     /// Admission control for clients of other protocols, with the limits of this gateway.

@@ -1,14 +1,27 @@
 //! Checks the `Origin` header of a request, and adds CORS headers to responses. Clients other than browsers send no
 //! origin, and are allowed.
+use std::net::IpAddr;
+
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-use super::frontend::{RefusedRequest, header_str};
-use super::hosts::is_loopback;
+use super::headers::header_str;
 use super::refusals::Cause;
-use super::rules::Origins;
-use orbweb_config::web_origin::{matches_host, normalize};
+use super::refused_request::RefusedRequest;
+use orbweb_config::web_origin::{OriginPattern, matches_host, normalize};
+
+/// The allowed values of the `Origin` header in a handshake. Clients other than browsers send none, and are allowed.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Origins {
+    /// Only the origin that matches the request's `Host` header.
+    #[default]
+    SameHost,
+    /// These origins, in addition to the same host.
+    Listed(Vec<OriginPattern>),
+    /// All origins.
+    Any,
+}
 
 /// Checks the origin of a handshake. In development mode, all loopback origins are allowed, because a browser treats
 /// each local node's port as a different origin.
@@ -62,10 +75,17 @@ fn is_loopback_origin(origin: &str) -> bool {
     is_loopback(authority.host().trim_matches(['[', ']']))
 }
 
+/// Whether this name or address always resolves to the local machine.
+pub(super) fn is_loopback(name: &str) -> bool {
+    let address = name.parse::<IpAddr>();
+    name == "localhost"
+        || name.ends_with(".localhost")
+        || address.is_ok_and(|address| address.to_canonical().is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use orbweb_config::web_origin::OriginPattern;
 
     fn request_headers(host: &str, origin: &str) -> HeaderMap {
         let value = |text: &str| text.parse().expect("a header value");

@@ -10,8 +10,10 @@ use axum::response::{IntoResponse, Response};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::streaming::{EVENT_STREAM, UNI_SSE_PATH};
-
+/// The path for a browser's `EventSource`.
+pub(super) const UNI_SSE_PATH: &str = "/connection/uni_sse";
+/// The content type of server-sent events.
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 /// The retry delay for a refused client, in seconds. It is random, so that clients don't all retry at once.
 const RETRY_AFTER_S: RangeInclusive<u16> = 2..=10;
 /// How long a rejected client may take to send its request, and then to read the response.

@@ -11,7 +11,6 @@ use orbweb_config::ClientLimits;
 use orbweb_config::channels::{Channels, Namespace};
 use orbweb_config::network::Network;
 use orbweb_config::permissions::{Grantees, Permissions};
-use orbweb_config::web_origin::OriginPattern;
 use orbweb_hooks::Hooks;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
@@ -21,8 +20,8 @@ use orbweb_runtime::memory::MemoryBudget;
 use super::dialect::DialectAcceptor;
 use super::hosts::AllowedHosts;
 use super::limits::{QuotaTracker, Quotas};
+use super::origin::Origins;
 use super::refusals::Refusals;
-use super::session::Context;
 use super::token::{Key, LEEWAY_SECONDS, TokenVerifier};
 
 /// The default limit of channels per connection, including server-side subscriptions.
@@ -186,18 +185,6 @@ impl GatewayConfig {
     }
 }
 
-/// The allowed values of the `Origin` header in a handshake. Clients other than browsers send none, and are allowed.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Origins {
-    /// Only the origin that matches the request's `Host` header.
-    #[default]
-    SameHost,
-    /// These origins, in addition to the same host.
-    Listed(Vec<OriginPattern>),
-    /// All origins.
-    Any,
-}
-
 /// How many clients may be connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionLimits {
@@ -316,12 +303,6 @@ impl Rules {
     pub(super) fn unix_us(&self) -> u64 {
         let time = (self.wall_clock)();
         time.as_secs().saturating_mul(1_000_000).saturating_add(time.subsec_micros().into())
-    }
-
-    /// The context for one call to a session: these rules and the current time.
-    pub(super) fn context(&self) -> Context<'_> {
-        let unix_us = self.unix_us();
-        Context { rules: self, unix_ms: unix_us / 1_000, unix_us }
     }
 
     /// The namespace of a channel. In development mode, it permits everything.

@@ -14,7 +14,7 @@ use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{Query, Subscribed};
 
 use super::dialect::Dialect;
-use super::emulation::EmulationAddress;
+use super::forwarding::EmulationAddress;
 use super::limits::ConnectionQuota;
 use super::refusals::Cause;
 use super::rules::Rules;
@@ -27,7 +27,6 @@ mod control;
 mod delivery_options;
 mod dialect;
 mod effects;
-mod frames;
 mod hook_fields;
 mod hook_state;
 mod hooks;
@@ -53,10 +52,10 @@ use auth::AuthState;
 use connect::Connecting;
 use control::ConnectionMetadata;
 pub(super) use delivery_options::{DeliveryOptions, TrackedFilter};
-pub(super) use effects::{Effects, ExpectedReply, NewSubscription, OutboundRequest};
-pub(super) use frames::split_into_frames;
+pub(super) use effects::{
+    BackendCall, CallSubject, Effects, ExpectedReply, NewSubscription, OutboundRequest,
+};
 use hook_state::HookState;
-pub(super) use hooks::{BackendCall, CallSubject};
 use refusal::{
     CommandRefusal, RefusalCode, limit_refusal, namespace_of, parse_channel, setting_disabled,
 };
@@ -108,7 +107,13 @@ pub(super) struct Context<'a> {
     pub(super) unix_us: u64,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// Reads the clock of these rules.
+    pub(super) fn new(rules: &'a Rules) -> Self {
+        let unix_us = rules.unix_us();
+        Self { rules, unix_ms: unix_us / 1_000, unix_us }
+    }
+
     fn unix_seconds(&self) -> u64 {
         self.unix_ms / 1000
     }

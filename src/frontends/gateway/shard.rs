@@ -13,7 +13,6 @@ use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::message::Publication;
 
 use super::connection::ConnectionKey;
-use super::deflate;
 use super::large_reads::LargeReads;
 use super::pending_input::PendingInput;
 use super::refusals::Cause;
@@ -24,6 +23,7 @@ use super::socket::{Socket, Transport};
 use super::stats::GatewayStats;
 use super::timer_wheel::{TICK, TimerWheel};
 use super::unsent::Unsent;
+use super::ws::deflate;
 
 mod backpressure;
 mod connections;
@@ -38,6 +38,7 @@ mod latency;
 mod members;
 mod outgoing;
 mod pending_members;
+mod queries;
 mod read;
 mod requests;
 mod resubscribes;
@@ -48,15 +49,15 @@ mod write;
 mod write_queue;
 
 use connections::Connections;
-pub(super) use control::{Accepted, ClientSetup, ShardCommand, ShardParts};
+pub(super) use control::{Accepted, ShardCommand, ShardParts};
 use drain::Drainer;
 use forwarding::ForwardingTable;
 use members::{MemberLists, PendingMember};
+pub(super) use queries::{slow_consumer_search, subscriber_lister};
 use requests::StateMachineClient;
 use resubscribes::ResubscribeQueue;
 use slow_consumers::LoadShedding;
 use subscriptions::ShardSubscriptions;
-pub(super) use write_queue::QueueFlags;
 use write_queue::WriteQueue;
 
 /// Maximum number of mailbox messages that a shard handles before it writes to sockets. Each connection gets its part
@@ -280,9 +281,9 @@ impl<S: Socket> Shard<S> {
         call: impl FnOnce(&mut Session, Context<'_>, &mut Effects),
     ) {
         let rules = self.rules.clone();
-        let ctx = rules.context();
+        let ctx = Context::new(&rules);
         if let Some(connection) = self.connections.get_open(key) {
-            let mut effects = Effects::for_connection(connection);
+            let mut effects = connection.new_effects();
             call(&mut connection.session, ctx, &mut effects);
             self.apply_effects(key, effects, ctx);
         }

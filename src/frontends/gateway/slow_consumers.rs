@@ -4,10 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot};
 
-use super::shard::ShardCommand;
-use super::socket::Transport;
 use orbweb_protocol::ids::ClientId;
 
 /// Connections that a shard scans in one batch. Its other clients wait meanwhile.
@@ -47,35 +44,6 @@ pub(super) struct ScanPage {
     pub(super) elapsed: Duration,
     /// The index at which to continue; `None` after the last connection.
     pub(super) next: Option<usize>,
-}
-
-/// Returns a search over the connections of these shards.
-pub(super) fn search<T: Transport>(
-    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
-) -> SlowConsumerSearch {
-    Arc::new(move || Box::pin(search_all(shards.clone())))
-}
-
-async fn search_all<T: Transport>(
-    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
-) -> SlowConsumerReport {
-    let mut report = SlowConsumerReport::default();
-    for shard in shards {
-        let mut next = Some(0);
-        while let Some(from) = next {
-            let (tx, rx) = oneshot::channel();
-            // Skip a shard that has stopped, or whose command queue is full.
-            if shard.try_send(ShardCommand::FindSlowConsumers(from, tx)).is_err() {
-                break;
-            }
-            let Ok(page) = rx.await else { break };
-            report.consumers.extend(page.consumers);
-            report.consumers = slowest(report.consumers);
-            report.elapsed += page.elapsed;
-            next = page.next;
-        }
-    }
-    report
 }
 
 /// The slowest of these clients.

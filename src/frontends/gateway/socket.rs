@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 pub mod memory;
 mod plain;
 pub mod tls;
+mod tls_error;
 
 pub use plain::PlainStream;
 use tls::{Certificate, TlsErrorCell};

@@ -5,7 +5,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha1::{Digest, Sha1};
 
-use crate::AdmissionError;
+use super::admission::AdmissionError;
+use super::headers::header_contains;
 
 /// Validates the upgrade headers, and returns the `Sec-WebSocket-Key`.
 pub fn key(headers: &HeaderMap) -> Result<&str, AdmissionError> {
@@ -50,12 +51,6 @@ fn accept_key(key: &str) -> String {
         .chain_update(b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11")
         .finalize();
     STANDARD.encode(digest)
-}
-
-/// Whether a comma-separated header contains a token. The header may span several lines.
-pub(super) fn header_contains(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
-    let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).any(|item| item.trim().eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]

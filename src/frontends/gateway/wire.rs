@@ -4,9 +4,13 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::session::split_into_frames;
-use super::{deflate, ws};
+use super::ws::{self, deflate};
 use orbweb_centrifuge::{Format, Push};
+
+mod frames;
+
+pub(super) use frames::FRAME_BYTES;
+use frames::split_into_frames;
 
 /// The end of a server-sent event.
 const EVENT_END: &[u8] = b"\n\n";

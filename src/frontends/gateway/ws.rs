@@ -3,12 +3,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
-use crate::deflate::decompress_message;
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::message::DATA_BYTES_MAX;
 
+pub(crate) mod deflate;
 mod header;
 
+use deflate::decompress_message;
 use header::{FrameHeader, unmask};
 
 /// Maximum size of a client message, over all its fragments and after decompression. SDKs subscribe to all channels of

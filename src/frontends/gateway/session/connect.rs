@@ -11,7 +11,6 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 
 use super::control::ConnectionMetadata;
-use super::frames::FRAME_BYTES;
 use super::one_way::{last_publication_mode, start_position};
 use super::server_side::ServerSideResult;
 use super::subscribe::{position_before, recovery_position, split_for_frame};
@@ -22,6 +21,7 @@ use crate::refusals::Cause;
 use crate::rules::VERSION;
 use crate::token::hook_results::ConnectHookResult;
 use crate::token::{ConnectClaims, Grant};
+use crate::wire::FRAME_BYTES;
 
 /// A connect command that is waiting for its server-side subscriptions.
 #[derive(Debug)]

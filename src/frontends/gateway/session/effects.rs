@@ -6,15 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
-use super::request_builder::HistorySince;
-use super::subscribe::PendingSubscribe;
-use super::{BackendCall, Context, DeliveryOptions, SubscriptionKind};
-use crate::connection::Connection;
+use super::{Context, DeliveryOptions, SubscriptionKind};
 use crate::dialect::{Dialect, Rejection};
 use crate::wire::WireFormat;
 use orbweb_centrifuge::{ClientReply, Content, PublicationFields, Push};
 use orbweb_client::traces::OpenSpan;
 use orbweb_delivery::event::RequestKind;
+use orbweb_hooks::{Backend, HookCall};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::message::{ClientInfo, Publication};
@@ -42,6 +40,26 @@ pub(crate) enum ExpectedReply {
     Small(u32),
 }
 
+/// A subscribe command that is waiting for the state machines.
+#[derive(Debug)]
+pub(crate) struct PendingSubscribe {
+    pub(super) channel: Channel,
+    pub(super) id: u32,
+    pub(super) attempt: u64,
+    pub(super) was_recovering: bool,
+    pub(super) reject_unrecovered: bool,
+}
+
+/// A history request that has only an offset. It waits for the current epoch.
+#[derive(Debug)]
+pub(crate) struct HistorySince {
+    pub(super) id: u32,
+    pub(super) channel: Channel,
+    pub(super) offset: u64,
+    pub(super) limit: u32,
+    pub(super) reverse: bool,
+}
+
 /// A request for the state machines.
 #[derive(Debug)]
 pub(crate) struct OutboundRequest {
@@ -50,6 +68,25 @@ pub(crate) struct OutboundRequest {
     pub(crate) kind: RequestKind,
     /// `None` if the request gets no reply.
     pub(crate) expected_reply: Option<ExpectedReply>,
+}
+
+/// A call to a backend for the shard to make.
+#[derive(Debug)]
+pub(crate) struct BackendCall {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) call: HookCall,
+    pub(crate) subject: CallSubject,
+}
+
+/// The subject of a call.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CallSubject {
+    /// The pending command with this number.
+    Command(u32),
+    /// The renewal of the connection.
+    Connection,
+    /// The renewal of the subscription to this channel.
+    Subscription(Channel),
 }
 
 /// A subscription that has become active.
@@ -100,9 +137,8 @@ const REPLY_BYTES: usize = 64;
 const TAIL_BYTES_MIN: usize = 4096;
 
 impl Effects {
-    /// Creates empty effects for this connection.
-    pub(crate) fn for_connection<S>(connection: &Connection<S>) -> Self {
-        let (wire, dialect) = (connection.wire, connection.session.dialect.clone());
+    /// Creates empty effects for a client with this wire format and dialect.
+    pub(crate) fn new(wire: WireFormat, dialect: Option<Arc<dyn Dialect>>) -> Self {
         Self { wire, dialect, ..Self::default() }
     }
 

@@ -18,8 +18,8 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_runtime::memory::{MemoryBudget, MemoryTracker};
 
 use super::hook_fields::HookFields;
-use super::hooks::{BackendCall, BackendDecision, CallSubject};
-use super::{CommandRefusal, Context, Effects};
+use super::hooks::BackendDecision;
+use super::{BackendCall, CallSubject, CommandRefusal, Context, Effects};
 use crate::deferred::{HOOK_QUEUE_BYTES, append, batch_end};
 
 /// The hook state of one session. Allocated only while the client needs hooks.

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use serde_json::value::RawValue;
 
 use orbweb_centrifuge::ClientReply;
-use orbweb_hooks::{Backend, BackendError, Decision, HookCall, HookError, HookRequest, HookResult};
-use orbweb_protocol::channel::Channel;
+use orbweb_hooks::{Backend, BackendError, Decision, HookError, HookRequest, HookResult};
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 
 use super::{CommandRefusal, Context, Effects, Session};
@@ -16,25 +15,6 @@ use crate::token::TokenError;
 pub(super) const NO_HOOK_RESPONSE: &str = "the backend did not respond";
 /// The reason that clients get when a hook response is invalid.
 pub(super) const INVALID_HOOK_RESPONSE: &str = "the backend sent an invalid response";
-
-/// A call to a backend for the shard to make.
-#[derive(Debug)]
-pub(crate) struct BackendCall {
-    pub(crate) backend: Arc<Backend>,
-    pub(crate) call: HookCall,
-    pub(crate) subject: CallSubject,
-}
-
-/// The subject of a call.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CallSubject {
-    /// The pending command with this number.
-    Command(u32),
-    /// The renewal of the connection.
-    Connection,
-    /// The renewal of the subscription to this channel.
-    Subscription(Channel),
-}
 
 /// The outcome of a hook call that lets the command proceed.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use super::Context;
 use crate::limits::LimitExceeded;
 use crate::refusals::{Cause, Refusals};
 use orbweb_config::channels::{Namespace, Table};
+use orbweb_delivery::event::Reply;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use orbweb_protocol::message::ClientInfo;
@@ -183,5 +184,13 @@ impl Context<'_> {
         }
         let reason = "this node is near `memory_max` and can't store more client state";
         Err(CommandRefusal::with_cause(ErrorCode::NoMemory, reason, Cause::Memory))
+    }
+}
+
+/// The error code for a failed or unexpected reply.
+pub(super) fn error_code(reply: &Reply) -> ErrorCode {
+    match reply {
+        Reply::Failed(code) => *code,
+        _ => ErrorCode::Internal,
     }
 }

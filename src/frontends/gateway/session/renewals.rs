@@ -6,8 +6,8 @@ use orbweb_hooks::{Backend, Decision, HookRequest, HookResult};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::DisconnectCode;
 
-use super::hooks::{BackendCall, CallSubject, check_hook_result};
-use super::{Context, Effects, Session};
+use super::hooks::check_hook_result;
+use super::{BackendCall, CallSubject, Context, Effects, Session};
 use crate::rules::Rules;
 use crate::token::TokenError;
 use crate::token::hook_results::{RefreshHookResult, parse_refresh_result};

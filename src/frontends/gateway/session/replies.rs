@@ -8,7 +8,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::Response;
 
-use super::subscribe::error_code;
+use super::refusal::error_code;
 use super::user_record::attributes_json;
 use super::{Context, Effects};
 

@@ -13,8 +13,8 @@ use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::payload;
 use orbweb_protocol::peer::{Query, Response};
 
-use super::refusal::{hook_unsupported, invalid_payload};
-use super::subscribe::error_code;
+use super::effects::HistorySince;
+use super::refusal::{error_code, hook_unsupported, invalid_payload};
 use super::{
     ClientSubscriptions, CommandRefusal, Context, ExpectedReply, OutboundRequest, Session,
     namespace_of, parse_channel, setting_disabled,
@@ -27,16 +27,6 @@ pub(super) struct RequestBuilder<'a> {
     client: &'a ClientInfo,
     subscriptions: &'a ClientSubscriptions,
     ctx: Context<'a>,
-}
-
-/// A history request that has only an offset. It waits for the current epoch.
-#[derive(Debug)]
-pub(crate) struct HistorySince {
-    pub(super) id: u32,
-    channel: Channel,
-    offset: u64,
-    limit: u32,
-    reverse: bool,
 }
 
 impl Session {

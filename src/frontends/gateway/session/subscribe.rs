@@ -16,7 +16,8 @@ use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::Subscribed;
 
-use super::frames::FRAME_BYTES;
+use super::effects::PendingSubscribe;
+use super::refusal::error_code;
 use super::subscription::{can_recover, has_expiry};
 use super::subscriptions::WaitingCommands;
 use super::{
@@ -26,16 +27,7 @@ use super::{
 };
 use crate::token::hook_results::parse_subscribe_result;
 use crate::token::{Grant, TokenError};
-
-/// A subscribe command that is waiting for the state machines.
-#[derive(Debug)]
-pub(crate) struct PendingSubscribe {
-    pub(super) channel: Channel,
-    pub(super) id: u32,
-    pub(super) attempt: u64,
-    pub(super) was_recovering: bool,
-    pub(super) reject_unrecovered: bool,
-}
+use crate::wire::FRAME_BYTES;
 
 impl Session {
     pub(super) fn subscribe(
@@ -198,6 +190,12 @@ impl Session {
 }
 
 impl ClientSubscription {
+    /// Replaces the grant.
+    pub(super) fn set_grant(&mut self, grant: Option<Box<Grant>>, effects: &mut Effects) {
+        effects.expiry_changed |= has_expiry(grant.as_deref());
+        self.grant = grant;
+    }
+
     /// Starts deliveries after a successful subscribe request, and replies to the client.
     fn activate(
         &mut self,
@@ -273,14 +271,6 @@ impl<'a> Context<'a> {
             self.rules.has_sub_refresh_hook(channel),
         )?;
         Ok(grant.tracked(&self.rules.memory))
-    }
-}
-
-/// The error code for a failed or unexpected reply.
-pub(super) fn error_code(reply: &Reply) -> ErrorCode {
-    match reply {
-        Reply::Failed(code) => *code,
-        _ => ErrorCode::Internal,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The session's state for one subscription.
 use bytes::Bytes;
 
-use super::{DeliveryOptions, Effects};
+use super::DeliveryOptions;
 use crate::token::Grant;
 use orbweb_config::channels::Namespace;
 use orbweb_delivery::event::Recover;
@@ -104,12 +104,6 @@ impl ClientSubscription {
             (_, Some(grant)) => grant.data.clone(),
             (_, None) => Bytes::new(),
         }
-    }
-
-    /// Replaces the grant.
-    pub(super) fn set_grant(&mut self, grant: Option<Box<Grant>>, effects: &mut Effects) {
-        effects.expiry_changed |= has_expiry(grant.as_deref());
-        self.grant = grant;
     }
 }
 

@@ -10,8 +10,8 @@ use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::mutant::{Rule, without};
 use orbweb_protocol::small_map::SmallMap;
 
+use super::effects::PendingSubscribe;
 use super::requests::too_many_requests;
-use super::subscribe::PendingSubscribe;
 use super::{
     ClientSubscription, CommandRefusal, Context, Effects, OutboundRequest, SubscribeParams,
     SubscriptionKind, SubscriptionState,

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use slab::Slab;
 
 use super::outgoing::OutgoingPush;
-use super::subscriptions;
 use crate::backlog::DropPolicy;
 use crate::session::{DeliveryOptions, TrackedFilter};
 use crate::wire::WireFormat;
@@ -75,12 +74,8 @@ impl FilteredSubscribers {
     }
 
     /// Removes a subscriber of the channel, if it is a filtered one.
-    pub(super) fn remove(
-        &mut self,
-        channel: &Channel,
-        previous: Option<subscriptions::HubSubscriber>,
-    ) {
-        let Some(filter_id) = previous.and_then(|subscriber| subscriber.filter_id) else { return };
+    pub(super) fn remove(&mut self, channel: &Channel, filter_id: Option<FilterId>) {
+        let Some(filter_id) = filter_id else { return };
         let FilteredSubscriber { filter, .. } = self.subscribers.remove(slab_index(filter_id));
         if filter.is_none()
             && let Some(base) = self.delta_bases.get_mut(channel)

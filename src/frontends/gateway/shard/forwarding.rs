@@ -5,10 +5,9 @@ use rand::random;
 
 use super::Shard;
 use crate::connection::ConnectionKey;
-use crate::emulation::{AckCallback, EmulationAddress, ForwardedCommands};
+use crate::forwarding::{AckCallback, BODY_BYTES_MAX, EmulationAddress, ForwardedCommands};
 use crate::refusals::Cause;
 use crate::socket::Socket;
-use crate::streaming::BODY_BYTES_MAX;
 use orbweb_delivery::event::ShardId;
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::ids::{ClientId, Incarnation, NodeName};

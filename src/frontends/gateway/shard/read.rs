@@ -9,7 +9,7 @@ use orbweb_runtime::tasks;
 use super::{Accepted, Shard, SharedShard, Transport, WeakShard};
 use crate::connection::{Connection, ConnectionKey};
 use crate::refusals::Cause;
-use crate::session::Effects;
+use crate::session::Context;
 use crate::socket::Socket;
 use crate::wire::{WireFormat, connect_command};
 use crate::ws::{self, Flow, Incoming};
@@ -205,9 +205,9 @@ impl<S: Socket> Shard<S> {
         stream: Commands<'_>,
     ) -> usize {
         let rules = self.rules.clone();
-        let ctx = rules.context();
+        let ctx = Context::new(&rules);
         let Some(connection) = self.connections.get_open(key) else { return frame.len() };
-        let mut effects = Effects::for_connection(connection);
+        let mut effects = connection.new_effects();
         let progress =
             connection.process_commands(frame, stream, &mut self.wheel, ctx, &mut effects);
         self.stats.commands.add(progress.commands);

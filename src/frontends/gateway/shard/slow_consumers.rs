@@ -7,7 +7,7 @@ use crate::backlog::{BACKLOG_BYTES_MAX, DropPolicy};
 use crate::connection::ConnectionKey;
 use crate::pending_input::UNTRACKED_BYTES_MAX;
 use crate::refusals::Cause;
-use crate::session::Effects;
+use crate::session::Context;
 use crate::socket::Socket;
 use crate::ws::Decoder;
 use orbweb_protocol::codes::DisconnectCode;
@@ -46,8 +46,8 @@ impl<S: Socket> Shard<S> {
             self.connections.get_open(key).filter(|connection| connection.has_delayed_reads());
         let Some(connection) = waiting else { return };
         let rules = self.rules.clone();
-        let ctx = rules.context();
-        let mut effects = Effects::for_connection(connection);
+        let ctx = Context::new(&rules);
+        let mut effects = connection.new_effects();
         self.requests.resume_large_reads(connection, ctx, &mut effects);
         self.apply_effects(key, effects, ctx);
     }

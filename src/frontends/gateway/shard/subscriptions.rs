@@ -61,7 +61,7 @@ impl ShardSubscriptions {
         if previous.is_none() {
             self.memory_tracker.add(subscription_bytes(&channel, wire));
         }
-        self.filters.remove(&channel, previous);
+        self.filters.remove(&channel, previous.and_then(|subscriber| subscriber.filter_id));
     }
 
     pub(super) fn remove(&mut self, index: usize, channel: &Channel) {
@@ -69,7 +69,7 @@ impl ShardSubscriptions {
         if let Some(subscriber) = previous {
             self.memory_tracker.sub(subscription_bytes(channel, subscriber.wire));
         }
-        self.filters.remove(channel, previous);
+        self.filters.remove(channel, previous.and_then(|subscriber| subscriber.filter_id));
     }
 
     /// Whether and how a queued publication of this channel may be dropped.

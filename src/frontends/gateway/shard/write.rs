@@ -9,7 +9,7 @@ use orbweb_runtime::tasks;
 use super::{Shard, SharedShard, WeakShard, timers};
 use crate::connection::{ConnectionKey, WriteOutcome};
 use crate::refusals::Cause;
-use crate::session::Effects;
+use crate::session::Context;
 use crate::socket::Socket;
 use crate::wire::WireFormat;
 
@@ -209,8 +209,8 @@ impl<S: Socket> Shard<S> {
     fn close_session(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let rules = self.rules.clone();
-        let ctx = rules.context();
-        let mut effects = Effects::for_connection(connection);
+        let ctx = Context::new(&rules);
+        let mut effects = connection.new_effects();
         connection.session.close(ctx, &mut effects);
         self.apply_effects(key, effects, ctx);
     }

@@ -26,15 +26,6 @@ pub(super) struct WriteQueue {
     pub(super) latency: LatencyTracker,
 }
 
-/// The queues of a [`WriteQueue`] that a connection is in.
-#[derive(Debug, Default)]
-pub(crate) struct QueueFlags {
-    pub(super) batch: bool,
-    /// One bit for each size class of large channels.
-    pub(super) size_classes: u16,
-    pub(super) large_backlog: bool,
-}
-
 impl WriteQueue {
     /// Queues a connection for the end of the batch.
     pub(super) fn push<S>(&mut self, connection: &mut Connection<S>) {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::tls::{TlsError, TlsErrorCell};
+use super::tls_error::{TlsError, TlsErrorCell};
 
 /// The first bytes of every TLS connection: the handshake record type and the major version, which has never changed.
 const TLS_RECORD_PREFIX: [u8; 2] = [0x16, 0x03];

@@ -1,7 +1,6 @@
 //! TLS for client connections. The handshake runs on the first HTTP read or write, so accepting never waits for a
 //! client, and the request timeouts also cover the handshake.
 mod certificate;
-mod error;
 mod listener;
 mod session;
 #[cfg(test)]
@@ -17,9 +16,9 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+pub use super::tls_error::{TlsError, TlsErrorCell};
 use super::{Socket, Transport, poll_read, poll_write};
 pub use certificate::{Certificate, CertificateError, Pem};
-pub use error::{TlsError, TlsErrorCell};
 pub use listener::{TlsListener, TlsStream};
 use session::{Output, TlsSession};
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Client, Harness, Received, config, run, token};
 use crate::GatewayConfig;
-use crate::rules::Origins;
+use crate::origin::Origins;
 use orbweb_config::size::ByteSize;
 
 /// A client that receives over a streaming HTTP response.

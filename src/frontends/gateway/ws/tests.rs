@@ -213,14 +213,14 @@ fn the_size_limit_applies_after_decompression() {
     let largest = " ".repeat(MESSAGE_BYTES_MAX);
     let read = |text: &str| {
         // The payload of the frame that a client would send, without its header of four bytes.
-        let frame = crate::deflate::compress_frame(true, text.as_bytes()).expect("shorter");
+        let frame = deflate::compress_frame(true, text.as_bytes()).expect("shorter");
         decode_with(Decoder::with_compression(), &[&masked(0xc1, &frame[4..])])
     };
     assert!(read(&largest) == Ok(vec![OwnedIncoming::Text(largest.clone())]));
     assert_eq!(read(&format!("{largest} ")), Err(WsError::TooBig));
 
     // Many of them in a row cost as much as their uncompressed equivalent.
-    let frame = crate::deflate::compress_frame(true, largest.as_bytes()).expect("shorter");
+    let frame = deflate::compress_frame(true, largest.as_bytes()).expect("shorter");
     let (mut decoder, mut count) = (Decoder::with_compression(), 0);
     let read = decoder.feed(&mut masked(0xc1, &frame[4..]).repeat(100), |_| {
         count += 1;

@@ -4,7 +4,6 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -15,12 +14,14 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
-use super::frontend::{Frontend, RefusedRequest, preflight};
-use super::origin::with_cors;
-use super::socket::Listener;
-use super::streaming::{BODY_BYTES_MAX, bad_request, is_protobuf, refuse_body};
+use super::preflight;
+use super::streaming::{bad_request, is_protobuf, refuse_body};
+use crate::forwarding::{BODY_BYTES_MAX, ForwardedCommands, parse_node};
+use crate::frontend::Frontend;
+use crate::origin::with_cors;
+use crate::refused_request::RefusedRequest;
+use crate::socket::Listener;
 use orbweb_centrifuge::{EmulationRequest, message_len};
-use orbweb_protocol::ids::{ClientId, Incarnation, NodeName};
 use orbweb_runtime::request_body::{self, BodyError};
 
 /// The path to which SDKs send commands.
@@ -28,61 +29,6 @@ const PATH: &str = "/emulation";
 /// The key of the commands in a JSON request, and their field tag in a Protobuf request.
 const DATA_KEY: &[u8] = b"\"data\"";
 const DATA_TAG: u8 = 3 << 3 | 2;
-
-/// Commands on their way to a connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForwardedCommands {
-    /// The connection.
-    pub client: ClientId,
-    /// The secret that the client received in its connect reply. Its low 16 bits identify the shard.
-    pub session: ClientId,
-    /// The commands, as the client sent them. Empty if they were too long: the connection is then closed, as a
-    /// WebSocket would be.
-    pub commands: Bytes,
-}
-
-/// Called with whether the connection has accepted the commands.
-pub type AckCallback = Box<dyn FnOnce(bool) + Send>;
-
-/// Receives forwarded commands for the connections of a node.
-pub type CommandSink = Arc<dyn Fn(ForwardedCommands, AckCallback) + Send + Sync>;
-
-/// Forwards commands to other nodes.
-#[async_trait]
-pub trait CommandForwarder: Send + Sync {
-    /// This node. Connect replies include it, so that commands can be routed back.
-    fn local_node(&self) -> Incarnation;
-    /// Returns whether the connection accepted the commands; `None` if the node didn't respond in time.
-    async fn forward(&self, to: Incarnation, forwarded: ForwardedCommands) -> Option<bool>;
-}
-
-/// The address of a connection for emulation requests. The client receives it in the connect reply, and repeats it in
-/// each request.
-#[derive(Debug)]
-pub(super) struct EmulationAddress {
-    /// Identifies the node and the connection.
-    pub(super) node: String,
-    /// See [`ForwardedCommands::session`].
-    pub(super) session: ClientId,
-}
-
-impl EmulationAddress {
-    pub(super) fn new(
-        (name, incarnation): (&NodeName, Incarnation),
-        client: ClientId,
-        session: ClientId,
-    ) -> Self {
-        // The name is only for human readers.
-        Self { node: format!("{name}:{incarnation}:{client}"), session }
-    }
-}
-
-/// Parses the `node` of an [`EmulationAddress`].
-fn parse_node(node: &str) -> Option<(Incarnation, ClientId)> {
-    let mut parts = node.rsplitn(3, ':');
-    let client = parts.next()?.parse().ok()?;
-    Some((parts.next()?.parse().ok()?, client))
-}
 
 /// A JSON request, as SDKs send it.
 #[derive(Debug, Deserialize)]
@@ -95,7 +41,7 @@ struct JsonRequest<'a> {
     data: Cow<'a, str>,
 }
 
-/// The node and session of the [`EmulationAddress`], and the commands.
+/// The node and session of the [`EmulationAddress`](crate::forwarding::EmulationAddress), and the commands.
 type ParsedRequest = (String, String, Bytes);
 
 /// Parses a request.
@@ -184,22 +130,5 @@ async fn deliver<L: Listener>(
         Some(true) => Err(too_long()),
         Some(false) => Err(gone()),
         None => Err(refused(StatusCode::GATEWAY_TIMEOUT, "the connection's node didn't respond")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_address_round_trips() {
-        let (incarnation, client, session) = (Incarnation(7), ClientId(8), ClientId(9));
-        let name = "eu.n-1".parse().expect("a name");
-        let address = EmulationAddress::new((&name, incarnation), client, session);
-        assert_eq!(parse_node(&address.node), Some((incarnation, client)));
-        assert!(address.node.starts_with("eu.n-1:"));
-        for other in ["", "n1", "n1:7:8", &address.node[..60]] {
-            assert_eq!(parse_node(other), None, "{other}");
-        }
     }
 }

@@ -50,7 +50,7 @@ impl TlsErrorCell {
     }
 
     /// Records an I/O error if it wraps a [`TlsError`].
-    pub(in super::super) fn record(&self, error: &io::Error) {
+    pub(super) fn record(&self, error: &io::Error) {
         if let Some(tls_error) = error.get_ref().and_then(|error| error.downcast_ref::<TlsError>())
         {
             // Only the first error is kept.

@@ -5,10 +5,10 @@ use orbweb_centrifuge::{Format, message_len};
 
 /// Maximum size of the messages that share a frame. Python SDKs before 0.7 close the connection on a frame larger than
 /// 1 MiB. They would reconnect and receive the same frame forever.
-pub(super) const FRAME_BYTES: usize = 512 * 1024;
+pub(crate) const FRAME_BYTES: usize = 512 * 1024;
 
 /// Builds one frame, or several if the messages are large. A single message is never split.
-pub(crate) fn split_into_frames(
+pub(super) fn split_into_frames(
     format: Format,
     messages: &[u8],
     frame: impl Fn(&[u8]) -> Bytes,

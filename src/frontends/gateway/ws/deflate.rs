@@ -13,7 +13,7 @@ use miniz_oxide::inflate::core::inflate_flags::{
 };
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
 
-use super::ws::{self, WsError};
+use super::WsError;
 
 /// The extension's name.
 const NAME: &str = "permessage-deflate";
@@ -49,7 +49,7 @@ thread_local! {
 }
 
 /// Returns the response to a client's extension offers; `None` if this node supports none of them.
-pub(super) fn negotiate(offers: &str) -> Option<String> {
+pub(crate) fn negotiate(offers: &str) -> Option<String> {
     offers.split(',').find_map(|offer| {
         let mut parts = offer.split(';').map(str::trim);
         if !parts.next()?.eq_ignore_ascii_case(NAME) {
@@ -122,12 +122,12 @@ pub(super) fn decompress_message(compressed: &[u8], bytes_max: usize) -> Result<
 }
 
 /// Sets the minimum size of the messages that this thread compresses.
-pub(super) fn set_compression_threshold(bytes: u32) {
+pub(crate) fn set_compression_threshold(bytes: u32) {
     DEFLATER.with_borrow_mut(|deflater| deflater.threshold = bytes as usize);
 }
 
 /// Returns a frame with the compressed message; `None` if the message is below the threshold or wouldn't shrink.
-pub(super) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
+pub(crate) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
     DEFLATER.with_borrow_mut(|Deflater { threshold, compressor, out }| {
         if payload.len() < *threshold {
             return None;
@@ -140,7 +140,7 @@ pub(super) fn compress_frame(is_text: bool, payload: &[u8]) -> Option<Bytes> {
         let is_complete = status == TDEFLStatus::Okay && read == payload.len();
         let compressed =
             out[..written].strip_suffix(&SYNC_FLUSH_TRAILER).filter(|_| is_complete)?;
-        (compressed.len() < payload.len()).then(|| ws::compressed(is_text, compressed))
+        (compressed.len() < payload.len()).then(|| super::compressed(is_text, compressed))
     })
 }
 

@@ -1,6 +1,6 @@
 //! The HTTP streaming and server-sent events transports, for clients that can't use WebSocket. The client receives
 //! through a long-lived streaming response. The opening request has the connect command; later commands arrive in
-//! separate requests, see [`super::post`].
+//! separate requests, see [`super::emulation`].
 use std::sync::Arc;
 
 use axum::Router;
@@ -12,18 +12,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
 
-use super::frontend::{
-    Frontend, RefusedRequest, UrlParameters, header_str, hijack_handle, preflight, request_address,
-};
-use super::hijack::encode_head;
-use super::origin::with_cors;
-use super::overload::is_event_source;
-use super::refusals::Cause;
-use super::shard::ClientSetup;
-use super::socket::Listener;
-use super::sse_cursor::SseCursor;
-use super::wire::{WireFormat, connect_command};
-use super::ws::MESSAGE_BYTES_MAX;
+use super::{UrlParameters, hijack_handle, preflight, request_address};
+use crate::connection::ClientSetup;
+use crate::forwarding::BODY_BYTES_MAX;
+use crate::frontend::Frontend;
+use crate::headers::header_str;
+use crate::hijack::encode_head;
+use crate::origin::with_cors;
+use crate::overload::{EVENT_STREAM, UNI_SSE_PATH, is_event_source};
+use crate::refusals::Cause;
+use crate::refused_request::RefusedRequest;
+use crate::socket::Listener;
+use crate::sse_cursor::SseCursor;
+use crate::wire::{WireFormat, connect_command};
 use orbweb_centrifuge::Format;
 use orbweb_runtime::request_body::{self, BodyError};
 
@@ -33,17 +34,10 @@ const PATHS: [(&str, WireFormat); 3] = [
     ("/connection/sse", WireFormat::Sse),
     (UNI_SSE_PATH, WireFormat::UniSse),
 ];
-/// The path for a browser's `EventSource`.
-pub(super) const UNI_SSE_PATH: &str = "/connection/uni_sse";
-/// The content type of server-sent events.
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
 /// The header in which a reconnecting `EventSource` sends the id of the last event that it received.
 const LAST_EVENT_ID: &str = "last-event-id";
 /// The content type of Protobuf, as SDKs send it.
 const PROTOBUF: &str = "application/octet-stream";
-/// Maximum size of a request body. An emulation request has the commands in a JSON string, where each quote and
-/// backslash takes two bytes. The rest is for the connection's address.
-pub(super) const BODY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX + 1024;
 
 /// The routes for streaming responses.
 pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {

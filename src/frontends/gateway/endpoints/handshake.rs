@@ -7,15 +7,18 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
 
-use super::deflate::negotiate;
-use super::dialect::{CloseReason, Rejection};
-use super::frontend::{Frontend, RefusedRequest, UrlParameters, hijack_handle, request_address};
-use super::origin::check_origin;
-use super::refusals::Cause;
-use super::shard::ClientSetup;
-use super::socket::Listener;
-use super::upgrade::{self, header_contains};
-use super::wire::{WireFormat, connect_command};
+use super::{UrlParameters, hijack_handle, request_address};
+use crate::connection::ClientSetup;
+use crate::dialect::{CloseReason, Rejection};
+use crate::frontend::Frontend;
+use crate::headers::header_contains;
+use crate::origin::check_origin;
+use crate::refusals::Cause;
+use crate::refused_request::RefusedRequest;
+use crate::socket::Listener;
+use crate::upgrade;
+use crate::wire::{WireFormat, connect_command};
+use crate::ws::deflate::negotiate;
 use orbweb_centrifuge::Format;
 use orbweb_protocol::codes::DisconnectCode;
 
