@@ -3,11 +3,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde::de::MapAccess;
+use serde::de::value::MapAccessDeserializer;
 use serde_json::value::RawValue;
 
 use orbweb_protocol::payload::Payload;
 
-use super::fields::{optional, payload, publication_payload};
+use super::fields::{FieldType, optional, payload, publication_payload};
 use super::filter::FilterNode;
 
 /// Flag of a subscribe request: the SDK understands numeric channel ids. JavaScript SDKs that send it also read the
@@ -48,6 +50,15 @@ pub struct Command<'a> {
     pub(super) refresh: Option<RefreshRequest<'a>>,
     #[serde(borrow)]
     pub(super) sub_refresh: Option<SubRefreshRequest<'a>>,
+}
+
+/// A malformed command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MalformedCommand {
+    /// The command's id; 0 = none could be found.
+    pub id: u32,
+    /// Which field is wrong, and how.
+    pub reason: String,
 }
 
 /// The request of a command.
@@ -161,6 +172,14 @@ pub struct SubscribeRequest<'a> {
     pub tf: Option<FilterNode>,
 }
 
+impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
+    const EXPECTED: &'static str = "an object of subscriptions by channel";
+
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
+        BTreeMap::deserialize(MapAccessDeserializer::new(object))
+    }
+}
+
 /// Fields of commands that name a channel and nothing else.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -207,6 +226,19 @@ pub struct HistoryRequest<'a> {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Limit(pub i64);
 
+/// `null` is refused: JavaScript writes `Infinity` as `null`, so it could mean all or none.
+impl FieldType<'_> for Limit {
+    const EXPECTED: &'static str = "an integer (-1 for as many as allowed)";
+
+    fn from_null() -> Option<Self> {
+        None
+    }
+
+    fn from_integer(number: i128) -> Option<Self> {
+        number.try_into().ok().map(Limit)
+    }
+}
+
 /// A position in `history`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -217,6 +249,14 @@ pub struct Since<'a> {
     /// The epoch in which the offset was assigned; empty = the current one.
     #[serde(borrow, deserialize_with = "optional")]
     pub epoch: Cow<'a, str>,
+}
+
+impl<'de> FieldType<'de> for Option<Since<'de>> {
+    const EXPECTED: &'static str = "an object with offset and epoch";
+
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
+        Since::deserialize(MapAccessDeserializer::new(object)).map(Some)
+    }
 }
 
 /// Fields of `send`.

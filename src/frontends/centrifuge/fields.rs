@@ -1,7 +1,6 @@
 //! Deserializes the fields of commands. An empty optional field counts as absent, whatever its type: PHP writes an
-//! empty object as `[]`, and other languages send `from_null`, `""` or `false` for "not given".
+//! empty object as `[]`, and other languages send `null`, `""` or `false` for "not given".
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -11,7 +10,6 @@ use serde_json::value::RawValue;
 
 use orbweb_protocol::payload::Payload;
 
-use super::command::{Limit, Since, SubscribeRequest};
 use super::filter::FilterNode;
 
 /// The type of an optional field. An implementation overrides the functions for the JSON types that it accepts in
@@ -76,41 +74,12 @@ impl FieldType<'_> for u64 {
     }
 }
 
-/// `from_null` is refused: JavaScript writes `Infinity` as `from_null`, so it could mean all or none.
-impl FieldType<'_> for Limit {
-    const EXPECTED: &'static str = "an integer (-1 for as many as allowed)";
-
-    fn from_null() -> Option<Self> {
-        None
-    }
-
-    fn from_integer(number: i128) -> Option<Self> {
-        number.try_into().ok().map(Limit)
-    }
-}
-
-impl<'de> FieldType<'de> for Option<Since<'de>> {
-    const EXPECTED: &'static str = "an object with offset and epoch";
-
-    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
-        Since::deserialize(MapAccessDeserializer::new(object)).map(Some)
-    }
-}
-
 impl<'de> FieldType<'de> for Option<FilterNode> {
     const EXPECTED: &'static str = "an object with a tag filter";
 
     fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
         let node = FilterNode::deserialize(MapAccessDeserializer::new(object))?;
         Ok(Some(node).filter(|node| *node != FilterNode::default()))
-    }
-}
-
-impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
-    const EXPECTED: &'static str = "an object of subscriptions by channel";
-
-    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
-        BTreeMap::deserialize(MapAccessDeserializer::new(object))
     }
 }
 
@@ -121,7 +90,7 @@ pub(super) fn optional<'de, T: FieldType<'de>, D: Deserializer<'de>>(
     deserializer.deserialize_any(OptionalVisitor(PhantomData))
 }
 
-/// Deserializes a payload. `from_null` is a valid payload.
+/// Deserializes a payload. `null` is a valid payload.
 pub fn payload<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<&'de RawValue>, D::Error> {

@@ -4,7 +4,7 @@ use serde_json::StreamDeserializer;
 use serde_json::de::StrRead;
 use serde_json::error::Category;
 
-use super::command::Command;
+use super::command::{Command, MalformedCommand};
 use super::protobuf::ProtobufCommands;
 use orbweb_protocol::payload::end_of_string;
 
@@ -12,15 +12,6 @@ use orbweb_protocol::payload::end_of_string;
 const QUOTED_CHARS_MAX: usize = 20;
 /// Maximum number of characters of an error's reason.
 const REASON_CHARS_MAX: usize = 140;
-
-/// A malformed command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MalformedCommand {
-    /// The command's id; 0 = none could be found.
-    pub id: u32,
-    /// Which field is wrong, and how.
-    pub reason: String,
-}
 
 /// An iterator over the commands of one frame.
 pub struct Commands<'a>(CommandSource<'a>);

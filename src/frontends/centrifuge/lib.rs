@@ -15,10 +15,10 @@ mod protobuf;
 pub mod reply;
 mod writer;
 
-pub use command::{Command, Method};
+pub use command::{Command, MalformedCommand, Method};
 pub use delta::compute_delta;
 pub use filter::{Filter, FilterNode};
-pub use frame::{Commands, MalformedCommand, json_commands, protobuf_commands};
+pub use frame::{Commands, json_commands, protobuf_commands};
 pub use protobuf::{EmulationRequest, byte_fields, first_message, message_len};
 pub use reply::{
     ClientReply, ConnectResult, Content, Format, PublicationFields, Push, SubscribeResult,

@@ -6,11 +6,11 @@ use serde_json::value::RawValue;
 
 use super::wire::{Decode, DecodeError, Fields, WireValue, merge_message, read_bytes};
 use crate::command::{
-    ChannelRequest, Command, ConnectRequest, HistoryRequest, Limit, PublishRequest, RefreshRequest,
-    RpcRequest, SendRequest, Since, SubRefreshRequest, SubscribeRequest,
+    ChannelRequest, Command, ConnectRequest, HistoryRequest, Limit, MalformedCommand,
+    PublishRequest, RefreshRequest, RpcRequest, SendRequest, Since, SubRefreshRequest,
+    SubscribeRequest,
 };
 use crate::filter::FilterNode;
-use crate::frame::MalformedCommand;
 use orbweb_protocol::payload::Payload;
 
 /// Maximum depth of a filter below its root.
