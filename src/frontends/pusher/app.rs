@@ -37,6 +37,22 @@ pub struct App {
     local_events: Option<LocalEvents>,
 }
 
+/// All apps of this node.
+#[derive(Debug)]
+pub struct Apps(pub(super) Vec<Arc<App>>);
+
+impl Apps {
+    /// Collects the apps; `None` if there are none.
+    pub fn new(apps: impl Iterator<Item = App>) -> Option<Arc<Self>> {
+        let apps: Vec<_> = apps.map(Arc::new).collect();
+        (!apps.is_empty()).then(|| Arc::new(Self(apps)))
+    }
+
+    pub(super) fn by_key(&self, key: &str) -> Option<&Arc<App>> {
+        self.0.iter().find(|app| app.key == key)
+    }
+}
+
 /// The kind of a channel, which the prefix of its name determines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChannelKind {

@@ -6,7 +6,7 @@ use axum::extract::Query;
 use axum::http::{Method, StatusCode, Uri};
 use md5::{Digest as _, Md5};
 
-use super::{App, Apps};
+use super::app::{App, Apps};
 
 /// Maximum difference between a request's timestamp and this node's clock, in seconds.
 const CLOCK_SKEW_SECONDS_MAX: u64 = 600;

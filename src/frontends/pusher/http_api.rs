@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::app::{ChannelKind, NAME_BYTES_MAX, USER_CHANNEL_PREFIX};
+use super::app::{App, Apps, ChannelKind, NAME_BYTES_MAX, USER_CHANNEL_PREFIX};
 use super::auth::{AuthError, SignedRequest};
 use super::decode::EVENT_NAME_BYTES_MAX;
 use super::event_data::{TaggedData, parse_socket_id};
@@ -24,7 +24,6 @@ use super::schema::{
     BatchBody, BroadcastError, BroadcastParams, BroadcastResult, ChannelsResult, ClientCount,
     EventBody, HistoryResult, PresenceResult, PresenceStatsResult,
 };
-use super::{App, Apps};
 use orbweb_api::{Api, ApiError};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;

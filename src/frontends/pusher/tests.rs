@@ -1,5 +1,6 @@
 //! Tests Pusher clients against a gateway with fake state machines.
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -10,6 +11,7 @@ use orbweb_config::value::{Raw, SettingValue as _};
 use orbweb_config::{Config, HookList, HookName};
 use orbweb_gateway::GatewayConfig;
 use orbweb_hooks::{HookStats, Hooks};
+use orbweb_protocol::codes::ErrorCode;
 
 #[expect(dead_code, reason = "the gateway's own tests use the rest")]
 #[path = "../gateway/tests/fake_core.rs"]
