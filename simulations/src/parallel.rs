@@ -20,8 +20,8 @@ pub(crate) fn available_threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Executes all runs on `threads` threads. Calls `done` with the result of each passing run, in any order. Starts no
-/// more runs after a failure.
+/// Executes all runs on `threads` threads. Calls `on_success` with the result of each passing run, in any order. Starts
+/// no more runs after a failure.
 pub(crate) fn run_all<T: Send>(
     threads: usize,
     runs: impl Iterator<Item = (u64, Scenario)> + Send,

@@ -1,5 +1,5 @@
-//! Measures publish → deliver and publish → acknowledge latency across two running nodes. `tests/bench/measure` runs it as
-//! `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE LATENCY_BUCKETS`. It uses three threads and blocking sockets, to keep the
+//! Measures publish → deliver and publish → acknowledge latency across two running nodes. `tests/bench/measure` runs it
+//! as `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE SECONDS`. It uses three threads and blocking sockets, to keep the
 //! client's overhead small. It prints one JSON object.
 //!
 //! `PUBLISH_TOKEN` and `SUBSCRIBE_TOKEN` provide the tokens. Latency counts from a message's scheduled send time, which
@@ -123,8 +123,8 @@ impl Client {
     }
 }
 
-/// Reads replies and pushes until `each` returns true, and responds to pings. `each` also gets the frame's arrival
-/// time.
+/// Reads replies and pushes until `on_message` returns true, and responds to pings. `on_message` also gets the frame's
+/// arrival time.
 fn read_messages(
     socket: &mut WebSocket<TcpStream>,
     mut on_message: impl FnMut(Instant, &Value) -> Result<bool>,

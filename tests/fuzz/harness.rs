@@ -84,7 +84,7 @@ fn read_input(text: &str) -> Option<Vec<u8>> {
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-/// Runs the target on its seeds, then on `inputs` mutations. Returns how many inputs had a new outcome.
+/// Runs the target on its seeds, then on `iterations` mutations. Returns how many inputs had a new outcome.
 fn fuzz(target: &'static Target, seed: u64, iterations: usize) -> usize {
     let current_input = Arc::new(Mutex::new((Instant::now(), Vec::new())));
     spawn_watchdog(target, &current_input);

@@ -70,8 +70,8 @@ impl Power {
     }
 
     /// Whether some nodes still wait for others before they restore their disks. Nodes that have already started hold
-    /// back meanwhile, as [`ClusterStateBuilder`](orbweb_membership::Lookout) makes them do. Otherwise they would claim slots
-    /// whose latest data is only on such a disk.
+    /// back meanwhile, as [`ClusterStateBuilder`](orbweb_membership::ClusterStateBuilder) makes them do. Otherwise they
+    /// would claim slots whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
     }

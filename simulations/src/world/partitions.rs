@@ -86,7 +86,7 @@ impl World {
         if removed.is_some() { self.refresh_cluster_state(observer, true) } else { Ok(()) }
     }
 
-    /// Whether the gossip of `peer` reaches `by`: it is running, and on the same side.
+    /// Whether the gossip of `peer` reaches `observer`: it is running, and on the same side.
     pub(super) fn can_reach(&self, observer: Incarnation, peer: Incarnation) -> bool {
         let is_running = self.nodes.get(&peer).is_some_and(|node| node.paused.is_none());
         is_running && !self.network.are_partitioned(observer, peer)

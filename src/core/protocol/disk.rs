@@ -1,4 +1,4 @@
-//! The on-disk format. The I/O layer `data_dir` manages the files; this module defines their contents.
+//! The on-disk format. The crate `orbweb-storage` manages the files; this module defines their contents.
 //!
 //! A disk stores data, never identity. A restarted node is a new incarnation, and treats the data on its disk like a
 //! snapshot pulled from another node. `ownership::replay` applies the records the way a follower applies changes.

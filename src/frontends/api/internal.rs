@@ -36,7 +36,7 @@ impl Api {
         self.metrics.record_call(method, error.map_or(0, |error| error.code().code()), caller);
     }
 
-    /// Counts and logs a backend that failed to authenticate. `why` is the same for all failures of one kind.
+    /// Counts and logs a backend that failed to authenticate. `reason` is the same for all failures of one kind.
     pub fn record_auth_failure(&self, reason: &'static str) {
         self.record_unauthorized(&ApiError::Unauthorized(reason));
     }

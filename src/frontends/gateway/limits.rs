@@ -2,8 +2,8 @@
 //! address, and the commands and publications per second of a user, address or namespace. Each node counts only its own
 //! traffic.
 //!
-//! Each connection has an [`ConnectionQuota`]. The handshake creates it ([`QuotaTracker::admit`]), and the session keeps it until
-//! the connection closes. The gateway checks it at three points:
+//! Each connection has a [`ConnectionQuota`]. The handshake creates it ([`QuotaTracker::admit`]), and the session keeps
+//! it until the connection closes. The gateway checks it at three points:
 //!
 //! - [`ConnectionQuota::sign_in`], when a connect command has identified the user. If the user has too many connections, this
 //!   one is closed with 3504, and SDKs don't reconnect. If the user connects too often, it is closed with 3013, and
@@ -13,7 +13,7 @@
 //! - [`ConnectionQuota::count_request`], before a command is executed. It counts publications, and requests that concern a
 //!   namespace. On [`LimitExceeded`], the reply is error 111, and SDKs may retry.
 //!
-//! An [`LimitExceeded`] is counted and logged before it is returned. Its message is for the client.
+//! A [`LimitExceeded`] is counted and logged before it is returned. Its message is for the client.
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;

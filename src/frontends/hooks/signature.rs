@@ -14,7 +14,7 @@ impl SigningKey {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()))
     }
 
-    /// Returns the header value `t=LATENCY_BUCKETS,v1=HEX`. The signed message is the seconds, a dot and the body.
+    /// Returns the header value `t=SECONDS,v1=HEX`. The signed message is the seconds, a dot and the body.
     pub(super) fn sign(&self, unix_seconds: u64, body: &[u8]) -> HeaderValue {
         let mut context = hmac::Context::with_key(&self.0);
         context.update(format!("{unix_seconds}.").as_bytes());

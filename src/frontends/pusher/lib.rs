@@ -5,7 +5,7 @@
 //! - [`App`]: keys, signatures and name mapping.
 //! - `dialect` connects the apps to the gateway.
 //! - `decode` parses client messages, and `encode` builds the messages to clients.
-//! - [`PusherFormat`] notify an application of what happens in its channels.
+//! - [`PusherFormat`] notifies an application of what happens in its channels.
 //! - `http_api` serves Pusher's HTTP API, `auth` verifies its request signatures, and `schema` has its JSON types.
 //! - `event_data`: the mapping between events and publications.
 #![forbid(unsafe_code)]

@@ -48,9 +48,9 @@ pub struct ClusterStateTask {
 
 impl ClusterStateTask {
     /// Creates the task. It builds cluster states from snapshots with `builder`, which also provides the `stable`
-    /// membership, and sends them to the state machines. It tells the links which nodes to connect to. `outlook` holds
-    /// the latest cluster state for the API, and `status` the status of the state machines. `news` receives the reason
-    /// if this node must exit.
+    /// membership, and sends them to the state machines. It tells the links which nodes to connect to. `cluster_state`
+    /// holds the latest cluster state for the API, and `status` the status of the state machines. `notifications`
+    /// receives the reason if this node must exit.
     pub fn new(
         (builder, stable): (ClusterStateBuilder, Arc<StableMembership>),
         engine: EngineSender,

@@ -87,8 +87,8 @@ pub fn peer_reason(report: &NodeReport, status: &StateMachineStatus) -> Option<S
     under_replicated.map(|reason| format!("{name} {reason}"))
 }
 
-/// Reports slots that are under-replicated although enough nodes are up (`unrepaired`), or else slots of other owners
-/// for which the node may have the only replica of some data (`astray`).
+/// Reports slots that are under-replicated although enough nodes are up (`repairable`), or else slots of other owners
+/// for which the node may have the only replica of some data (`pending_handoff`).
 fn replication_reason(repairable: u32, pending_handoff: u32) -> Option<String> {
     match (repairable, pending_handoff) {
         (0, 0) => None,

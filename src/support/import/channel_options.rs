@@ -98,7 +98,8 @@ pub(super) fn is_known(option: &str) -> bool {
         || option == "subscribe_stream_proxy_name"
 }
 
-/// Imports the options of a group of channels into a table of the new file. `place` is their location in the old file.
+/// Imports the options of a group of channels into a table of the new file. `key_prefix` is their location in the old
+/// file.
 pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft: &mut Draft) {
     let mut group = ChannelGroup { table, key_prefix, options, draft };
     let history = group.import_history();

@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
     })
 }
 
-/// Explains the error at this offset. `found` is the parser's message, which ends with the location.
+/// Explains the error at this offset. `message` is the parser's message, which ends with the location.
 fn explain_error(text: &str, offset: usize, message: &str) -> String {
     let message = message.split(" at line ").next().unwrap_or_default();
     if message == "trailing comma" {

@@ -89,7 +89,7 @@ impl OldConfig {
         source
     }
 
-    /// Records a key that this version doesn't read. `modern` is its version 6 name, if any version reads it.
+    /// Records a key that this version doesn't read. `v6_name` is its version 6 name, if any version reads it.
     fn skip(&mut self, name: &str, v6_name: Option<String>, value: Value) {
         let list = if v6_name.is_some() { &mut self.ignored } else { &mut self.unknown };
         let key = v6_name.unwrap_or_else(|| name.to_owned());

@@ -62,7 +62,8 @@ struct VerificationKeys {
 }
 
 impl VerificationKeys {
-    /// Imports the keys of a section. `own` is true for the section that applies only to subscription tokens.
+    /// Imports the keys of a section. `subscription_only` is true for the section that applies only to subscription
+    /// tokens.
     fn import(
         &mut self,
         section: &str,
@@ -165,7 +166,7 @@ fn algorithms(part: &str, pem: &str) -> &'static [&'static str] {
     }
 }
 
-/// Builds an entry of `token.keys`. `own` restricts the key to subscription tokens.
+/// Builds an entry of `token.keys`. `subscription_only` restricts the key to subscription tokens.
 fn key_entry(algorithm: &str, key: String, subscription_only: bool) -> Value {
     let purpose = subscription_only.then(|| ("purpose", "subscribe".to_owned()));
     let fields = [("algorithm", algorithm.to_owned()), ("key", key)].into_iter().chain(purpose);

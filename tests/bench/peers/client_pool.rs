@@ -221,7 +221,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Waits up to `limit` for data, and calls `on_delivery` for each delivery.
+    /// Waits up to `timeout` for data, and calls `on_delivery` for each delivery.
     pub(crate) fn receive(
         &mut self,
         timeout: Duration,

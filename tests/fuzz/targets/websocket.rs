@@ -179,7 +179,7 @@ impl Frames {
         frames
     }
 
-    /// Adds a frame, and returns the bytes that remain after its payload. Some high values of `size_bucket` select payloads
+    /// Adds a frame, and returns the bytes that remain after its payload. Some high values of `size` select payloads
     /// near the limits, or lengths that aren't minimally encoded.
     fn add<'a>(&mut self, first: u8, size: u8, rest: &'a [u8]) -> &'a [u8] {
         let filled = |length: usize| vec![b'x'; length];

@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node that has this role for some channel and isn't in `done`.
+/// A node that has this role for some channel and isn't in `already_paused`.
 async fn pick(
     role: Role,
     already_paused: &[usize],

@@ -283,7 +283,7 @@ impl ClientSubscriptions {
         infos.collect()
     }
 
-    /// Sends the owners the presence info that differs from `previous`. An owner that knows the client replaces the entry
+    /// Sends the owners the presence info that differs from `before`. An owner that knows the client replaces the entry
     /// and emits no join event.
     pub(super) fn update_presence(
         &self,

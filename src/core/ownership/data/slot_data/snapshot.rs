@@ -98,8 +98,8 @@ impl SlotData {
         builder.parts
     }
 
-    /// Merges a snapshot part into this data. `owner` is set if it comes from the slot's owner. Returns false if data
-    /// that precedes the part is missing here.
+    /// Merges a snapshot part into this data. `from_owner` is set if it comes from the slot's owner. Returns false if
+    /// data that precedes the part is missing here.
     pub fn merge_from(&mut self, snapshot: SlotSnapshot, from_owner: bool, now: Millis) -> bool {
         self.invalidate_digest();
         let mut is_complete = true;

@@ -96,8 +96,8 @@ impl Stream {
     }
 
     /// Merges a snapshot into this stream. If the branches have diverged, the one with the higher epoch becomes the
-    /// stream. `owner` is set if the snapshot comes from the slot's owner, which has already announced its gaps to its
-    /// clients.
+    /// stream. `from_owner` is set if the snapshot comes from the slot's owner, which has already announced its gaps to
+    /// its clients.
     pub fn merge_from(
         &mut self,
         mut snapshot: StreamSnapshot,

@@ -51,7 +51,7 @@ pub(super) fn for_missing_nodes(missing: &[String]) -> Option<String> {
         .then(|| format!("Clients on {names} aren't counted, because no response arrived."))
 }
 
-/// Hints about the connections of a user. `kept` says whether inboxes have a history.
+/// Hints about the connections of a user. `has_history` says whether inboxes have a history.
 pub(super) fn for_user(
     user: &str,
     connections: &[Box<RawValue>],
