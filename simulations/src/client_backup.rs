@@ -19,7 +19,7 @@ use crate::world::timeline::Timeline;
 mod faults;
 mod process;
 
-use process::{Message, PendingReport, Process};
+use process::{Message, PendingUpdate, Process};
 
 /// Virtual milliseconds between two steps.
 const STEP_MS: u64 = 10;
@@ -204,9 +204,9 @@ impl BackupWorld {
     fn deliver(&mut self, from: Incarnation, to: Incarnation, number: u64, message: Message) {
         let Some(process) = self.processes.get_mut(&to) else { return };
         let response = match message {
-            Message::Report(report) => process.backups.handle_report(from, report),
+            Message::Update(update) => process.backups.handle_update(from, update),
             Message::RequestClose(dead, turn) => {
-                let allowed = process.backups.handle_approval_request(dead, turn);
+                let allowed = process.backups.handle_vote_request(dead, turn);
                 let response = if allowed { "allows" } else { "forbids" };
                 self.log(format_args!(
                     "{to:?} {response} {from:?} to close the clients of {dead:?}"
@@ -259,20 +259,20 @@ impl BackupWorld {
         let is_running = |it: &&mut Process| it.paused_until <= now;
         let Some(process) = self.processes.get_mut(&id).filter(is_running) else { return Ok(()) };
         let may_die = now < self.config.fault_phase_ms && !process.is_leaving;
-        if let Some((to, report)) = process.next_report(now) {
-            // Two nodes have the backup now, and this report makes the old one drop it.
+        if let Some((to, update)) = process.next_update(now) {
+            // Two nodes have the backup now, and this update makes the old one drop it.
             let is_release =
-                !report.complete && report.updated.is_empty() && report.removed.is_empty();
+                !update.complete && update.updated.is_empty() && update.removed.is_empty();
             if is_release && may_die && self.rng.random_bool(0.2) {
                 self.outcome.mark("crash with two backup nodes", 1);
                 self.kill(id);
                 return Ok(());
             }
-            let is_complete = report.complete;
-            let number = self.send(id, to, Message::Report(report));
+            let is_complete = update.complete;
+            let number = self.send(id, to, Message::Update(update));
             if let Some(process) = self.processes.get_mut(&id) {
-                process.pending_report =
-                    Some(PendingReport { number, to, sent_at: now, is_complete });
+                process.pending_update =
+                    Some(PendingUpdate { number, to, sent_at: now, is_complete });
             }
         }
         self.churn_clients(id);
@@ -286,7 +286,7 @@ impl BackupWorld {
         for (dead, step) in process.backups.poll(&process.view, id, at) {
             match step {
                 BackupAction::Wait => {}
-                BackupAction::RequestApproval(nodes, turn) => {
+                BackupAction::RequestVotes(nodes, turn) => {
                     for node in nodes {
                         let number = self.send(id, node, Message::RequestClose(dead, turn));
                         if let Some(process) = self.processes.get_mut(&id) {
@@ -314,7 +314,7 @@ impl BackupWorld {
         self.last_id += 1;
         let (roll, number, now) = (self.rng.random_range(0..100), self.last_id as u32, self.now);
         let Some(process) = self.processes.get_mut(&id) else { return };
-        let Process { clients, reporter, is_leaving, .. } = process;
+        let Process { clients, sender, is_leaving, .. } = process;
         let changed = match roll {
             0..3 if !*is_leaving => {
                 let from = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5).into();
@@ -340,6 +340,6 @@ impl BackupWorld {
             },
             _ => return,
         };
-        reporter.mark_dirty(changed);
+        sender.mark_dirty(changed);
     }
 }

@@ -126,7 +126,7 @@ fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     #[cfg(mutants)]
     orbweb_protocol::mutant::switch_off(rule);
     anyhow::ensure!(
-        orbweb_protocol::mutant::without(rule),
+        orbweb_protocol::mutant::is_disabled(rule),
         "disabling rules needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
     );
     Ok(())

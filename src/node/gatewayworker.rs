@@ -131,7 +131,7 @@ impl GatewayWorkerSetup {
 /// Returns the configuration that maps groups to channels, if the operator has enabled that.
 pub(super) fn bridge_config(config: &Config) -> Option<BridgeConfig> {
     let namespace = config.gatewayworker.namespace.clone()?;
-    let message_bytes_max = config.bounds.message_bytes();
+    let message_bytes_max = config.client_limits.message_bytes();
     Some(BridgeConfig { namespace, channels: config.channels.clone(), message_bytes_max })
 }
 

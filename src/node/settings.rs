@@ -84,7 +84,7 @@ pub(super) fn reloadable_gateway_config(
         address: config.per_address,
         connects_per_second: config.client.connects_per_second,
     };
-    gateway.bounds = config.bounds;
+    gateway.client_limits = config.client_limits;
     gateway.rebalance = config.client.even_out;
     gateway.hooks = Hooks::new(config, hooks)?;
     Ok(gateway)

@@ -1,7 +1,7 @@
 //! I3: a client receives a channel without gaps, except announced ones, and resumes from its last position.
 //!
-//! Offsets continue across epochs, unless the stream diverged. A resumed position may be an alias in another epoch.
-//! After a partition, a client does not receive again what it saw on the other branch, so it may skip offsets.
+//! Offsets continue across epochs, unless the stream diverged. A resumed position may be a fork position in another
+//! epoch. After a partition, a client does not receive again what it saw on the other branch, so it may skip offsets.
 //! `delivery.rs` checks that it misses nothing else, and also covers clients that don't report their branch. A client
 //! that receives nothing between a partition and the next checkpoint learns its position from the next event.
 use anyhow::ensure;
@@ -26,7 +26,7 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
             current = Some(match (event, current) {
                 (Observation::Started { position, .. }, _) => *position,
                 (Observation::Resumed(position), Some(previous)) => {
-                    let is_alias = position.epoch != previous.epoch;
+                    let is_fork_position = position.epoch != previous.epoch;
                     // In an inbox, the server pushes the position, which may be ahead of what the client saw on the
                     // other branch.
                     let pushed = may_have_diverged && channel.inbox_user().is_some();
@@ -35,7 +35,7 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
                     // this side knows. It may receive the later publications again.
                     let back = partitioned && position.offset < previous.offset;
                     ensure!(
-                        is_alias || ahead || back || *position == previous,
+                        is_fork_position || ahead || back || *position == previous,
                         "I3: {}",
                         context()
                     );

@@ -79,12 +79,15 @@ fn check_replicas(
             for (channel, stream) in retained {
                 entries.push(format!("{channel} at {:?}", stream.position()));
                 entries.extend(
-                    stream.lineage().iter().map(|transition| format!("{channel}: {transition:?}")),
+                    stream
+                        .epoch_history()
+                        .iter()
+                        .map(|transition| format!("{channel}: {transition:?}")),
                 );
                 entries.extend(
                     stream
                         .fork_positions()
-                        .map(|alias| format!("{channel}: fork position {alias:?}")),
+                        .map(|position| format!("{channel}: fork position {position:?}")),
                 );
                 entries.extend(stream.entries().map(|entry| {
                     let (position, operation) = (entry.publication.position(), entry.operation);

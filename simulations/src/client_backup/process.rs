@@ -1,43 +1,43 @@
-//! A simulated process that serves GatewayWorker clients. It reports its clients to a backup node, and is the backup
-//! node of others.
+//! A simulated process that serves GatewayWorker clients. It sends updates about its clients to a backup node, and is
+//! the backup node of others.
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use orbweb_gatewayworker::Cluster;
-use orbweb_gatewayworker::backup::{BackupReport, BackupReporter, BackupStore, ClientBackup};
+use orbweb_gatewayworker::backup::{BackupSender, BackupStore, BackupUpdate, ClientBackup};
 use orbweb_protocol::ids::Incarnation;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
-/// Backoff before a rejected report is sent again.
+/// Backoff before a rejected update is sent again.
 const RETRY_BACKOFF_MS: u64 = 100;
 
 /// A message between two processes.
 #[derive(Debug, Clone)]
 pub(super) enum Message {
-    Report(BackupReport),
+    Update(BackupUpdate),
     /// Requests permission to send the close events for a dead node. The number is the sender's turn.
     RequestClose(Incarnation, u64),
     /// The response to the packet with this number.
     Response(u64, bool),
 }
 
-/// A report that waits for its response.
+/// An update that waits for its response.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PendingReport {
+pub(super) struct PendingUpdate {
     pub(super) number: u64,
     pub(super) to: Incarnation,
     pub(super) sent_at: u64,
-    /// Whether the receiver has all clients after this report.
+    /// Whether the receiver has all clients after this update.
     pub(super) is_complete: bool,
 }
 
-/// A process with the production backup reporter and backup store.
+/// A process with the production backup sender and backup store.
 pub(super) struct Process {
     pub(super) id: Incarnation,
     pub(super) address: SocketAddrV4,
     pub(super) clients: BTreeMap<u32, ClientBackup>,
-    pub(super) reporter: BackupReporter,
+    pub(super) sender: BackupSender,
     pub(super) backups: BackupStore,
     /// Its view of the cluster.
     pub(super) view: Cluster,
@@ -46,9 +46,9 @@ pub(super) struct Process {
     /// When it became unreachable. Other nodes may not have seen it between two consecutive pauses.
     pub(super) unreachable_since: u64,
     pub(super) is_leaving: bool,
-    /// The report in flight. There is at most one.
-    pub(super) pending_report: Option<PendingReport>,
-    next_report_at: u64,
+    /// The update in flight. There is at most one.
+    pub(super) pending_update: Option<PendingUpdate>,
+    next_update_at: u64,
     /// Pending permission requests by packet number: the queried node and the dead node.
     pub(super) pending_requests: BTreeMap<u64, (Incarnation, Incarnation)>,
 }
@@ -59,36 +59,36 @@ impl Process {
             id,
             address,
             clients: BTreeMap::new(),
-            reporter: BackupReporter::default(),
+            sender: BackupSender::default(),
             backups: BackupStore::default(),
             view: Cluster::default(),
             paused_until: 0,
             unreachable_since: 0,
             is_leaving: false,
-            pending_report: None,
-            next_report_at: 0,
+            pending_update: None,
+            next_update_at: 0,
             pending_requests: BTreeMap::new(),
         }
     }
 
-    /// The next report, if one is due.
-    pub(super) fn next_report(&mut self, now: u64) -> Option<(Incarnation, BackupReport)> {
+    /// The next update, if one is due.
+    pub(super) fn next_update(&mut self, now: u64) -> Option<(Incarnation, BackupUpdate)> {
         if let Some(timed_out) =
-            self.pending_report.take_if(|sent| now >= sent.sent_at + RESPONSE_TIMEOUT_MS)
+            self.pending_update.take_if(|sent| now >= sent.sent_at + RESPONSE_TIMEOUT_MS)
         {
             self.handle_rejection(timed_out.to, now);
         }
-        if self.pending_report.is_some() || now < self.next_report_at {
+        if self.pending_update.is_some() || now < self.next_update_at {
             return None;
         }
-        let Self { reporter, clients, view, .. } = self;
-        reporter.set_cluster(view, self.id, clients.keys().copied());
-        reporter.next_report(self.address, |client| clients.get(&client).cloned())
+        let Self { sender, clients, view, .. } = self;
+        sender.set_cluster(view, self.id, clients.keys().copied());
+        sender.next_update(self.address, |client| clients.get(&client).cloned())
     }
 
     fn handle_rejection(&mut self, peer: Incarnation, now: u64) {
-        self.reporter.handle_response(peer, false, self.clients.keys().copied());
-        self.next_report_at = now + RETRY_BACKOFF_MS;
+        self.sender.handle_response(peer, false, self.clients.keys().copied());
+        self.next_update_at = now + RETRY_BACKOFF_MS;
     }
 
     /// Handles a response. If it completes a backup, returns the backup node and the time up to which the backup is
@@ -100,14 +100,14 @@ impl Process {
         now: u64,
     ) -> Option<(Incarnation, u64)> {
         if let Some((peer, dead)) = self.pending_requests.remove(&number) {
-            self.backups.handle_approval(peer, dead, accepted);
+            self.backups.handle_vote(peer, dead, accepted);
         }
-        let sent = self.pending_report.take_if(|sent| sent.number == number)?;
+        let sent = self.pending_update.take_if(|sent| sent.number == number)?;
         if !accepted {
             self.handle_rejection(sent.to, now);
             return None;
         }
-        self.reporter.handle_response(sent.to, true, self.clients.keys().copied());
+        self.sender.handle_response(sent.to, true, self.clients.keys().copied());
         sent.is_complete.then_some((sent.to, sent.sent_at))
     }
 }

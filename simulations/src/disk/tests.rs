@@ -14,7 +14,7 @@ use super::*;
 fn snapshot(slot: u16, number: u64) -> SlotSnapshot {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
-    SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extras: None }
+    SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extensions: None }
 }
 
 fn slot_record(slot: u16) -> Record {
@@ -32,7 +32,7 @@ fn data_synced_after_a_failed_sync_survives_a_power_loss() {
             slots: 4,
             node,
             cluster_time_ms: 0,
-            run: 1,
+            first_file_of_run: 1,
         };
         let mut log =
             DiskLog::new(disk.clone(), header, &RecoveredState::default()).expect("an empty disk");
@@ -40,7 +40,7 @@ fn data_synced_after_a_failed_sync_survives_a_power_loss() {
         write(slot_record(1)).expect("the write succeeds");
         disk.set_fault(Some(Fault::BrokenOnce));
         write(slot_record(2)).expect_err("the sync fails");
-        write(Record::Merged { snapshot: snapshot(1, 2), from_owner: true })
+        write(Record::MergedSnapshot { snapshot: snapshot(1, 2), from_owner: true })
             .expect("the next write succeeds");
         disk.complete_sync();
         disk.lose_power(&mut StdRng::seed_from_u64(seed));

@@ -52,7 +52,7 @@ fn segment_header(number: usize, slots: u16) -> SegmentHeader {
         slots,
         node,
         cluster_time_ms: 0,
-        run: 1,
+        first_file_of_run: 1,
     }
 }
 
@@ -106,7 +106,7 @@ impl World {
     pub(super) fn write_disk(&mut self, node: Incarnation) -> anyhow::Result<()> {
         let present = self.nodes.values().map(|node| node.id.name.clone()).collect();
         let stable = self.nodes.get(&node).into_iter().flat_map(|node| node.gate.stable());
-        let members = Members { recent: present, stable: stable.cloned().collect() };
+        let members = Members { last_known: present, stable: stable.cloned().collect() };
         let uptime_ms = self.power.uptime_ms(self.now);
         let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };

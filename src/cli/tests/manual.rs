@@ -135,13 +135,13 @@ fn limits_table() -> String {
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
     // Configurable limits are shown with their defaults.
     let configurable = |limit: String, key: &str| format!("{limit} (`{key}`)");
-    let bounds = ClientLimits::DEFAULT;
+    let limits = ClientLimits::DEFAULT;
     let rows: [(&str, String, &str); 43] = [
-        ("client command", configurable(kib(bounds.message_bytes()), "message_max"), "error 106"),
+        ("client command", configurable(kib(limits.message_bytes()), "message_max"), "error 106"),
         ("client message", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
         (
             "publication through the server API",
-            configurable(kib(bounds.message_bytes()), "message_max"),
+            configurable(kib(limits.message_bytes()), "message_max"),
             "error 106",
         ),
         (
@@ -152,30 +152,30 @@ fn limits_table() -> String {
         ("channel name", format!("{} bytes", protocol::channel::CHANNEL_BYTES_MAX), "error 107"),
         (
             "user id in a token",
-            configurable(format!("{} bytes", bounds.user_bytes_max), "client.user_bytes_max"),
+            configurable(format!("{} bytes", limits.user_bytes_max), "client.user_bytes_max"),
             "close code 3500",
         ),
         (
             "channels per connection",
-            configurable(bounds.channels_max.to_string(), "client.channels_max"),
+            configurable(limits.channels_max.to_string(), "client.channels_max"),
             "error 106",
         ),
         (
             "pending requests per connection",
-            configurable(bounds.requests_max.to_string(), "client.requests_max"),
+            configurable(limits.requests_max.to_string(), "client.requests_max"),
             "later ones wait",
         ),
         (
             "commands per connection per second",
             configurable(
-                format!("{}, {} in a burst", bounds.commands_per_second, bounds.commands_burst()),
+                format!("{}, {} in a burst", limits.commands_per_second, limits.commands_burst()),
                 "client.commands_per_second",
             ),
             "later ones wait",
         ),
         (
-            "tokens per connection per second",
-            format!("{}, {} in a burst", gateway::token::TOKENS_PER_SECOND, bounds.tokens_burst()),
+            "token verifications per connection per second",
+            format!("{}, {} in a burst", gateway::token::TOKENS_PER_SECOND, limits.tokens_burst()),
             "error 111",
         ),
         (
@@ -205,7 +205,7 @@ fn limits_table() -> String {
             "publications that a reconnecting client can recover",
             format!(
                 "{} or {}",
-                configurable(bounds.recovery_max.to_string(), "client.recovery_max"),
+                configurable(limits.recovery_max.to_string(), "client.recovery_max"),
                 mib(ownership::stream::READ_BYTES_MAX)
             ),
             "`recovered: false`",

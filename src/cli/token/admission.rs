@@ -122,7 +122,7 @@ fn isolated_config(config: &Config, secret: &str) -> Config {
     let mut isolated = Config {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         dev: config.dev,
-        bounds: config.bounds,
+        client_limits: config.client_limits,
         channels: config.channels.clone(),
         client: config.client.clone(),
         token: config.token.clone(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Approximate size of the messages in one packet.
 const PACKET_BYTES: usize = 256 * 1024;
@@ -205,11 +205,11 @@ impl<W: ChannelMessage> ReliableChannel<W> {
             pending_ack.1 += bytes;
         }
         // The packet is stale, or an earlier one was lost and will be retransmitted.
-        let has_gap = first_seq > self.received.1 && !without(Rule::ChannelDeliversInOrder);
+        let has_gap = first_seq > self.received.1 && !is_disabled(Rule::ChannelDeliversInOrder);
         if generation != self.received.0 || has_gap || end < self.received.1 {
             return event;
         }
-        let duplicates = if without(Rule::ChannelDeliversOnce) {
+        let duplicates = if is_disabled(Rule::ChannelDeliversOnce) {
             0
         } else {
             self.received.1.saturating_sub(first_seq) as usize

@@ -1,6 +1,6 @@
 //! Detects stalls of this process. After a process was paused for a while, all its peers seem silent to it, although
 //! they are alive. So a node whose own ticks are late suspects itself, not its peers, for a grace period.
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// How often the detector expects to be called, in milliseconds.
@@ -43,7 +43,7 @@ impl StallDetector {
             // The process didn't miss a whole round, so its peers don't seem silent to it.
             self.stalled_until = self.stalled_until.max(now + delay_ms);
         }
-        now < self.stalled_until && !without(Rule::DetectOwnStall)
+        now < self.stalled_until && !is_disabled(Rule::DetectOwnStall)
     }
 
     /// The end of the grace period after a stall longer than a gossip round. A shorter stall makes no peer seem silent.

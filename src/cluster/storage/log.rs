@@ -8,7 +8,7 @@ use super::compaction::{SegmentFile, SegmentIndex};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The buffer size at which records are handed to the OS.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ impl<F: LogFiles> DiskLog<F> {
         let next_number = existing.last().map_or(1, |last| last + 1);
         let index = SegmentIndex::new(&existing, next_number, on_disk);
         let (members, appendable, written_bytes) = (None, false, 0);
-        let header = SegmentHeader { run: next_number, ..header };
+        let header = SegmentHeader { first_file_of_run: next_number, ..header };
         let unsynced = existing.last().copied();
         Ok(Self { files, header, members, index, appendable, unsynced, next_number, written_bytes })
     }
@@ -113,7 +113,7 @@ impl<F: LogFiles> DiskLog<F> {
         self.try_write(records, cluster_time_ms, members).map_err(|cause| {
             if self.abandon_file().is_err() {
                 // Start a new run, because nothing may continue a file that is possibly corrupt.
-                self.header.run = self.next_number;
+                self.header.first_file_of_run = self.next_number;
                 slots.extend(self.slots());
             }
             WriteError { slots, cause }
@@ -130,7 +130,7 @@ impl<F: LogFiles> DiskLog<F> {
                 self.files.truncate(last, bytes)?;
                 // The next file continues this one. If the truncated bytes reappeared, everything after them would be
                 // ignored.
-                return if without(Rule::DurableTruncation) {
+                return if is_disabled(Rule::DurableTruncation) {
                     Ok(())
                 } else {
                     self.files.sync_file(last)
@@ -252,7 +252,7 @@ fn slot_of(record: &Record) -> Option<(Slot, bool)> {
     match record {
         Record::Slot { part, snapshot, .. } => Some((snapshot.slot, *part == 0)),
         Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, false)),
-        Record::Merged { snapshot, .. } => Some((snapshot.slot, false)),
+        Record::MergedSnapshot { snapshot, .. } => Some((snapshot.slot, false)),
         Record::Header(_)
         | Record::Members { .. }
         | Record::ClusterTime { .. }

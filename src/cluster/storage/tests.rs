@@ -25,7 +25,7 @@ fn header(cluster: &str) -> SegmentHeader {
         slots: 64,
         node,
         cluster_time_ms: 60_000,
-        run: 1,
+        first_file_of_run: 1,
     }
 }
 
@@ -33,8 +33,8 @@ fn names(names: &[&str]) -> Vec<NodeName> {
     names.iter().map(|name| name.parse().expect("a name")).collect()
 }
 
-fn members(recent: &[&str], stable: &[&str]) -> Members {
-    Members { recent: names(recent), stable: names(stable) }
+fn members(last_known: &[&str], stable: &[&str]) -> Members {
+    Members { last_known: names(last_known), stable: names(stable) }
 }
 
 fn no_members() -> Members {
@@ -45,8 +45,15 @@ fn no_members() -> Members {
 fn snapshot_record(slot: u16, number: u64) -> Record {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
-    let snapshot =
-        SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extras: None };
+    let snapshot = SlotSnapshot {
+        slot: Slot(slot),
+        applied,
+        streams,
+        detached,
+        keys,
+        users,
+        extensions: None,
+    };
     Record::Slot { promised: Epoch::NONE, part: 0, parts: 1, snapshot }
 }
 
@@ -207,7 +214,7 @@ fn a_version_1_directory_with_snapshots_from_other_nodes_can_be_read() {
         .collect();
     let has_record = |matches_kind: fn(&Record) -> bool| records.iter().any(matches_kind);
     assert!(has_record(|record| matches!(record, Record::Members { .. })));
-    assert!(has_record(|record| matches!(record, Record::Merged { from_owner: true, .. })));
+    assert!(has_record(|record| matches!(record, Record::MergedSnapshot { from_owner: true, .. })));
     assert!(has_record(|record| matches!(record, Record::Committed { .. })));
     let text = inspect::describe(&golden).expect("it can be read");
     for line in ["members      n1, n2, n3", "streams      8", "publications 25", "complete     yes"]

@@ -68,7 +68,7 @@ async fn handle_incoming(
     let Err(failure) = result else { return };
     report(&mesh, Role::Acceptor, address, &failure).await;
     if failure.error != HandshakeError::RefusedByUs(Refusal::AlreadyLinked) {
-        mesh.stop.run_until_cancelled(permit.penalise()).await;
+        mesh.stop.run_until_cancelled(permit.hold_for_cooldown()).await;
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) const HANDSHAKES_PER_SOURCE: usize = 16;
 const HANDSHAKES_MAX: usize = 128;
 /// A failed handshake counts against its source for this long afterwards, so that a source costs at most 16 handshakes
 /// a second.
-const PENALTY: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 /// Maximum number of tracked sources; further ones are rejected.
 const SOURCES_MAX: usize = 4096;
 /// Maximum number of remembered refusals; the oldest is evicted first.
@@ -65,9 +65,9 @@ pub(super) struct Permit {
 
 impl Permit {
     /// Releases the permit after a failed handshake: from the total at once, from its source's count after a delay.
-    pub(super) async fn penalise(mut self) {
+    pub(super) async fn hold_for_cooldown(mut self) {
         self.finish();
-        tokio::time::sleep(PENALTY).await;
+        tokio::time::sleep(COOLDOWN).await;
     }
 
     fn finish(&mut self) {
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failed_handshake_penalises_only_its_own_source() {
+    async fn a_failed_handshake_starts_a_cooldown_only_for_its_own_source() {
         let limiter = Arc::new(HandshakeLimiter::default());
         let permit = limiter.try_acquire(ip(1)).expect("the first");
-        let penalty = tokio::spawn(permit.penalise());
+        let cooldown = tokio::spawn(permit.hold_for_cooldown());
         tokio::task::yield_now().await;
         assert_eq!(lock(&limiter.0).total, 0);
         assert_eq!(lock(&limiter.0).sources.len(), 1);
-        penalty.await.unwrap();
+        cooldown.await.unwrap();
         assert_eq!(lock(&limiter.0).sources.len(), 0);
     }
 

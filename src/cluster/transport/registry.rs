@@ -1,5 +1,5 @@
 //! The registry of this node's links: at most one for each node name, with a routing snapshot for the data path. It
-//! only stores them; [`super::greeting`] decides which link is registered.
+//! only stores them; [`super::handshake`] decides which link is registered.
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::event::RequestId;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 
@@ -181,7 +181,7 @@ impl Operations {
     ) -> Vec<Operation> {
         let Some(queue) = self.queues.get_mut(slot) else { return vec![] };
         let owner_changed = queue.owner.replace(owner).is_some_and(|previous| previous != owner);
-        if owner_changed && without(Rule::RetryKeepsNumber) {
+        if owner_changed && is_disabled(Rule::RetryKeepsNumber) {
             for pending in &mut queue.pending {
                 queue.last_number += 1;
                 pending.number = queue.last_number;

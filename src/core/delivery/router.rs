@@ -131,12 +131,12 @@ impl Router {
             PeerFrame::NotOwner { number, owner } => {
                 queries.handle_not_owner(from, number, owner, context);
             }
-            PeerFrame::Deliver { slot, channel, follows, publication } => {
-                let follows = follows.unwrap_or(Position {
+            PeerFrame::Deliver { slot, channel, previous, publication } => {
+                let previous = previous.unwrap_or(Position {
                     epoch: publication.epoch,
                     offset: publication.offset.saturating_sub(1),
                 });
-                subscriptions.deliver(slot, &channel, follows, publication, queries, context);
+                subscriptions.deliver(slot, &channel, previous, publication, queries, context);
             }
             PeerFrame::Ephemeral { slot, channel, message } => {
                 subscriptions.deliver_to_shards(

@@ -28,7 +28,7 @@ use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotTail};
 use orbweb_protocol::time::Millis;
 
@@ -112,7 +112,7 @@ impl Ownership {
         self.node.pending.orphan_report.schedule_soon(now);
         self.claim_due_slots(now, out);
         self.slots.all_owned().for_each(|mut slot| slot.assign_followers(now, &mut self.node));
-        if without(Rule::KeepOrphans) {
+        if is_disabled(Rule::KeepOrphans) {
             for slot in self.slots.iter_mut() {
                 if !self.node.cluster.is_designated_replica(me, slot.id) {
                     slot.drop_data(&mut self.node);
@@ -210,11 +210,11 @@ impl Ownership {
             PeerFrame::Followed { slots } => {
                 self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
             }
-            PeerFrame::Confirm { number, slots } => {
-                self.handle_confirm(from, (number, slots), now, out);
+            PeerFrame::LeaseRequest { number, slots } => {
+                self.handle_lease_request(from, (number, slots), now, out);
             }
-            PeerFrame::Confirmed { number, slots } => {
-                self.handle_confirmed(from, number, slots, now, out);
+            PeerFrame::LeaseGrant { number, slots } => {
+                self.handle_lease_grant(from, number, slots, now, out);
             }
             PeerFrame::OrphanAck { slots } => {
                 for AckedOrphan { slot, digest, is_complete: is_full_replica } in slots {

@@ -5,13 +5,14 @@ mod values;
 use thiserror::Error;
 
 use crate::data::slot_data::{EVENT_EPOCHS_MAX, EVENTS_MAX, RANGES_MAX, REMOVED_POSITIONS_MAX};
-use crate::data::stream::{FORK_POSITIONS_MAX, FORKS_MAX, LINEAGE_LEN_MAX};
+use crate::data::stream::{EPOCH_HISTORY_LEN_MAX, FORK_POSITIONS_MAX, FORKS_MAX};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
-    Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot, ForkAlias,
-    ForkEpoch, ForkStart, ForksSnapshot, MergedEpoch, Operation, OperationBody, PeerFrame, Query,
-    RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtras, StreamSnapshot,
+    Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot, ForkEpoch,
+    ForkPosition, ForkStart, ForksSnapshot, MergedEpoch, Operation, OperationBody, PeerFrame,
+    Query, RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions,
+    StreamSnapshot,
 };
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
@@ -177,7 +178,7 @@ fn check_snapshot(snapshot: &SlotSnapshot, slots: u16) -> Result<(), InvalidFram
     snapshot.detached.iter().try_for_each(|detached| {
         ensure(detached.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
         check_options(detached.publication.options)?;
-        check_entry(Some(detached.publication.follows), &detached.publication.entry)
+        check_entry(Some(detached.publication.previous), &detached.publication.entry)
     })?;
     snapshot.keys.iter().try_for_each(|key| {
         ensure(key.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
@@ -192,8 +193,8 @@ fn check_snapshot(snapshot: &SlotSnapshot, slots: u16) -> Result<(), InvalidFram
         ensure(stream.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
         check_stream(stream)
     })?;
-    let Some(SnapshotExtras { removed, events, values, table_part, records_part }) =
-        snapshot.extras.as_deref()
+    let Some(SnapshotExtensions { removed, events, values, table_part, records_part }) =
+        snapshot.extensions.as_deref()
     else {
         return Ok(());
     };
@@ -239,9 +240,9 @@ fn check_removal(
 
 fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFrame> {
     let channel = match change {
-        Change::Publish { channel, options, follows, entry, event, .. } => {
+        Change::Publish { channel, options, previous, entry, event, .. } => {
             check_options(*options)?;
-            check_entry(*follows, entry)?;
+            check_entry(*previous, entry)?;
             event.as_deref().map_or(Ok(()), check_stamp)?;
             channel
         }
@@ -308,8 +309,8 @@ fn check_stamped(user: &Channel, stamped: &StampedChange) -> Result<(), InvalidF
     check_user_change(user, &stamped.change)
 }
 
-/// Checks an entry, and that `follows` is the offset right before it.
-fn check_entry(follows: Option<Position>, entry: &EntrySnapshot) -> Result<(), InvalidFrame> {
+/// Checks an entry, and that `previous` is the offset right before it.
+fn check_entry(previous: Option<Position>, entry: &EntrySnapshot) -> Result<(), InvalidFrame> {
     let Position { epoch, offset } = entry.publication.position();
     ensure(
         is_valid_epoch(epoch.epoch) && (1..COUNTER_MAX).contains(&offset),
@@ -319,18 +320,19 @@ fn check_entry(follows: Option<Position>, entry: &EntrySnapshot) -> Result<(), I
         entry.ttl_ms <= TTL_MS_MAX && entry.operation.number < COUNTER_MAX,
         InvalidFrame::OutOfRange,
     )?;
-    ensure(follows.is_none_or(|follows| follows.offset == offset - 1), InvalidFrame::Snapshot)
+    ensure(previous.is_none_or(|previous| previous.offset == offset - 1), InvalidFrame::Snapshot)
 }
 
 fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
-    let StreamSnapshot { options, lineage, last_offset, low, after, entries, forks, gap, .. } =
-        stream;
+    let StreamSnapshot {
+        options, epoch_history, last_offset, low, after, entries, forks, gap, ..
+    } = stream;
     check_options(*options)?;
     ensure(*last_offset < COUNTER_MAX, InvalidFrame::OutOfRange)?;
     check_forks(forks, *last_offset)?;
-    ensure(lineage.len() <= LINEAGE_LEN_MAX, InvalidFrame::Snapshot)?;
+    ensure(epoch_history.len() <= EPOCH_HISTORY_LEN_MAX, InvalidFrame::Snapshot)?;
     ensure(
-        lineage.iter().all(|start| is_valid_epoch(start.epoch.epoch)),
+        epoch_history.iter().all(|start| is_valid_epoch(start.epoch.epoch)),
         InvalidFrame::OutOfRange,
     )?;
     ensure(entries.iter().all(|entry| entry.ttl_ms <= TTL_MS_MAX), InvalidFrame::OutOfRange)?;
@@ -339,9 +341,9 @@ fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
         InvalidFrame::OutOfRange,
     )?;
     // Adding to `last_offset` can't overflow. The other numbers are still unchecked.
-    let is_sorted = lineage.windows(2).all(|pair| pair[0].first <= pair[1].first);
-    let has_valid_start = lineage.first().is_some_and(|start| start.first >= 1);
-    let has_valid_end = lineage.last().is_some_and(|start| start.first <= *last_offset + 1);
+    let is_sorted = epoch_history.windows(2).all(|pair| pair[0].first <= pair[1].first);
+    let has_valid_start = epoch_history.first().is_some_and(|start| start.first >= 1);
+    let has_valid_end = epoch_history.last().is_some_and(|start| start.first <= *last_offset + 1);
     ensure(is_sorted && has_valid_start && has_valid_end, InvalidFrame::Snapshot)?;
     let offsets = entries.iter().map(|entry| entry.publication.offset);
     ensure(
@@ -355,31 +357,28 @@ fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
 }
 
 fn check_forks(forks: &ForksSnapshot, last_offset: u64) -> Result<(), InvalidFrame> {
-    let ForksSnapshot { epochs, aliases, truncated: dropped, merged: taken } = forks;
+    let ForksSnapshot { epochs, positions, gaps, merged } = forks;
     ensure(
-        epochs.len() <= FORKS_MAX && aliases.len() <= FORK_POSITIONS_MAX,
+        epochs.len() <= FORKS_MAX && positions.len() <= FORK_POSITIONS_MAX,
         InvalidFrame::Snapshot,
     )?;
-    ensure(dropped.len() <= FORKS_MAX && taken.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
-    ensure(
-        dropped.iter().all(|dropped| dropped.gap_offset <= last_offset + 1),
-        InvalidFrame::Snapshot,
-    )?;
+    ensure(gaps.len() <= FORKS_MAX && merged.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
+    ensure(gaps.iter().all(|gap| gap.gap_offset <= last_offset + 1), InvalidFrame::Snapshot)?;
     let is_in_range = |at: &Position| is_valid_epoch(at.epoch.epoch) && at.offset < COUNTER_MAX;
-    let is_valid_alias =
-        |alias: &ForkAlias| is_in_range(&alias.position) && alias.operation.number < COUNTER_MAX;
-    ensure(aliases.iter().all(is_valid_alias), InvalidFrame::OutOfRange)?;
-    ensure(dropped.iter().all(|dropped| is_in_range(&dropped.last)), InvalidFrame::OutOfRange)?;
+    let is_valid_position =
+        |fork: &ForkPosition| is_in_range(&fork.position) && fork.operation.number < COUNTER_MAX;
+    ensure(positions.iter().all(is_valid_position), InvalidFrame::OutOfRange)?;
+    ensure(gaps.iter().all(|gap| is_in_range(&gap.last)), InvalidFrame::OutOfRange)?;
     let is_valid_epoch_range =
-        |taken: &MergedEpoch| is_valid_epoch(taken.epoch.epoch) && taken.up_to < COUNTER_MAX;
-    ensure(taken.iter().all(is_valid_epoch_range), InvalidFrame::OutOfRange)?;
-    epochs.iter().try_for_each(|ForkEpoch { epoch, start: ForkStart { first, follows } }| {
+        |merged: &MergedEpoch| is_valid_epoch(merged.epoch.epoch) && merged.up_to < COUNTER_MAX;
+    ensure(merged.iter().all(is_valid_epoch_range), InvalidFrame::OutOfRange)?;
+    epochs.iter().try_for_each(|ForkEpoch { epoch, start: ForkStart { first, previous } }| {
         ensure(
             is_valid_epoch(epoch.epoch) && (1..COUNTER_MAX).contains(first),
             InvalidFrame::OutOfRange,
         )?;
-        ensure(follows.as_ref().is_none_or(is_in_range), InvalidFrame::OutOfRange)?;
-        ensure(*first - 1 == follows.map_or(0, |follows| follows.offset), InvalidFrame::Snapshot)
+        ensure(previous.as_ref().is_none_or(is_in_range), InvalidFrame::OutOfRange)?;
+        ensure(*first - 1 == previous.map_or(0, |previous| previous.offset), InvalidFrame::Snapshot)
     })
 }
 
@@ -425,7 +424,7 @@ mod tests {
                 live,
                 failed: departed,
                 last,
-                compact: None,
+                omissions: None,
                 replica_sets: vec![],
             };
             check(&PeerFrame::Promise(promise), 64)
@@ -442,7 +441,7 @@ mod tests {
         let stream = StreamSnapshot {
             channel,
             options: ChannelOptions::default(),
-            lineage: vec![],
+            epoch_history: vec![],
             last_offset: 3,
             low: 0,
             committed: 0,
@@ -455,9 +454,9 @@ mod tests {
         };
         let check_pulled = |stream| {
             let (applied, streams, detached) = (vec![], vec![stream], vec![]);
-            let (keys, users) = (vec![], vec![]);
+            let (keys, users, extensions) = (vec![], vec![], None);
             let snapshots =
-                vec![SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }];
+                vec![SlotSnapshot { slot, applied, streams, detached, keys, users, extensions }];
             let (claim, pull, number, last) = (0, 1, 1, true);
             check(&PeerFrame::Pulled { claim, pull, number, snapshots, last }, 64)
         };
@@ -468,12 +467,12 @@ mod tests {
         );
 
         let start = |first| EpochStart { epoch: StreamEpoch::NONE, first };
-        let started = StreamSnapshot { lineage: vec![start(1)], ..stream };
+        let started = StreamSnapshot { epoch_history: vec![start(1)], ..stream };
         assert_eq!(check_pulled(started.clone()), Ok(()));
         for first in [0, 5, u64::MAX] {
-            let lineage = vec![start(first)];
+            let epoch_history = vec![start(first)];
             assert_eq!(
-                check_pulled(StreamSnapshot { lineage, ..started.clone() }),
+                check_pulled(StreamSnapshot { epoch_history, ..started.clone() }),
                 Err(InvalidFrame::Snapshot)
             );
         }

@@ -71,7 +71,8 @@ pub enum Record {
         committed: u64,
     },
     /// A snapshot from another node, which was merged into the local slot data.
-    Merged {
+    #[serde(rename = "Merged")]
+    MergedSnapshot {
         /// The snapshot.
         snapshot: SlotSnapshot,
         /// Whether it came from the slot's owner.
@@ -91,8 +92,8 @@ pub enum Record {
 /// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// The nodes that were recently members.
-    pub recent: Vec<NodeName>,
+    /// The last known members.
+    pub last_known: Vec<NodeName>,
     /// The stable membership.
     pub stable: Vec<NodeName>,
 }
@@ -100,20 +101,20 @@ pub struct Members {
 impl Members {
     /// The nodes of both lists.
     pub fn all(&self) -> BTreeSet<&NodeName> {
-        self.recent.iter().chain(&self.stable).collect()
+        self.last_known.iter().chain(&self.stable).collect()
     }
 
     /// Records that a node was renamed. Does nothing if the new name is listed already.
     pub fn rename(&mut self, old_name: &NodeName, new_name: &NodeName) {
         if !self.all().contains(new_name) {
-            let names = self.recent.iter_mut().chain(&mut self.stable);
+            let names = self.last_known.iter_mut().chain(&mut self.stable);
             names.filter(|name| *name == old_name).for_each(|name| *name = new_name.clone());
         }
     }
 
     /// The two records that store these lists.
     pub fn records(&self) -> [Record; 2] {
-        [&self.stable, &self.recent].map(|names| Record::Members { names: names.clone() })
+        [&self.stable, &self.last_known].map(|names| Record::Members { names: names.clone() })
     }
 }
 
@@ -132,7 +133,7 @@ pub struct SegmentHeader {
     pub cluster_time_ms: u64,
     /// The number of the first file of this run. A run starts when the node begins to write from memory: at startup,
     /// and after a failure. It doesn't continue any earlier file.
-    pub run: u64,
+    pub first_file_of_run: u64,
 }
 
 /// Why a segment can't be read to its end.

@@ -1,10 +1,10 @@
 //! Mutation testing: protocol rules that a test build can disable. A simulation or a test must then fail. Only builds
-//! with `--cfg mutants` can disable a rule; in all others [`without`] is `false` at compile time. In such a build, the
-//! environment variable `ORBWEB_WITHOUT` names the disabled rule.
+//! with `--cfg mutants` can disable a rule; in all others [`is_disabled`] is `false` at compile time. In such a build,
+//! the environment variable `ORBWEB_WITHOUT` names the disabled rule.
 //!
-//! To add a rule, name it in the list below, and call [`without`] where the code enforces it. `.ci/sim mutants` then
-//! expects the simulations to fail without it. The tables in that script list the rules that need a directed test or
-//! complete nodes.
+//! To add a rule, name it in the list below, and call [`is_disabled`] where the code enforces it. `.ci/sim mutants`
+//! then expects the simulations to fail without it. The tables in that script list the rules that need a directed test
+//! or complete nodes.
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident = $name:literal,)+) => {
@@ -202,12 +202,12 @@ rules! {
 
 /// Whether a rule is disabled.
 #[cfg(not(mutants))]
-pub const fn without(_rule: Rule) -> bool {
+pub const fn is_disabled(_rule: Rule) -> bool {
     false
 }
 
 #[cfg(mutants)]
-pub use switch::{switch_off, without};
+pub use switch::{is_disabled, switch_off};
 
 #[cfg(mutants)]
 mod switch {
@@ -227,7 +227,7 @@ mod switch {
     ///
     /// # Panics
     /// If `ORBWEB_WITHOUT` is set to a name that no rule has.
-    pub fn without(rule: Rule) -> bool {
+    pub fn is_disabled(rule: Rule) -> bool {
         OFF.load(Ordering::Relaxed) == rule as u8
     }
 

@@ -24,7 +24,7 @@ use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
 use super::msgpack;
 pub use change::{Change, FollowRequest, SlotTail, TailAck};
-pub use claim::{ClaimResponse, CompactResponse, FailedMember};
+pub use claim::{ClaimOmissions, ClaimResponse, FailedMember};
 pub use control::{
     ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
     Subscription,
@@ -40,8 +40,9 @@ pub use slots::{
 };
 pub use snapshot::{
     ChangeRange, DetachedPublication, DetachedSnapshot, EntrySnapshot, EpochStart, FieldSnapshot,
-    ForkAlias, ForkEpoch, ForkStart, ForksSnapshot, KeySnapshot, MergedEpoch, RecordsPart, Removal,
-    RemovalSnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot, TruncatedFork, UserSnapshot,
+    ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, KeySnapshot, MergedEpoch,
+    RecordsPart, Removal, RemovalSnapshot, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
+    UserSnapshot,
 };
 pub use value::{
     ChangeLink, EpochChanges, HistoryOrigin, PurgedKey, ReplySnapshot, TablePart, TableVersion,
@@ -158,7 +159,7 @@ pub enum PeerFrame {
         /// The channel.
         channel: Channel,
         /// The preceding position; `None` if that is the previous offset of the same epoch.
-        follows: Option<Position>,
+        previous: Option<Position>,
         /// The publication.
         publication: Publication,
     },
@@ -221,7 +222,7 @@ pub enum PeerFrame {
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
-        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows a [`CompactResponse`]
+        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows [`ClaimOmissions`]
         /// (version 4).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         live_hash: Option<u64>,
@@ -300,14 +301,16 @@ pub enum PeerFrame {
         slots: Vec<FollowAck>,
     },
     /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
-    Confirm {
+    #[serde(rename = "Confirm")]
+    LeaseRequest {
         /// The request number.
         number: u64,
         /// The slots, with the terms of the sender's epochs.
         slots: Vec<SlotTerm>,
     },
-    /// The response to `Confirm`: these epochs are still the highest. `Fenced` lists the others (control lane).
-    Confirmed {
+    /// The response to `LeaseRequest`: these epochs are still the highest. `Fenced` lists the others (control lane).
+    #[serde(rename = "Confirmed")]
+    LeaseGrant {
         /// The request number.
         number: u64,
         /// The slots, with the terms from the request.

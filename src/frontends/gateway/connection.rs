@@ -126,7 +126,7 @@ impl<S: Socket> Connection<S> {
                 true => Decoder::default(),
                 false => Decoder::with_compression(),
             },
-            backlog: Backlog::new(rules.bounds.unread_bytes()),
+            backlog: Backlog::new(rules.client_limits.unread_bytes()),
             large_reads: None,
             pre_connect: None,
             deferred: DeferredCommands::default(),

@@ -5,13 +5,13 @@
 //! Each connection has a [`ConnectionQuota`]. The handshake creates it ([`QuotaTracker::admit`]), and the session keeps
 //! it until the connection closes. The gateway checks it at three points:
 //!
-//! - [`ConnectionQuota::sign_in`], when a connect command has identified the user. If the user has too many connections, this
-//!   one is closed with 3504, and SDKs don't reconnect. If the user connects too often, it is closed with 3013, and
-//!   SDKs reconnect later.
-//! - [`ConnectionQuota::count_command`], for each command, in addition to the connection's own token bucket. On [`LimitExceeded`], the
-//!   connection is closed with 3013.
-//! - [`ConnectionQuota::count_request`], before a command is executed. It counts publications, and requests that concern a
-//!   namespace. On [`LimitExceeded`], the reply is error 111, and SDKs may retry.
+//! - [`ConnectionQuota::acquire_for_user`], when a connect command has identified the user. If the user has too many
+//!   connections, this one is closed with 3504, and SDKs don't reconnect. If the user connects too often, it is closed
+//!   with 3013, and SDKs reconnect later.
+//! - [`ConnectionQuota::count_command`], for each command, in addition to the connection's own token bucket. On
+//!   [`LimitExceeded`], the connection is closed with 3013.
+//! - [`ConnectionQuota::count_request`], before a command is executed. It counts publications, and requests that
+//!   concern a namespace. On [`LimitExceeded`], the reply is error 111, and SDKs may retry.
 //!
 //! A [`LimitExceeded`] is counted and logged before it is returned. Its message is for the client.
 use std::collections::HashMap;
@@ -60,7 +60,7 @@ pub struct QuotaTracker {
     started: Instant,
     connects: SharedTokenBucket,
     refusals: Arc<Refusals>,
-    subjects: Mutex<UsageTable>,
+    usage: Mutex<UsageTable>,
 }
 
 /// The limits that currently apply.
@@ -74,7 +74,7 @@ struct ActiveLimits {
 /// ones.
 #[derive(Debug, Default)]
 struct UsageTable {
-    entries: HashMap<Subject, Arc<Usage>>,
+    entries: HashMap<QuotaKey, Arc<Usage>>,
     sweep_len: usize,
 }
 
@@ -82,7 +82,7 @@ struct UsageTable {
 /// refilled; otherwise reconnecting would reset them.
 #[derive(Debug)]
 struct Usage {
-    subject: Subject,
+    key: QuotaKey,
     connections: AtomicU32,
     connects: SharedTokenBucket,
     rates: TrafficLimiters,
@@ -96,7 +96,7 @@ struct TrafficLimiters {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Subject {
+enum QuotaKey {
     User(Arc<str>),
     Address(IpAddr),
     /// An app whose clients use a dialect.
@@ -123,7 +123,7 @@ impl QuotaTracker {
             started: Instant::now(),
             connects: SharedTokenBucket::default(),
             refusals,
-            subjects: Mutex::default(),
+            usage: Mutex::default(),
         }
     }
 
@@ -147,7 +147,7 @@ impl QuotaTracker {
             return Ok(ConnectionQuota::default());
         }
         let address = match address.has_limits() {
-            true => Some(self.acquire(Subject::Address(client_network(from)), address)?),
+            true => Some(self.acquire(QuotaKey::Address(client_network(from)), address)?),
             false => None,
         };
         Ok(ConnectionQuota(Some(Box::new(UsageHandles {
@@ -167,7 +167,7 @@ impl QuotaTracker {
     ) -> Result<(), LimitExceeded> {
         if connections_max > 0 {
             let quota = Quota { connections_max, ..Quota::default() };
-            let usage = self.acquire(Subject::App(app.into()), &quota)?;
+            let usage = self.acquire(QuotaKey::App(app.into()), &quota)?;
             let empty = || {
                 Box::new(UsageHandles {
                     tracker: self.clone(),
@@ -182,9 +182,9 @@ impl QuotaTracker {
     }
 
     /// Counts a new connection of a user, address or app.
-    fn acquire(&self, subject: Subject, quota: &Quota) -> Result<Arc<Usage>, LimitExceeded> {
+    fn acquire(&self, key: QuotaKey, quota: &Quota) -> Result<Arc<Usage>, LimitExceeded> {
         let now = self.now();
-        let usage = lock(&self.subjects).get_or_insert(subject, now);
+        let usage = lock(&self.usage).get_or_insert(key, now);
         if !usage.connects.try_take(now, Rate::per_second(quota.connects_per_second)) {
             return Err(self.exceeded(&usage, LimitKind::Connects, quota.connects_per_second));
         }
@@ -199,9 +199,9 @@ impl QuotaTracker {
     /// Releases a closed connection.
     fn release(&self, usage: Arc<Usage>) {
         usage.connections.fetch_sub(1, Ordering::Relaxed);
-        let subject = usage.subject.clone();
+        let key = usage.key.clone();
         drop(usage);
-        lock(&self.subjects).remove_if_idle(&subject, self.now());
+        lock(&self.usage).remove_if_idle(&key, self.now());
     }
 
     fn count_in_namespace(&self, channel: &str, is_publication: bool) -> Result<(), LimitExceeded> {
@@ -219,16 +219,16 @@ impl QuotaTracker {
     }
 
     fn exceeded(&self, usage: &Usage, kind: LimitKind, max: u32) -> LimitExceeded {
-        let scope = match usage.subject {
-            Subject::User(_) => LimitScope::User,
-            Subject::Address(_) => LimitScope::Address,
-            Subject::App(_) => LimitScope::App,
+        let scope = match usage.key {
+            QuotaKey::User(_) => LimitScope::User,
+            QuotaKey::Address(_) => LimitScope::Address,
+            QuotaKey::App(_) => LimitScope::App,
         };
-        self.refuse(LimitExceeded { scope, kind, max }, &usage.subject)
+        self.refuse(LimitExceeded { scope, kind, max }, &usage.key)
     }
 
-    fn refuse(&self, exceeded: LimitExceeded, subject: &dyn fmt::Display) -> LimitExceeded {
-        self.refusals.record(exceeded.cause(), || format!("{subject}: {exceeded}"));
+    fn refuse(&self, exceeded: LimitExceeded, key: &dyn fmt::Display) -> LimitExceeded {
+        self.refusals.record(exceeded.cause(), || format!("{key}: {exceeded}"));
         exceeded
     }
 
@@ -239,19 +239,19 @@ impl QuotaTracker {
 }
 
 impl UsageTable {
-    fn get_or_insert(&mut self, subject: Subject, now: u64) -> Arc<Usage> {
+    fn get_or_insert(&mut self, key: QuotaKey, now: u64) -> Arc<Usage> {
         if self.entries.len() >= self.sweep_len.max(SWEEP_LEN_MIN) {
             self.entries.retain(|_, usage| !is_idle(usage, now));
             self.sweep_len = 2 * self.entries.len();
             self.entries.shrink_to(self.sweep_len);
         }
-        let usage = self.entries.entry(subject);
-        usage.or_insert_with_key(|subject| Arc::new(Usage::new(subject.clone()))).clone()
+        let usage = self.entries.entry(key);
+        usage.or_insert_with_key(|key| Arc::new(Usage::new(key.clone()))).clone()
     }
 
-    fn remove_if_idle(&mut self, subject: &Subject, now: u64) {
-        if self.entries.get(subject).is_some_and(|usage| is_idle(usage, now)) {
-            self.entries.remove(subject);
+    fn remove_if_idle(&mut self, key: &QuotaKey, now: u64) {
+        if self.entries.get(key).is_some_and(|usage| is_idle(usage, now)) {
+            self.entries.remove(key);
         }
     }
 }
@@ -263,13 +263,13 @@ fn is_idle(usage: &Arc<Usage>, now: u64) -> bool {
 }
 
 impl Usage {
-    fn new(subject: Subject) -> Self {
+    fn new(key: QuotaKey) -> Self {
         let (connects, rates) = (SharedTokenBucket::default(), TrafficLimiters::default());
-        Self { subject, connections: AtomicU32::new(0), connects, rates }
+        Self { key, connections: AtomicU32::new(0), connects, rates }
     }
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for QuotaKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::User(user) => write!(f, "user {user}"),
@@ -282,11 +282,11 @@ impl fmt::Display for Subject {
 impl ConnectionQuota {
     /// Counts the connection against its user's quota. Anonymous clients don't count as one user: only the limits of
     /// their address apply.
-    pub fn sign_in(&mut self, user: &Arc<str>) -> Result<(), LimitExceeded> {
+    pub fn acquire_for_user(&mut self, user: &Arc<str>) -> Result<(), LimitExceeded> {
         let Some(handles) = &mut self.0 else { return Ok(()) };
         let quota = handles.tracker.limits.load().quotas.user;
         if quota.has_limits() && !user.is_empty() && handles.user.is_none() {
-            handles.user = Some(handles.tracker.acquire(Subject::User(user.clone()), &quota)?);
+            handles.user = Some(handles.tracker.acquire(QuotaKey::User(user.clone()), &quota)?);
         }
         Ok(())
     }

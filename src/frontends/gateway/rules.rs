@@ -74,7 +74,7 @@ pub struct GatewayConfig {
     /// How many clients may be connected.
     pub limits: ConnectionLimits,
     /// The limits of one connection.
-    pub bounds: ClientLimits,
+    pub client_limits: ClientLimits,
     /// The limits of one user and one address. Default no limit.
     pub quotas: Quotas,
     /// The ping interval and the connection timeouts.
@@ -147,7 +147,7 @@ impl GatewayConfig {
             hosts: AllowedHosts::default(),
             proxies: Vec::new(),
             limits: ConnectionLimits::default(),
-            bounds: ClientLimits::default(),
+            client_limits: ClientLimits::default(),
             quotas: Quotas::default(),
             timeouts: Timeouts::default(),
             rebalance: true,

@@ -193,7 +193,7 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let max = ctx.rules.bounds.message_max.0;
+        let max = ctx.rules.client_limits.message_max.0;
         let reason = format!("the command has {bytes} bytes; at most {max} are allowed");
         let refusal = CommandRefusal::new(ErrorCode::LimitExceeded, reason);
         refusal.record(&ctx.rules.refusals, &self.info);
@@ -256,16 +256,16 @@ impl Session {
             Method::Publish(request) => self.publish(id, &request, ctx, effects),
             Method::Presence(request) => {
                 let outbound = self.request_builder(ctx).presence(id, &request, Query::Presence)?;
-                self.requests.send(outbound, &ctx.rules.bounds, effects)
+                self.requests.send(outbound, &ctx.rules.client_limits, effects)
             }
             Method::PresenceStats(request) => {
                 let outbound =
                     self.request_builder(ctx).presence(id, &request, Query::PresenceStats)?;
-                self.requests.send(outbound, &ctx.rules.bounds, effects)
+                self.requests.send(outbound, &ctx.rules.client_limits, effects)
             }
             Method::History(request) => {
                 let outbound = self.request_builder(ctx).history(id, &request)?;
-                self.requests.send(outbound, &ctx.rules.bounds, effects)
+                self.requests.send(outbound, &ctx.rules.client_limits, effects)
             }
             Method::Rpc(request) => self.rpc(id, &request, ctx, effects),
             Method::Refresh(request) => self.refresh(id, &request, ctx, effects),
@@ -302,8 +302,8 @@ impl Session {
             }
             ExpectedReply::HistoryEpoch(since) => {
                 let (id, outbound) = (since.id, since.into_request(&reply, ctx));
-                let result =
-                    outbound.and_then(|it| self.requests.send(it, &ctx.rules.bounds, effects));
+                let result = outbound
+                    .and_then(|it| self.requests.send(it, &ctx.rules.client_limits, effects));
                 if let Err(refusal) = result {
                     effects.refuse(id, refusal);
                 }
@@ -320,7 +320,7 @@ impl Session {
 /// Reports recovery as failed if the client missed more publications than the recovery limit. While slow consumers
 /// exhaust the memory budget, a client that missed any publication must retry.
 fn limit_recovery(reply: Reply, ctx: Context<'_>) -> Reply {
-    let max = ctx.rules.bounds.recovery_max as usize;
+    let max = ctx.rules.client_limits.recovery_max as usize;
     match reply {
         Reply::Subscribed(missed) if missed.publications.len() > max => {
             let (recovered, publications) = (false, Vec::new());

@@ -197,7 +197,7 @@ impl<S: Socket> Shard<S> {
         self.subscriptions.apply_config(&rules.channels);
         self.connections.reload_dialects(rules.dialect_acceptor.as_deref());
         rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
-        let (now, old, new) = (self.wheel.now(), &self.rules.bounds, &rules.bounds);
+        let (now, old, new) = (self.wheel.now(), &self.rules.client_limits, &rules.client_limits);
         if old.commands_per_second != new.commands_per_second {
             for (_, connection) in &mut self.connections.slab {
                 connection.change_command_rate(now, old, new);

@@ -177,7 +177,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
             self.check(&header)?;
             let end = header.len + header.payload_len;
             if rest.len() < end {
-                // A frame that passed the check is far below `u32::MEMORY_MAX`.
+                // A frame that passed the check is far below `u32::MAX`.
                 return Ok((used, end as u32));
             }
             let payload = &mut rest[header.len..end];

@@ -1,6 +1,6 @@
-//! Backs up client state, so that workers get `onClose` for the clients of a dead node. Each node reports its clients
-//! and their sessions to another node, its backup node. When the node dies, its backup node sends `onClose` to workers:
-//! once for each client, and never for a client of a live node. This module does no I/O and reads no clock.
+//! Backs up client state, so that workers get `onClose` for the clients of a dead node. Each node sends updates about
+//! its clients and their sessions to another node, its backup node. When the node dies, its backup node sends `onClose`
+//! to workers: once for each client, and never for a client of a live node. This module does no I/O and reads no clock.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, SocketAddrV4};
 
@@ -12,12 +12,12 @@ use super::frame::{BodyFormat, ClientOrigin, ON_CLOSE};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 
-mod reporter;
+mod sender;
 mod store;
 #[cfg(test)]
 mod tests;
 
-pub use reporter::BackupReporter;
+pub use sender::BackupSender;
 pub use store::{BackupAction, BackupStore};
 
 /// The nodes that serve GatewayWorker applications, according to membership.
@@ -57,7 +57,7 @@ impl Cluster {
         matching.map(|(node, _)| *node).collect()
     }
 
-    /// The node to which `local_node` reports its clients: the next one in address order.
+    /// The node to which `local_node` sends its updates: the next one in address order.
     pub fn backup_node(&self, local_node: Incarnation) -> Option<Incarnation> {
         let own_key = (self.nodes.get(&local_node)?.address, local_node);
         let others = self.nodes.iter().filter(|(node, it)| **node != local_node && !it.is_draining);
@@ -109,16 +109,16 @@ impl ClientBackup {
     }
 }
 
-/// A node's report to its backup node.
+/// A node's update to its backup node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupReport {
+pub struct BackupUpdate {
     /// The address at which workers reach the sender.
     pub node_address: SocketAddrV4,
     /// Counts how often the sender has started a full sync.
     pub generation: u64,
-    /// Whether this report starts a full sync, so that the backup node must discard all earlier reports.
+    /// Whether this update starts a full sync, so that the backup node must discard all earlier updates.
     pub reset: bool,
-    /// Whether the backup node knows all clients after this report.
+    /// Whether the backup node knows all clients after this update.
     pub complete: bool,
     /// Clients that have disconnected.
     pub removed: Vec<u32>,

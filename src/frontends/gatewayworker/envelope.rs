@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backup::BackupReport;
+use super::backup::BackupUpdate;
 use super::peer_gateways::PeerPacket;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
@@ -19,10 +19,11 @@ pub(super) enum Envelope {
     /// A packet of the reliable channel between peer gateways.
     #[serde(rename = "Words")]
     Packet(PeerPacket),
-    /// A node's report to its backup node. The response says whether it was stored.
-    Report { request_id: u64, report: BackupReport },
-    /// Requests approval to send `onClose` for the clients of a dead node. `generation` is that of the node's last
-    /// report to the sender.
+    /// A node's update to its backup node. The response says whether it was stored.
+    #[serde(rename = "Report")]
+    Update { request_id: u64, update: BackupUpdate },
+    /// Requests a vote on whether the sender may send `onClose` for the clients of a dead node. `generation` is that of
+    /// the node's last update to the sender.
     Died { request_id: u64, node: Incarnation, generation: u64 },
     #[serde(rename = "Answer")]
     Response { request_id: u64, accepted: bool },
@@ -47,7 +48,7 @@ mod tests {
     fn envelopes_round_trip() {
         let node = "10.0.0.1:1236".parse().expect("an address");
         let (removed, updated) = (vec![7], Vec::new());
-        let report = BackupReport {
+        let update = BackupUpdate {
             node_address: node,
             generation: 1,
             reset: true,
@@ -56,7 +57,7 @@ mod tests {
             updated,
         };
         for envelope in [
-            Envelope::Report { request_id: 1, report },
+            Envelope::Update { request_id: 1, update },
             Envelope::Died { request_id: 2, node: Incarnation(9), generation: 7 },
             Envelope::Response { request_id: 2, accepted: true },
         ] {

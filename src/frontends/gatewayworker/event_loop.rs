@@ -41,8 +41,8 @@ mod rpc;
 mod worker_outage;
 mod writes;
 
-use backup::{BackupReports, Backups};
-pub(super) use backup::{backup_synced, report_to_backup, watch_for_dead_nodes};
+use backup::{BackupUpdates, Backups};
+pub(super) use backup::{backup_synced, send_backup_updates, watch_for_dead_nodes};
 pub(super) use bridge::receive_from_state_machines;
 pub(super) use client_events::{all_clients_closed, serve as serve_client};
 pub use clients::CLIENT_BACKLOG_MAX;
@@ -81,8 +81,8 @@ pub(super) struct EventLoop {
     rpc: NodeRpc,
     /// Local queries that wait for peer gateways, and deferred queries from peer gateways.
     queries: PendingQueries,
-    /// Reports the local clients to this node's backup node.
-    backup_reports: BackupReports,
+    /// Sends updates about the local clients to this node's backup node.
+    backup_updates: BackupUpdates,
     backups: Backups,
     /// Tracks periods without workers, and buffers `onClose` events during them.
     outage: WorkerOutage,
@@ -140,7 +140,7 @@ impl EventLoop {
             direct_links: DirectLinks::default(),
             rpc: NodeRpc::new(transport),
             queries: PendingQueries::default(),
-            backup_reports: BackupReports::default(),
+            backup_updates: BackupUpdates::default(),
             backups: Backups::default(),
             outage: WorkerOutage::default(),
             state_changed,

@@ -55,7 +55,7 @@ use announce::announce;
 use bridge::{Bridge, BridgeConfig, BridgeContext};
 use event_loop::{
     EventLoop, EventLoopRef, all_clients_closed, backup_synced, flush_after_turns, flush_all,
-    peers_synced, receive_from_state_machines, report_to_backup, run_turn, serve_client,
+    peers_synced, receive_from_state_machines, run_turn, send_backup_updates, serve_client,
     serve_link, serve_shortcut, watch_for_dead_nodes,
 };
 use orbweb_gateway::AdmissionControl;
@@ -289,7 +289,7 @@ async fn serve(
     );
     tasks::local::spawn_critical(
         "GatewayWorker backup reports",
-        report_to_backup(event_loop.clone(), local_node, cluster.clone()),
+        send_backup_updates(event_loop.clone(), local_node, cluster.clone()),
     );
     tasks::local::spawn_critical(
         "GatewayWorker dead node detection",

@@ -111,7 +111,7 @@ impl Persistence {
             slots: config.slots,
             node,
             cluster_time_ms: 0,
-            run: 1,
+            first_file_of_run: 1,
         };
         let log = DiskLog::new(files, header, &on_disk)
             .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
@@ -202,7 +202,8 @@ impl Persistence {
             let mut log = self.log.lock().await;
             let Some(open_log) = log.take() else { return };
             let write_age = age_written_at.elapsed() >= AGE_WRITE_INTERVAL;
-            let members = Members { recent: awaited_nodes.names(), stable: self.stable.names() };
+            let members =
+                Members { last_known: awaited_nodes.names(), stable: self.stable.names() };
             let Some((open_log, written)) = self.write_all(open_log, members, write_age).await
             else {
                 return;
@@ -300,7 +301,7 @@ impl Persistence {
     ) -> Result<(), DataDirError> {
         let Some(log) = self.log.lock().await.take() else { return Ok(()) };
         let present = members.into_iter().collect();
-        let members = Members { recent: present, stable: self.stable.names() };
+        let members = Members { last_known: present, stable: self.stable.names() };
         let Some((log, mut written)) = self.write_all(log, members.clone(), false).await else {
             return Ok(());
         };

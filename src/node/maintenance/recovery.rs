@@ -13,7 +13,7 @@ use orbweb_membership::MemberState;
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::NodeName;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
 
@@ -82,10 +82,10 @@ pub fn next_step(
     }
     let seen: BTreeSet<&NodeName> = others.iter().map(|report| &report.name).chain([me]).collect();
     let missing = |nodes: BTreeSet<&NodeName>| nodes.difference(&seen).copied().cloned().collect();
-    let recent: Vec<NodeName> = missing(members.recent.iter().collect());
-    if !without(Rule::WaitForOthers) {
-        if may_wait && !recent.is_empty() {
-            return RecoveryStep::Wait(recent);
+    let last_known: Vec<NodeName> = missing(members.last_known.iter().collect());
+    if !is_disabled(Rule::WaitForOthers) {
+        if may_wait && !last_known.is_empty() {
+            return RecoveryStep::Wait(last_known);
         }
         if !quorum.is_met(&seen, &members.all()) {
             return RecoveryStep::Wait(missing(members.all()));
@@ -241,7 +241,7 @@ mod tests {
         may_wait: bool,
     ) -> RecoveryStep {
         let names = |nodes: &[&str]| nodes.iter().copied().map(name).collect();
-        let members = Members { recent: names(present), stable: names(stable) };
+        let members = Members { last_known: names(present), stable: names(stable) };
         let quorum = RestartQuorum::from_config(&Config { copies: 2, ..Config::default() });
         next_step(&name("a"), (1_000, &members), reports, (may_wait, quorum))
     }
@@ -271,16 +271,16 @@ mod tests {
     fn nodes_that_all_have_new_names_find_each_other() {
         let names = |nodes: &[&str]| -> Vec<NodeName> { nodes.iter().copied().map(name).collect() };
         let present = names(&["a", "old-b", "old-c"]);
-        let mut members = Members { stable: present.clone(), recent: present };
+        let mut members = Members { stable: present.clone(), last_known: present };
         let renamed = |now: &str, before: &str| {
             let former_name = Some(name(before));
             NodeReport { former_name, ..report(now, NodeState::Joining, 1_000) }
         };
         let reports = [report("a", NodeState::Joining, 1_000), renamed("b", "old-b")];
         apply_renames(&mut members, &reports);
-        assert_eq!(members.recent, names(&["a", "b", "old-c"]));
+        assert_eq!(members.last_known, names(&["a", "b", "old-c"]));
         apply_renames(&mut members, &[renamed("c", "old-c"), renamed("x", "y")]);
-        assert_eq!([&members.recent, &members.stable], [&names(&["a", "b", "c"]); 2]);
+        assert_eq!([&members.last_known, &members.stable], [&names(&["a", "b", "c"]); 2]);
     }
 
     #[test]

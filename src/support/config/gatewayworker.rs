@@ -51,8 +51,8 @@ declare_settings! {
         pub pings_unanswered_max: u32 = 0;
         /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
         /// namespace, and a client with a uid has that user's inbox. See [shared
-        /// rooms](from-gatewayworker.md#bridging-gatewayworker-and-sdk-clients) for details. Must be the same on all
-        /// nodes. Default: none, and the two kinds of clients are isolated from each other.
+        /// rooms](from-gatewayworker.md#bridging-gatewayworker-and-centrifuge-clients) for details. Must be the same on
+        /// all nodes. Default: none, and the two kinds of clients are isolated from each other.
         pub namespace: Option<String> =>
             allowed("the name of a namespace, such as chat"),
             check(|name| name.as_ref().is_none_or(|name| !name.is_empty()));

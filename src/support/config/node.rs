@@ -96,8 +96,9 @@ declare_settings! {
             allowed("a whole number from 1 to 5"),
             check(|copies| (1..=COPIES_MAX).contains(copies));
         /// What a node does while it sees fewer nodes than `copies`. half: after 3 s it serves with fewer replicas, if
-        /// it sees at least half of the stable membership. refuse: it doesn't serve. accept: after 3 s it always serves
-        /// with fewer replicas, so both sides of a network partition accept publications independently.
+        /// it sees at least half of the [stable membership](concepts.md#nodes). refuse: it doesn't serve. accept: after
+        /// 3 s it always serves with fewer replicas, so both sides of a network partition accept publications
+        /// independently.
         pub degraded: DegradedMode => cluster_wide;
         /// Which sides of a network partition keep serving. serve: every side that has at least `copies` nodes;
         /// diverged streams are merged later. majority: only a side with more than half of the stable membership, so
@@ -163,7 +164,7 @@ declare_settings! {
         /// Client connections.
         pub client: ClientConfig => table(ClientConfig::settings());
         /// Limits per connection and per publication. [`crate::settings`] lists them among the settings of two tables.
-        pub bounds: ClientLimits => skip;
+        pub client_limits: ClientLimits => skip;
         /// Limits per user.
         pub per_user: Quota => table(Quota::per_user());
         /// Limits per client address.

@@ -75,9 +75,10 @@ declare_settings! {
         pub redis: RedisConfig => table(RedisConfig::settings());
         /// The ports for Workerman's Channel and GlobalData.
         pub workerman: WorkermanConfig => table(WorkermanConfig::settings());
-        /// A namespace whose channels your processes share with clients. A message that a process publishes to
-        /// `NAMESPACE:x` on these ports also reaches the clients of that channel, and the channel's publications reach
-        /// the processes that are subscribed to its name. Must be the same on all nodes. Default: none.
+        /// A namespace whose channels backend processes on the Redis or Workerman ports share with clients. A message
+        /// that a process publishes to `NAMESPACE:x` on these ports also reaches the clients of that channel, and the
+        /// channel's publications reach the processes that are subscribed to its name. Must be the same on all nodes.
+        /// Default: none.
         pub shared_namespace: Option<String> => cluster_wide;
     }
 }
@@ -86,9 +87,9 @@ declare_settings! {
     /// The settings of the Redis-compatible port.
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct RedisConfig in "redis." {
-        /// Listen address of the Redis-compatible port for your processes, such as 6379. An address that other machines
-        /// can reach requires `redis.password` or `redis.api_keys`. A Unix socket is accessible to the node's user and
-        /// group. Default: none, the port is closed.
+        /// Listen address of the Redis-compatible port for backend processes, such as 6379. An address that other
+        /// machines can reach requires `redis.password` or `redis.api_keys`. A Unix socket is accessible to the node's
+        /// user and group. Default: none, the port is closed.
         pub listen: Option<PortAddress>;
         /// The address that is advertised to clients that query a node as their Sentinel. Default: `redis.listen`; if
         /// that is 0.0.0.0, its port on the address advertised to other nodes.

@@ -15,10 +15,10 @@ pub static CHANNEL_SETTINGS: LazyLock<Vec<Setting<Namespace>>> = LazyLock::new(N
 
 static SETTINGS: LazyLock<Vec<Setting<Config>>> = LazyLock::new(|| {
     let mut all = Config::settings();
-    // `bounds` has no table of its own: its keys are in `[client]` and at the top level.
+    // `client_limits` has no table of its own: its keys are in `[client]` and at the top level.
     let (client, top_level): (Vec<_>, Vec<_>) = ClientLimits::settings()
         .into_iter()
-        .map(|setting| setting.within::<Config>(|it| &it.bounds, |it| &mut it.bounds))
+        .map(|setting| setting.within::<Config>(|it| &it.client_limits, |it| &mut it.client_limits))
         .partition(|setting| setting.key.starts_with("client."));
     for (previous, limits) in [("client.connects_per_second", client), ("memory_max", top_level)] {
         let index = all.iter().position(|it| it.key == previous).expect("a declared key") + 1;

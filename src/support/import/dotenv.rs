@@ -1,13 +1,13 @@
 //! Parses an application's `.env` file. Unlike Docker's env files, it may have trailing comments, multi-line values,
 //! and `${NAME}` references to earlier variables.
-use super::values::ProcessVariables;
+use super::values::EnvVars;
 
 /// Maximum length of an expanded value in bytes. Otherwise a few lines could grow it exponentially.
 const VALUE_BYTES_MAX: usize = 4096;
 
 /// Parses the variables of the file. Lines that set none are skipped.
-pub(super) fn read(text: &str) -> ProcessVariables {
-    let mut variables = ProcessVariables::new();
+pub(super) fn read(text: &str) -> EnvVars {
+    let mut variables = EnvVars::new();
     for line in text.lines().map(str::trim) {
         let line = line.strip_prefix("export ").unwrap_or(line);
         let Some((name, value)) = line.split_once('=') else { continue };
@@ -27,7 +27,7 @@ pub(super) fn read(text: &str) -> ProcessVariables {
 }
 
 /// Expands the references to known variables in a value. Other references stay unchanged.
-fn expand(mut value: &str, variables: &ProcessVariables) -> String {
+fn expand(mut value: &str, variables: &EnvVars) -> String {
     let mut expanded = String::new();
     while let Some((before, after)) = value.split_once("${") {
         let Some((name, rest)) = after.split_once('}') else { break };

@@ -10,7 +10,7 @@ use super::env_vars::{Variables, from_flags, is_centrifugo_variable, parse_env_f
 use super::known_keys::is_top_level_key;
 use super::old_file::OldFile;
 use super::tree::Tree;
-use super::values::ProcessVariables;
+use super::values::EnvVars;
 use orbweb_runtime::files::text::read_text;
 
 const PROGRAM: &str = "centrifugo";
@@ -30,7 +30,7 @@ pub(super) struct EmbeddedConfig {
     pub(super) tree: Tree,
     pub(super) variables: Variables,
     /// The variables from the `.env` file next to a Compose file.
-    pub(super) environment: ProcessVariables,
+    pub(super) environment: EnvVars,
     /// Files that Centrifugo would read, but that can't be read here, each with its path.
     pub(super) unreadable_files: Vec<String>,
     /// The directory that relative paths start from.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::known_keys::is_option;
 use super::tree::{Tree, insert};
 use super::v5_keys::{is_section, v6_key, v6_option};
-use super::values::ProcessVariables;
+use super::values::EnvVars;
 use super::{json, pro, settings};
 use orbweb_runtime::files::text::unquoted;
 
@@ -59,7 +59,7 @@ pub(super) fn is_centrifugo_variable(name: &str) -> bool {
 
 /// Centrifugo's variables in the process environment, except those that an orchestrator sets for a service of that
 /// name.
-pub(super) fn from_process(environment: &ProcessVariables) -> Variables {
+pub(super) fn from_process(environment: &EnvVars) -> Variables {
     let is_service_discovery = |name: &str, value: &str| {
         name.contains("_SERVICE_")
             || name.contains("_PORT_") && value.contains(['.', ':'])
@@ -73,7 +73,7 @@ pub(super) fn from_process(environment: &ProcessVariables) -> Variables {
 }
 
 /// Parses a file with one variable per line, as for `docker run --env-file`.
-pub(super) fn parse_env_file(text: &str) -> Option<ProcessVariables> {
+pub(super) fn parse_env_file(text: &str) -> Option<EnvVars> {
     let lines = text.lines().map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     let pair = |line: &str| {

@@ -8,7 +8,7 @@ use super::old_file::OldFile;
 use super::schema::Schema;
 use super::tree::Tree;
 use super::v5_keys::{is_section, v6_key, v6_option};
-use super::values::{ProcessVariables, expand_variables, is_disabled};
+use super::values::{EnvVars, expand_variables, is_disabled};
 use super::{detect, embedded, pro, settings};
 
 impl OldConfig {
@@ -16,7 +16,7 @@ impl OldConfig {
     /// that understands most of the file wins. The error says why the file isn't a Centrifugo configuration.
     pub(super) fn read(
         file: &OldFile,
-        environment: &ProcessVariables,
+        environment: &EnvVars,
         schema: &dyn Schema,
     ) -> Result<Self, String> {
         if detect::is_orbweb_config(&file.tree(6)?, schema) {
@@ -31,11 +31,7 @@ impl OldConfig {
         Ok(source)
     }
 
-    fn read_as_version(
-        version: u8,
-        file: &OldFile,
-        environment: &ProcessVariables,
-    ) -> Result<Self, String> {
+    fn read_as_version(version: u8, file: &OldFile, environment: &EnvVars) -> Result<Self, String> {
         let mut tree = file.tree(version)?;
         let mut variables = env_vars::from_process(environment);
         let (mut missing, mut environment) = (Vec::new(), environment.clone());

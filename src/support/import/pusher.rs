@@ -6,7 +6,7 @@ use toml::Table;
 
 use super::draft::Draft;
 use super::schema::Schema;
-use super::values::ProcessVariables;
+use super::values::EnvVars;
 use super::{dotenv, json};
 use orbweb_runtime::files::text::read_text;
 
@@ -54,7 +54,7 @@ pub(super) fn import(path: &Path, schema: &'static dyn Schema) -> Option<Draft> 
     from_dotenv(&dotenv::read(&text), schema)
 }
 
-fn from_dotenv(variables: &ProcessVariables, schema: &'static dyn Schema) -> Option<Draft> {
+fn from_dotenv(variables: &EnvVars, schema: &'static dyn Schema) -> Option<Draft> {
     // Applications that have migrated to Centrifugo often keep their Pusher variables.
     if variables.iter().any(|(name, _)| name.starts_with("CENTRIFUGO_")) {
         return None;
@@ -88,7 +88,7 @@ fn from_dotenv(variables: &ProcessVariables, schema: &'static dyn Schema) -> Opt
 }
 
 /// Imports the Reverb variables that aren't app fields in Orbweb.
-fn import_reverb_settings(variables: &ProcessVariables, draft: &mut Draft) {
+fn import_reverb_settings(variables: &EnvVars, draft: &mut Draft) {
     let number = |name: &str| variables.get(name)?.parse::<i64>().ok();
     if let Some(port) = variables.get("REVERB_SERVER_PORT") {
         let host = variables.get("REVERB_SERVER_HOST").map_or("0.0.0.0", String::as_str);

@@ -7,7 +7,7 @@ use humantime::{format_duration, parse_duration};
 use serde_json::Value;
 
 /// The environment of a process.
-pub(super) type ProcessVariables = BTreeMap<String, String>;
+pub(super) type EnvVars = BTreeMap<String, String>;
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,7 +160,7 @@ fn is_marked_name(text: &str) -> bool {
 
 /// Expands references to environment variables in all strings, such as `${TOKEN_SECRET}` or `${PORT:-8000}`. A
 /// reference to an unset variable without a default stays unchanged.
-pub(super) fn expand_variables(value: &mut Value, environment: &ProcessVariables) {
+pub(super) fn expand_variables(value: &mut Value, environment: &EnvVars) {
     match value {
         Value::String(text) if text.contains("${") => *text = expand_string(text, environment),
         Value::Array(list) => list.iter_mut().for_each(|each| expand_variables(each, environment)),
@@ -171,7 +171,7 @@ pub(super) fn expand_variables(value: &mut Value, environment: &ProcessVariables
     }
 }
 
-fn expand_string(text: &str, environment: &ProcessVariables) -> String {
+fn expand_string(text: &str, environment: &EnvVars) -> String {
     let mut parts = text.split("${");
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn placeholders_expand_to_variables_and_defaults() {
-        let environment = ProcessVariables::from([("KEY".to_owned(), "abc".to_owned())]);
+        let environment = EnvVars::from([("KEY".to_owned(), "abc".to_owned())]);
         for (text, expected) in [
             ("${KEY}", "abc"),
             ("a ${KEY} b ${KEY}", "a abc b abc"),

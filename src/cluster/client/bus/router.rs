@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::{BusError, BusMessage, BusSpace, BusTopic, PatternMatcher, TopicKind};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_runtime::memory::MemoryBudget;
 
 pub use members::BusMembers;
@@ -268,7 +268,8 @@ impl Router {
 
     fn update_synced_round(&mut self) {
         if self.discovery_deadline.is_none() {
-            let is_awaited = |it: &&BusPeer| it.is_responsive() && !without(Rule::BusWaitsForAcks);
+            let is_awaited =
+                |it: &&BusPeer| it.is_responsive() && !is_disabled(Rule::BusWaitsForAcks);
             let min_acked = self.peers.values().filter(is_awaited).map(|it| it.acked_round).min();
             self.synced_round = self.synced_round.max(min_acked.unwrap_or(self.round));
         }
@@ -277,5 +278,5 @@ impl Router {
 
 /// Whether a peer is responsive, so that its subscribers are counted.
 fn is_responsive(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
-    peers.get(&node).is_some_and(|it| it.is_responsive() || without(Rule::BusCountsLiveNodes))
+    peers.get(&node).is_some_and(|it| it.is_responsive() || is_disabled(Rule::BusCountsLiveNodes))
 }

@@ -89,7 +89,7 @@ impl Node {
             slots: SLOTS,
             node,
             cluster_time_ms: 0,
-            run: 1,
+            first_file_of_run: 1,
         };
         let DataDirContents { on_disk, .. } =
             DataDirContents::read(volume).expect("it is in memory");
@@ -112,10 +112,11 @@ impl Node {
         let bytes = if is_snapshot { self.slot_bytes } else { self.slot_bytes / 4 };
         let applied = (0..bytes / 30).map(id).collect();
         let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
-        let snapshot = SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None };
+        let snapshot =
+            SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None };
         match is_snapshot {
             true => Record::Slot { promised: Epoch::NONE, part: 0, parts: 1, snapshot },
-            false => Record::Merged { snapshot, from_owner: true },
+            false => Record::MergedSnapshot { snapshot, from_owner: true },
         }
     }
 

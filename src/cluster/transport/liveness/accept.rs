@@ -74,7 +74,7 @@ async fn handle_incoming(
             drop(stream);
             tracing::debug!(target: LOG, %from, ?failed, "lifeline.refused");
             liveness.mesh.counters.liveness_refused.add(1);
-            permit.penalise().await;
+            permit.hold_for_cooldown().await;
         }
     }
 }

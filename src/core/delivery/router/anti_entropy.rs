@@ -6,7 +6,7 @@ use super::Context;
 use super::queries::QUERY_TIMEOUT_MS;
 use crate::interest::Interests;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 
@@ -74,7 +74,7 @@ impl AntiEntropy {
         let reported = self.reported.iter().filter(|slot| in_range(**slot));
         let slots = reported.map(|&slot| SlotDigest { slot, digest: interests.digest(slot) });
         let slots: Vec<SlotDigest> = slots.collect();
-        if !slots.is_empty() && !without(Rule::InterestInClaims) {
+        if !slots.is_empty() && !is_disabled(Rule::InterestInClaims) {
             context.out.send(owner, Lane::Data, PeerFrame::Digest { slots });
         }
     }

@@ -11,16 +11,16 @@ use crate::operations::Destination;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Position, Slot};
 use orbweb_protocol::message::Publication;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Query, Response};
 
 impl Subscriptions {
-    /// Handles a publication of a stream. `follows` is the position of its predecessor.
+    /// Handles a publication of a stream. `previous` is the position of its predecessor.
     pub(super) fn deliver(
         &mut self,
         slot: Slot,
         channel: &Channel,
-        follows: Position,
+        previous: Position,
         publication: Publication,
         queries: &mut Queries,
         context: &mut Context<'_>,
@@ -39,12 +39,12 @@ impl Subscriptions {
             let body = DeliveryBody::ephemeral(publication.message);
             return self.deliver_to_shards(slot, channel.clone(), body, context);
         };
-        if without(Rule::ContinuesPosition) {
+        if is_disabled(Rule::ContinuesPosition) {
             return self.deliver_next(slot, channel, publication, context);
         }
         let is_duplicate = publication.epoch < position.epoch
             || (publication.epoch == position.epoch && publication.offset <= position.offset);
-        match follows == position {
+        match previous == position {
             _ if interest.catch_up_query.is_some() => {}
             // The epoch doesn't matter: the position may be on a branch that has diverged.
             true => self.deliver_next(slot, channel, publication, context),

@@ -7,7 +7,7 @@ use crate::operations::{Destination, Operations, OperationsToSend};
 use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, OperationBody, Outcome, PeerFrame};
 
 impl Operations {
@@ -40,7 +40,7 @@ impl Operations {
         let Some(number) = self.try_push(id, to, body, context.now) else {
             return context.fail(id, ErrorCode::TooManyRequests);
         };
-        if without(Rule::OwnerAcknowledges) {
+        if is_disabled(Rule::OwnerAcknowledges) {
             context.reply(id, Reply::Published { position: None, copies: u8::MAX });
         }
         if let Some(owner) = current_owner.or(preferred_owner) {

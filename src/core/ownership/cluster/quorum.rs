@@ -76,7 +76,7 @@ impl Quorum {
             others.map(|(node, stable)| (*node, without_leaving(stable, &leaving))).collect();
         let remembers = |node: Incarnation| {
             let stable = if node == me { Some(&self.stable) } else { others.get(&node) };
-            stable.is_some_and(|it| !it.is_empty()) || mutant::without(Rule::RestartedDontVote)
+            stable.is_some_and(|it| !it.is_empty()) || mutant::is_disabled(Rule::RestartedDontVote)
         };
         let voters = view.members().iter().filter(|member| remembers(member.id.incarnation));
         let voters = sorted(voters.map(|member| &member.id.name));
@@ -84,7 +84,9 @@ impl Quorum {
             others.values().flatten().chain(&self.stable).cloned().collect();
         let within_limit = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
         let has_majority = match counted.is_empty() {
-            true => seen.len() > observation.missing_seeds || mutant::without(Rule::OutnumberSeeds),
+            true => {
+                seen.len() > observation.missing_seeds || mutant::is_disabled(Rule::OutnumberSeeds)
+            }
             false => counted
                 .iter()
                 .all(|stable| contains_majority(&voters, stable) || contains_all(&seen, stable)),

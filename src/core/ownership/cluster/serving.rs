@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::view::{Member, View};
 use orbweb_protocol::ids::NodeName;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ impl ServingGate {
 
     fn track_newcomers(&mut self, now: Millis, observation: Observation<'_>) {
         // Without a stable membership, there is nothing to take half of.
-        if self.stable.is_empty() || without(Rule::JoiningNodesCount) {
+        if self.stable.is_empty() || is_disabled(Rule::JoiningNodesCount) {
             return;
         }
         let is_new =

@@ -9,10 +9,10 @@ use crate::cluster::placement::Placement;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::{Member, NameHash, View};
 use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
-const WITNESSES_MIN: usize = 2;
+const GRANTORS_MIN: usize = 2;
 
 /// The membership, placement and serving status of the cluster, as this node sees them at one moment.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +63,7 @@ impl ClusterState {
     /// Whether the nodes that satisfy the predicate are a majority of each stable membership, or of the view if there
     /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
     pub(crate) fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
-        let has_joined = |node| self.view.contains(node) || without(Rule::JoinBeforeCounting);
+        let has_joined = |node| self.view.contains(node) || is_disabled(Rule::JoinBeforeCounting);
         self.meets_threshold(
             |node| is_counted(node) && has_joined(node),
             |counted, all| 2 * counted > all,
@@ -110,8 +110,11 @@ impl ClusterState {
     /// The number of nodes, including this one, that must store a write before this node acknowledges it. 0 means that
     /// it may neither acknowledge nor claim.
     pub(crate) fn required_replicas(&self) -> usize {
-        let serving =
-            if without(Rule::FixedReplicationFactor) { Serving::Degraded } else { self.serving };
+        let serving = if is_disabled(Rule::FixedReplicationFactor) {
+            Serving::Degraded
+        } else {
+            self.serving
+        };
         serving.required_replicas(self.copies, self.view.len())
     }
 
@@ -124,16 +127,16 @@ impl ClusterState {
     }
 
     /// The nodes that `owner` asks to confirm that it still owns a slot.
-    pub(crate) fn witnesses(
+    pub(crate) fn grantors(
         &self,
         owner: Incarnation,
         slot: Slot,
     ) -> impl Iterator<Item = Incarnation> + '_ {
         let others = self.placement.preference_list(slot).filter(move |node| *node != owner);
-        others.take(WITNESSES_MIN.max(self.replication_factor()))
+        others.take(GRANTORS_MIN.max(self.replication_factor()))
     }
 
-    /// The number of witnesses that must confirm an owner. Together with the owner, they are as many nodes as a claim
+    /// The number of grantors that must confirm an owner. Together with the owner, they are as many nodes as a claim
     /// needs. A smaller group could have been partitioned off while the others continued.
     pub(crate) fn required_confirmations(&self) -> usize {
         let nodes = match self.required_replicas() {

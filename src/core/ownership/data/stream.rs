@@ -20,14 +20,14 @@ pub use merge::MergeOutcome;
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId, Publication};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::EpochStart;
 use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
 pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, READ_BYTES_MAX, READ_LEN_MAX, Resume};
 
-/// Maximum number of epochs in a lineage. Each owner change adds one, so a position can resume across this many
+/// Maximum number of epochs in an epoch history. Each owner change adds one, so a position can resume across this many
 /// changes.
-pub const LINEAGE_LEN_MAX: usize = 256;
+pub const EPOCH_HISTORY_LEN_MAX: usize = 256;
 /// Hard limit on the publications in a stream, regardless of configuration. That is about 100 MB of small ones.
 pub const HISTORY_SIZE_MAX: u32 = 1_000_000;
 /// The capacity, in entries, that an empty stream may keep allocated.
@@ -37,7 +37,7 @@ const CAPACITY_MIN: usize = 4;
 #[derive(Clone, Debug)]
 pub struct Stream {
     options: ChannelOptions,
-    lineage: Vec<EpochStart>,
+    epoch_history: Vec<EpochStart>,
     entries: VecDeque<Entry>,
     /// Total size of the entries' messages.
     payload_bytes: usize,
@@ -57,8 +57,8 @@ pub struct Stream {
 
 impl PartialEq for Stream {
     fn eq(&self, other: &Self) -> bool {
-        (&self.options, &self.lineage, &self.entries)
-            == (&other.options, &other.lineage, &other.entries)
+        (&self.options, &self.epoch_history, &self.entries)
+            == (&other.options, &other.epoch_history, &other.entries)
             && (self.last_offset, self.dropped_upto, self.committed)
                 == (other.last_offset, other.dropped_upto, other.committed)
             && (&self.forks, self.min_resume_offset) == (&other.forks, other.min_resume_offset)
@@ -70,7 +70,7 @@ impl Stream {
     pub fn new(options: ChannelOptions, epoch: StreamEpoch, now: Millis) -> Self {
         Self {
             options,
-            lineage: vec![EpochStart { epoch: initial_epoch(epoch), first: 1 }],
+            epoch_history: vec![EpochStart { epoch: initial_epoch(epoch), first: 1 }],
             entries: VecDeque::new(),
             payload_bytes: 0,
             last_offset: 0,
@@ -102,9 +102,10 @@ impl Stream {
     /// Restarts the stream under a later owner's epoch; see [`Stream::is_superseded_by`]. A position on the old branch can
     /// still resume, because a client there has seen nothing.
     pub fn restart(&mut self, options: ChannelOptions, epoch: StreamEpoch, now: Millis) {
-        let Self { lineage, forks, .. } = std::mem::replace(self, Self::new(options, epoch, now));
+        let Self { epoch_history, forks, .. } =
+            std::mem::replace(self, Self::new(options, epoch, now));
         self.forks = forks;
-        self.record_fork(&lineage, &VecDeque::new(), (0, false));
+        self.record_fork(&epoch_history, &VecDeque::new(), (0, false));
     }
 
     /// Marks the publications up to `offset` as committed.
@@ -124,8 +125,8 @@ impl Stream {
     }
 
     /// The epochs of the branch, oldest first.
-    pub fn lineage(&self) -> &[EpochStart] {
-        &self.lineage
+    pub fn epoch_history(&self) -> &[EpochStart] {
+        &self.epoch_history
     }
 
     /// Returns the entry at `offset`, along with the position before it.
@@ -140,7 +141,7 @@ impl Stream {
         if offset == self.last_offset {
             return self.position();
         }
-        position_in(&self.lineage, offset).unwrap_or_else(|| self.position())
+        position_in(&self.epoch_history, offset).unwrap_or_else(|| self.position())
     }
 
     /// Positions to include in fingerprints. Streams with different forks yield different lists.
@@ -159,14 +160,14 @@ impl Stream {
         self.options
     }
 
-    /// The index of an epoch in the lineage.
+    /// The index of an epoch in the epoch history.
     fn index_of(&self, epoch: StreamEpoch) -> Option<usize> {
-        self.lineage.iter().position(|start| start.epoch == epoch)
+        self.epoch_history.iter().position(|start| start.epoch == epoch)
     }
 
     fn epoch(&self) -> StreamEpoch {
-        // A lineage is never empty: `new` and `Stream::from_snapshot` ensure that.
-        self.lineage[self.lineage.len() - 1].epoch
+        // An epoch history is never empty: `new` and `Stream::from_snapshot` ensure that.
+        self.epoch_history[self.epoch_history.len() - 1].epoch
     }
 
     /// Appends a publication under the owner's `epoch`. `index` is the index of this change in the slot, and is used if
@@ -182,7 +183,7 @@ impl Stream {
     ) -> (Position, Publication) {
         let previous = self.position();
         let starts_epoch = previous.epoch.epoch != epoch || self.needs_new_epoch;
-        if starts_epoch && !without(Rule::NewEpoch) {
+        if starts_epoch && !is_disabled(Rule::NewEpoch) {
             self.add_epoch(EpochStart {
                 epoch: StreamEpoch { epoch, index },
                 first: self.last_offset + 1,
@@ -214,10 +215,10 @@ impl Stream {
     }
 
     fn add_epoch(&mut self, start: EpochStart) {
-        if self.lineage.len() == LINEAGE_LEN_MAX {
-            self.lineage.remove(0);
+        if self.epoch_history.len() == EPOCH_HISTORY_LEN_MAX {
+            self.epoch_history.remove(0);
         }
-        self.lineage.push(start);
+        self.epoch_history.push(start);
     }
 
     fn push(&mut self, entry: Entry, now: Millis) {
@@ -324,9 +325,9 @@ impl Stream {
         self.touched_at = now;
     }
 
-    /// The last offset of the epoch at this lineage index.
+    /// The last offset of the epoch at this index of the epoch history.
     fn epoch_end(&self, index: usize) -> u64 {
-        self.lineage.get(index + 1).map_or(self.last_offset, |next| next.first - 1)
+        self.epoch_history.get(index + 1).map_or(self.last_offset, |next| next.first - 1)
     }
 
     /// The entries after `offset`. Entry offsets are contiguous.
@@ -356,12 +357,12 @@ impl Stream {
     /// Approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let entries = self.entries.capacity() * size_of::<Entry>();
-        let lineage = self.lineage.capacity() * size_of::<EpochStart>();
+        let epoch_history = self.epoch_history.capacity() * size_of::<EpochStart>();
         size_of::<Self>()
             + ALLOC_OVERHEAD
             + self.payload_bytes
             + entries
-            + lineage
+            + epoch_history
             + self.forks.memory_size()
     }
 
@@ -382,15 +383,16 @@ impl MemorySize for Box<Stream> {
     }
 }
 
-/// The position of an offset on a branch with this lineage.
-fn position_in(lineage: &[EpochStart], offset: u64) -> Option<Position> {
-    let start = lineage.iter().rev().find(|start| start.first <= offset).or(lineage.first());
+/// The position of an offset on a branch with this epoch history.
+fn position_in(epoch_history: &[EpochStart], offset: u64) -> Option<Position> {
+    let start =
+        epoch_history.iter().rev().find(|start| start.first <= offset).or(epoch_history.first());
     start.map(|start| Position { epoch: start.epoch, offset })
 }
 
 /// The first epoch of a new stream.
 fn initial_epoch(epoch: StreamEpoch) -> StreamEpoch {
-    match without(Rule::IndexInEpoch) {
+    match is_disabled(Rule::IndexInEpoch) {
         true => StreamEpoch { index: 0, ..epoch },
         false => epoch,
     }

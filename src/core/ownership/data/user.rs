@@ -11,7 +11,7 @@ use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Attribute, FieldSnapshot, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{
@@ -122,7 +122,7 @@ impl UserRecord {
             Ok(index) => {
                 let state = &mut self.fields[index];
                 // Stamps are unique. Even if they weren't, all nodes would pick the same change.
-                if state.last >= stamped && !without(Rule::LaterStampWins) {
+                if state.last >= stamped && !is_disabled(Rule::LaterStampWins) {
                     return false;
                 }
                 let before = std::mem::replace(&mut state.last, stamped);

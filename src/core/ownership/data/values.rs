@@ -19,7 +19,7 @@ use crate::data::memory_size::ALLOC_OVERHEAD;
 use changes::BufferedChanges;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{TableVersion, ValueHistory, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
@@ -212,7 +212,7 @@ impl ValueTable {
             Some(last) => last.value(key, now).is_none(),
             None => self.tombstones.get(key).is_some_and(|last| last.has_expired),
         };
-        has_expired && !without(Rule::ExpiryIsLogged)
+        has_expired && !is_disabled(Rule::ExpiryIsLogged)
     }
 
     fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
@@ -298,7 +298,7 @@ impl ValueTable {
             self.committed = self.committed.max(*stamp);
         }
         match self.last(key).map(|last| last.stamp) {
-            Some(known) if known >= *stamp && !without(Rule::LaterValueWins) => return,
+            Some(known) if known >= *stamp && !is_disabled(Rule::LaterValueWins) => return,
             Some(_) => self.remove(key),
             None if value.is_none() && *deleted_ms >= TOMBSTONE_TTL_MS && !self.has_history() => {
                 return;

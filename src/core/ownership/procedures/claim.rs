@@ -31,7 +31,7 @@ pub use acceptor::{IncomingPrepare, LocalInterest};
 use backoff::Backoff;
 use debounce::Debounce;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};
 use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
@@ -100,7 +100,7 @@ impl Claim {
     /// Whether as many nodes have promised as must store an acknowledged change. With fewer promises, this node could
     /// acknowledge nothing. It would only take slots from an owner that serves, without knowing all their subscribers.
     fn may_win(&self, required: usize) -> bool {
-        let serves = required > 0 || without(Rule::ClaimWhenServing);
+        let serves = required > 0 || is_disabled(Rule::ClaimWhenServing);
         serves && self.promise_count() >= required
     }
 }
@@ -184,7 +184,7 @@ impl Claims {
         (slots, pulls): (&Slots, &Pulls),
     ) -> Vec<SlotPositions> {
         let Some(claim) = self.open.get(&number) else { return vec![] };
-        if without(Rule::PullBeforeServing) {
+        if is_disabled(Rule::PullBeforeServing) {
             return vec![];
         }
         let open_pulls =
@@ -232,7 +232,7 @@ impl Ownership {
     /// backoff. While the view is unstable, it claims only the slots of dead owners.
     pub(crate) fn claim_due_slots(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, .. } = &self.node;
-        if (cluster.required_replicas() == 0 && !without(Rule::ClaimWhenServing))
+        if (cluster.required_replicas() == 0 && !is_disabled(Rule::ClaimWhenServing))
             || self.claims.due.is_none_or(|due| now < due)
         {
             return;
@@ -241,7 +241,7 @@ impl Ownership {
         let deadlines =
             [debounce.stable_at(now), debounce.settled_at(!cluster.joining.is_empty(), now)];
         let [stable_at, settled_at] =
-            deadlines.map(|from| from.filter(|_| !without(Rule::ClaimWhenStable)));
+            deadlines.map(|from| from.filter(|_| !is_disabled(Rule::ClaimWhenStable)));
         let reclaim_at = self.claims.preemptors.reclaim_at(now);
         let may_claim = |before: Epoch| match before {
             Epoch::NONE => stable_at.is_none(),
@@ -310,9 +310,9 @@ impl Ownership {
         for SlotEpoch { slot, epoch } in response.rejected {
             self.lose(number, slot, epoch, now, out);
         }
-        let compact = response.compact.unwrap_or_default();
+        let omissions = response.omissions.unwrap_or_default();
         if let Some(claim) = self.claims.open.get_mut(&number) {
-            let same = if compact.same_live_nodes { &claim.request.live[..] } else { &[] };
+            let same = if omissions.same_live_nodes { &claim.request.live[..] } else { &[] };
             claim.add_acceptors(&[same, &response.live].concat(), &self.node, now, out);
             claim.values.record_sets(from, &response.replica_sets, &mut self.node.registry, now);
         }
@@ -347,7 +347,7 @@ impl Ownership {
         (acceptor.last_heard_at, acceptor.timeouts) = (now, 0);
         acceptor.record_part(response.attempt, response.part, response.last);
         acceptor.pulls.extend(pulls);
-        acceptor.skips_announcement = compact.is_unaffected;
+        acceptor.skips_announcement = omissions.is_unaffected;
         let (won, promised) = (claim.won_at.is_some(), acceptor.promised);
         for SlotInterest { slot, channels } in response.interest {
             let Some(state) = self.slots.get_mut(slot) else { continue };

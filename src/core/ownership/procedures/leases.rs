@@ -1,4 +1,4 @@
-//! Requests and grants read leases: other nodes, the *witnesses*, confirm that an owner still owns its slots.
+//! Requests and grants read leases: other nodes, the *lease grantors*, confirm that an owner still owns its slots.
 //! `slot/lease.rs` explains why.
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use orbweb_protocol::time::Millis;
 
 /// If this process has handled no event for this long, it has stalled. Another node may have taken over its slots.
 const STALL_MS: u64 = 300;
-/// After this time a lease has expired, even if the owner's clock runs slower than that of its witness.
+/// After this time a lease has expired, even if the owner's clock runs slower than that of its grantor.
 const GRANT_MS: u64 = LEASE_MS / 4 * 5;
 /// The maximum number of slots in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
@@ -24,7 +24,7 @@ pub(crate) struct Leases {
     /// When each request was sent, by its number. A request is kept as long as a response can be useful.
     requests: BTreeMap<u64, Millis>,
     last_request: u64,
-    /// When the last request that a witness has confirmed was sent, by slot and term. Empty if one witness is enough,
+    /// When the last request that a grantor has confirmed was sent, by slot and term. Empty if one grantor is enough,
     /// and no values are read.
     confirmed: BTreeMap<(Slot, u64, Incarnation), Millis>,
     /// When this node last granted a lease to each owner.
@@ -43,26 +43,26 @@ impl Leases {
         self.granted.get(&owner).map_or(0, |at| GRANT_MS.saturating_sub(now.since(*at)) as u32)
     }
 
-    /// Records that a witness has confirmed a request sent at `at`. If enough witnesses have confirmed the slot
+    /// Records that a grantor has confirmed a request sent at `at`. If enough grantors have confirmed the slot
     /// recently, returns the time of the oldest of their requests.
     fn record_confirmation(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
-        witness: Incarnation,
+        grantor: Incarnation,
         at: Millis,
         is_quorum: impl Fn(&[Incarnation]) -> bool,
     ) -> Option<Millis> {
-        if is_quorum(&[witness]) {
+        if is_quorum(&[grantor]) {
             return Some(at);
         }
-        let last = self.confirmed.entry((slot, term, witness)).or_insert(at);
+        let last = self.confirmed.entry((slot, term, grantor)).or_insert(at);
         *last = at.max(*last);
         let all = (slot, term, Incarnation(0))..=(slot, term, Incarnation(u128::MAX));
-        let all = self.confirmed.range(all).map(|((.., witness), time)| (*time, *witness));
+        let all = self.confirmed.range(all).map(|((.., grantor), time)| (*time, *grantor));
         let mut latest: Vec<_> = all.filter(|(time, _)| at.since(*time) < LEASE_MS).collect();
         latest.sort_unstable_by(|a, b| b.cmp(a));
-        let witnesses: Vec<Incarnation> = latest.iter().map(|(_, witness)| *witness).collect();
-        (0..latest.len()).find(|last| is_quorum(&witnesses[..=*last])).map(|last| latest[last].0)
+        let grantors: Vec<Incarnation> = latest.iter().map(|(_, grantor)| *grantor).collect();
+        (0..latest.len()).find(|last| is_quorum(&grantors[..=*last])).map(|last| latest[last].0)
     }
 }
 
@@ -94,9 +94,9 @@ impl Ownership {
             // A majority can confirm in place of an unresponsive replica.
             let broadcast = set.is_some() && timed_out.contains(&slot);
             let others = self.node.cluster.live.iter().copied().take_while(|_| broadcast);
-            let witnesses =
-                self.node.cluster.witnesses(self.node.me, slot).chain(followers).chain(others);
-            for node in witnesses.filter(|node| *node != self.node.me).collect::<BTreeSet<_>>() {
+            let grantors =
+                self.node.cluster.grantors(self.node.me, slot).chain(followers).chain(others);
+            for node in grantors.filter(|node| *node != self.node.me).collect::<BTreeSet<_>>() {
                 requests.entry(node).or_default().push(SlotTerm { slot, term });
             }
         }
@@ -106,7 +106,7 @@ impl Ownership {
                 let number = self.leases.last_request;
                 self.leases.requests.insert(number, now);
                 let slots = slots.to_vec();
-                out.send(node, Lane::Control, PeerFrame::Confirm { number, slots });
+                out.send(node, Lane::Control, PeerFrame::LeaseRequest { number, slots });
             }
         }
     }
@@ -130,7 +130,7 @@ impl Ownership {
     }
 
     /// Confirms to an owner which of its epochs are still the highest that this node has promised.
-    pub(crate) fn handle_confirm(
+    pub(crate) fn handle_lease_request(
         &mut self,
         owner: Incarnation,
         (number, slots): (u64, Vec<SlotTerm>),
@@ -151,14 +151,14 @@ impl Ownership {
         if !confirmed.is_empty() && !is_partitioned {
             self.leases.granted.insert(owner, now);
             let slots = confirmed;
-            out.send(owner, Lane::Control, PeerFrame::Confirmed { number, slots });
+            out.send(owner, Lane::Control, PeerFrame::LeaseGrant { number, slots });
         }
     }
 
     /// Handles a confirmation. If it is the last one that a slot needs, serves the parked requests.
-    pub(crate) fn handle_confirmed(
+    pub(crate) fn handle_lease_grant(
         &mut self,
-        witness: Incarnation,
+        grantor: Incarnation,
         number: u64,
         slots: Vec<SlotTerm>,
         now: Millis,
@@ -170,7 +170,7 @@ impl Ownership {
         for slot_term @ SlotTerm { slot, term } in slots {
             let Some(owned) = self.slots.owned_in(slot, term) else { continue };
             let mut confirmed =
-                self.leases.record_confirmation(slot_term, witness, at, |all| all.len() >= needed);
+                self.leases.record_confirmation(slot_term, grantor, at, |all| all.len() >= needed);
             confirmed.into_iter().for_each(|at| owned.state.lease.confirm(at, now));
             let values = &mut owned.state.values;
             if let Some(set) = values.set.as_deref() {
@@ -181,7 +181,7 @@ impl Ownership {
                     set.replicas.iter().all(|it| confirms(it.incarnation))
                         || cluster.is_majority(confirms)
                 };
-                let at = self.leases.record_confirmation(slot_term, witness, at, is_quorum);
+                let at = self.leases.record_confirmation(slot_term, grantor, at, is_quorum);
                 (values.lease_confirmed_at, confirmed) =
                     (values.lease_confirmed_at.max(at), confirmed.or(at));
             }

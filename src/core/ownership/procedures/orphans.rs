@@ -16,7 +16,7 @@ use crate::slot::output::Output;
 use crate::slot::pending::OrphanReportTimer;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 
@@ -153,7 +153,7 @@ impl Ownership {
     /// Whether other nodes have all of this node's data.
     pub fn is_handoff_complete(&self) -> bool {
         let mut slots_with_data = self.slots.iter().filter(|slot| slot.has_data());
-        without(Rule::StayUntilReplicated)
+        is_disabled(Rule::StayUntilReplicated)
             || slots_with_data.all(|slot| slot.handoff().replicated_digest == slot.digest())
     }
 }

@@ -2,7 +2,7 @@
 //! connections that couldn't be recorded.
 use super::slots::Slots;
 use crate::slot::node_state::SlotContext;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// The delay before a retry, if a slot can't accept a change.
@@ -12,7 +12,7 @@ impl Slots {
     /// Marks users offline who have been disconnected for long enough.
     pub(crate) fn fire_offline_timers(&mut self, cx: &mut SlotContext<'_>) {
         let wait_ms = cx.node.sessions.offline_after_ms;
-        let wait_ms = if without(Rule::OfflineGracePeriod) { 0 } else { wait_ms };
+        let wait_ms = if is_disabled(Rule::OfflineGracePeriod) { 0 } else { wait_ms };
         let Some(until) = cx.now.0.checked_sub(wait_ms).map(Millis) else { return };
         if cx.node.cluster.required_replicas() == 0 {
             return;

@@ -5,7 +5,7 @@ use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::state::{PromiseResult, Role, SlotState};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotEpoch;
 use orbweb_protocol::time::Millis;
 
@@ -41,10 +41,10 @@ impl Ownership {
         let gets_prepare = prepares_all && cluster.is_live(previous_epoch.owner);
         let must_fence = matches!(previous_role, Role::Follower(_))
             || (!gets_prepare
-                && cluster.witnesses(previous_epoch.owner, slot).any(|node| node == *me))
-            || without(Rule::TargetedFencing);
+                && cluster.grantors(previous_epoch.owner, slot).any(|node| node == *me))
+            || is_disabled(Rule::TargetedFencing);
         if previous_epoch != Epoch::NONE && must_fence {
-            // The old owner may learn of this from no other node. It relies on its followers and witnesses, so these
+            // The old owner may learn of this from no other node. It relies on its followers and grantors, so these
             // notify it. If all nodes did, healing a partition would take a quadratic number of frames.
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
@@ -60,7 +60,7 @@ impl Ownership {
         let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
         match previous_role {
             Role::Owner(owned) => {
-                if is_preferred_owner && !without(Rule::ClaimWhenStable) {
+                if is_preferred_owner && !is_disabled(Rule::ClaimWhenStable) {
                     self.claims.preemptors.record(epoch.owner, cluster.view.len(), now);
                 }
                 if is_preferred_owner && cluster.is_live(epoch.owner) {

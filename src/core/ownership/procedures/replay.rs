@@ -7,7 +7,7 @@ use crate::procedures::restore::StoredSlot;
 use crate::slot::follower::FollowerState;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 
@@ -134,14 +134,14 @@ impl RecoveredState {
         match record {
             Record::Header(head) => {
                 self.cluster_time_ms = self.cluster_time_ms.max(head.cluster_time_ms);
-                if head.run != self.first_file_of_run {
-                    self.first_file_of_run = head.run;
+                if head.first_file_of_run != self.first_file_of_run {
+                    self.first_file_of_run = head.first_file_of_run;
                     self.mark_all_incomplete();
                 }
             }
             Record::ClusterTime { ms } => self.cluster_time_ms = self.cluster_time_ms.max(ms),
             Record::Members { names } => {
-                let before = std::mem::replace(&mut self.members.recent, names);
+                let before = std::mem::replace(&mut self.members.last_known, names);
                 self.members.stable = if previous_was_members { before } else { Vec::new() };
             }
             Record::Slot { promised, part, parts, snapshot } => {
@@ -160,7 +160,7 @@ impl RecoveredState {
                 }
                 slot.follower.1.replay(&mut slot.data, (after, &changes), committed, now);
             }
-            Record::Merged { snapshot, from_owner } => {
+            Record::MergedSnapshot { snapshot, from_owner } => {
                 let slot = self.slot(snapshot.slot);
                 if slot.extend_to_file(file) {
                     // If this leaves a gap, the node had the same gap in memory.
@@ -199,7 +199,7 @@ impl RecoveredState {
     /// Ages the data by the time that the cluster ran without this node. With a replication factor above 1, this node
     /// also drops the parts of user records that other nodes may have deleted in the meantime.
     pub fn add_downtime(&mut self, ms: u64, replication_factor: usize) {
-        if without(Rule::DiskDataAges) {
+        if is_disabled(Rule::DiskDataAges) {
             return;
         }
         self.cluster_time_ms += ms;

@@ -4,7 +4,7 @@ use super::disk::DiskState;
 use crate::data::slot_data::SnapshotAssembler;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 
@@ -33,7 +33,8 @@ impl DiskState<'_> {
                 stream.idle_ms = stream.idle_ms.min(stream.options.history_ttl_ms);
             }
             // The disk has events of all kinds, including those that the backend doesn't subscribe to.
-            if let Some(events) = snapshot.extras.as_mut().and_then(|extras| extras.events.as_mut())
+            if let Some(events) =
+                snapshot.extensions.as_mut().and_then(|extensions| extensions.events.as_mut())
             {
                 events.pending.retain(|event| self.node.webhook_filter.includes_pending(event));
             }
@@ -48,7 +49,7 @@ impl DiskState<'_> {
         }
         // The next epoch must be above all earlier ones. Otherwise a client could mistake a later publication for an
         // earlier one.
-        if !without(Rule::EpochFloor) {
+        if !is_disabled(Rule::EpochFloor) {
             state.restore(highest);
         }
     }

@@ -9,7 +9,7 @@ use crate::slot::output::Output;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, EventWatermark};
 use orbweb_protocol::time::Millis;
 
@@ -68,7 +68,7 @@ impl Ownership {
                 .in_flight
                 .insert(slot, InFlightBatch { number, sent_at: now, watermarks, subject });
             out.webhook_batches.push(EventBatch { slot, number, events });
-            if without(Rule::RetainEventsUntilAcked) {
+            if is_disabled(Rule::RetainEventsUntilAcked) {
                 self.handle_webhook_ack(slot, number, now, out);
             }
         }

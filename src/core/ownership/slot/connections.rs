@@ -9,7 +9,7 @@ use super::subscribers::Subscribers;
 use crate::data::user::UserRecord;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::ClientId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::user::UserChange;
 
 /// The maximum number of connections in a user's record, including those that closed in the last few minutes. Further
@@ -46,7 +46,7 @@ impl PresenceTracker<'_, '_> {
 
     /// Syncs the connections of all users of a slot that was just won.
     pub(super) fn sync_all_connections(&mut self, cx: &mut SlotContext<'_>) {
-        if !cx.node.webhook_filter.connections || without(Rule::NewOwnerChecksConnections) {
+        if !cx.node.webhook_filter.connections || is_disabled(Rule::NewOwnerChecksConnections) {
             return;
         }
         let connected =

@@ -6,7 +6,7 @@ use super::state::{Role, SlotState};
 use super::values::OwnedValues;
 use crate::data::slot_data::IDEMPOTENCY_TTL_MS;
 use crate::data::values::REPLY_TTL_MS;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Change;
 
 /// After a gateway has been gone for this long, none of its operations is in flight or has a stored reply.
@@ -44,7 +44,7 @@ impl SlotState {
             self.owner().is_some_and(|owned| owned.awaits_absent_replicas(cx.node, cx.now));
         let Some(data) = self.data_mut() else { return };
         let may_keep_tombstones =
-            cx.node.memory.usage.is_half_free() && !without(Rule::KeepTombstones);
+            cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
         if has_missing_replicas && may_keep_tombstones {
             data.values.existing_mut().into_iter().for_each(|it| it.keep_tombstones(cx.now));
         }

@@ -158,9 +158,9 @@ impl FollowerState {
         let mut deliver = |target: &ChangeTarget| {
             let ChangeTarget::Stream(channel, position) = target else { return false };
             let Some(committed) = data.commit(channel, *position) else { return false };
-            let CommittedPublication { previous: follows, publication, operation } = committed;
+            let CommittedPublication { previous, publication, operation } = committed;
             let position = Some(publication.position());
-            out.send(me, Lane::Data, delivery_frame(slot, channel, follows, publication));
+            out.send(me, Lane::Data, delivery_frame(slot, channel, previous, publication));
             if operation.gateway == me {
                 let outcome = Outcome::Published { position, replicas: EARLY_DELIVERY_REPLICAS };
                 let number = operation.number;

@@ -76,7 +76,7 @@ impl Journal {
         if self.to_rewrite.contains(&snapshot.slot) {
             self.unsynced.add(snapshot.slot);
         } else {
-            let record = Record::Merged { snapshot: snapshot.clone(), from_owner };
+            let record = Record::MergedSnapshot { snapshot: snapshot.clone(), from_owner };
             self.add(snapshot.slot, Entry::Record(Box::new(record)), bytes);
         }
     }

@@ -6,7 +6,7 @@ use super::log::Log;
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnerState;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// How long a confirmation is valid, counted from the request.
@@ -89,7 +89,7 @@ impl OwnerState {
         let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
         let confirmed = self.values.lease_confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
         self.has_lease(node, now)
-            && (confirmed || !has_followers || without(Rule::LeaseFromReplicas))
+            && (confirmed || !has_followers || is_disabled(Rule::LeaseFromReplicas))
     }
 
     /// Whether reads may be served, without requesting a lease. All inherited changes must be committed, and enough
@@ -97,13 +97,13 @@ impl OwnerState {
     pub(super) fn has_lease(&self, node: &NodeState, now: Millis) -> bool {
         let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
         let confirmed = self.lease.confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
-        self.has_committed_inherited() && (alone || confirmed || without(Rule::ReadLease))
+        self.has_committed_inherited() && (alone || confirmed || is_disabled(Rule::ReadLease))
     }
 
     /// An earlier owner may have acknowledged the inherited changes. They must be committed here before any data of the
     /// slot is served.
     pub(super) fn has_committed_inherited(&self) -> bool {
         self.log.as_deref().is_none_or(Log::has_committed_inherited)
-            || without(Rule::CommitInheritedFirst)
+            || is_disabled(Rule::CommitInheritedFirst)
     }
 }

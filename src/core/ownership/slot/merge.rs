@@ -43,11 +43,13 @@ impl SlotState {
         let from_owner = promised.owner == from;
         // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
         // two tables differently.
-        let has_table = snapshot.extras.as_ref().is_some_and(|extras| extras.table_part.is_some());
+        let has_table =
+            snapshot.extensions.as_ref().is_some_and(|extensions| extensions.table_part.is_some());
         let table = self.data().map(|data| &data.values).filter(|_| has_table);
         let is_owner = promised.owner == node.me;
         // A replay would also merge the values that a follower refuses.
-        let has_values = snapshot.extras.as_ref().is_some_and(|extras| extras.values.is_some());
+        let has_values =
+            snapshot.extensions.as_ref().is_some_and(|extensions| extensions.values.is_some());
         if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
             || has_values && !is_owner && !from_owner
         {
@@ -91,9 +93,9 @@ fn install_values(
     from_owner: bool,
     now: Millis,
 ) -> bool {
-    let Some(extras) = snapshot.extras.as_deref_mut() else { return true };
-    let Some(values) = extras.values.take() else { return true };
-    let is_installed = match extras.table_part.take() {
+    let Some(extensions) = snapshot.extensions.as_deref_mut() else { return true };
+    let Some(values) = extensions.values.take() else { return true };
+    let is_installed = match extensions.table_part.take() {
         _ if !from_owner => false,
         Some(TablePart::Last(version)) => table.install_table(&values, version, now),
         _ => {

@@ -13,7 +13,7 @@ use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::time::Millis;
 
@@ -66,7 +66,7 @@ impl OwnerState {
 
     /// The epoch and the index of the next change, if the slot is owned under `epoch`.
     pub(crate) fn peek_index(&self, mut epoch: Epoch) -> (Epoch, u64) {
-        if without(Rule::IncarnationInEpoch) {
+        if is_disabled(Rule::IncarnationInEpoch) {
             epoch.owner = Incarnation(0);
         }
         (epoch, self.next_index)
@@ -92,7 +92,7 @@ impl OwnerState {
 
     /// Whether a missing node may have data that this node doesn't have.
     pub(crate) fn may_miss_replica(&self, now: Millis) -> bool {
-        !without(Rule::NoGapWhileIncomplete) && self.is_incomplete(now)
+        !is_disabled(Rule::NoGapWhileIncomplete) && self.is_incomplete(now)
     }
 
     /// Whether the log has capacity for one more change.

@@ -7,7 +7,7 @@ use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
@@ -31,7 +31,7 @@ impl Refusals {
         let key = (slot, id.gateway);
         let (last, code) = *self.recent.get(&key).or_else(|| self.previous.get(&key))?;
         let code = if id.number == last { code } else { ErrorCode::Internal };
-        (id.number <= last && !without(Rule::RefusedStaysRefused)).then_some(code)
+        (id.number <= last && !is_disabled(Rule::RefusedStaysRefused)).then_some(code)
     }
 
     pub(crate) fn expire(&mut self, now: Millis) {

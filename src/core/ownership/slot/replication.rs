@@ -10,19 +10,20 @@ use super::requests::delivery_frame;
 use crate::data::slot_data::CommittedPublication;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame};
 
 impl OwnedSlot<'_> {
     /// Commits the changes that enough nodes store, responds to their operations, and delivers them.
     pub(crate) fn try_commit(&mut self, cx: &mut SlotContext<'_>) {
         let required = cx.node.cluster.required_replicas();
-        let required = if without(Rule::AckAfterReplication) { required.min(1) } else { required };
+        let required =
+            if is_disabled(Rule::AckAfterReplication) { required.min(1) } else { required };
         let Some(log) = self.state.log.as_deref().filter(|_| required > 0) else { return };
         let mut committable = log.committable(required);
         if committable > log.committed()
             && self.state.values.takeover_index > 0
-            && !without(Rule::OnlyReplicasCommit)
+            && !is_disabled(Rule::OnlyReplicasCommit)
         {
             // Any nodes can commit other changes, but only the registered replicas can commit values.
             let replicated = self.state.replicated_index(cx.node).unwrap_or(0);
@@ -85,9 +86,7 @@ impl OwnedSlot<'_> {
                 // This can only shrink the data, so the memory accounting can wait.
                 let data = self.data_mut();
                 let committed = data.and_then(|data| data.commit(&channel, position));
-                if let Some(CommittedPublication { previous: follows, publication, operation }) =
-                    committed
-                {
+                if let Some(CommittedPublication { previous, publication, operation }) = committed {
                     let mut gateways = self.state.gateways(&channel);
                     if let Some(log) = self.log_mut() {
                         let has_delivered = |node: Incarnation| log.is_delivered_by(node, index);
@@ -97,7 +96,7 @@ impl OwnedSlot<'_> {
                             *waiter != (gateway, number) || !has_delivered(gateway)
                         });
                     }
-                    let frame = delivery_frame(self.id, &channel, follows, publication);
+                    let frame = delivery_frame(self.id, &channel, previous, publication);
                     cx.out.send_all(&gateways, Lane::Data, frame);
                 }
                 Outcome::Published { position: Some(position), replicas }

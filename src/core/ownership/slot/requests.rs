@@ -17,7 +17,7 @@ pub(super) use operations::PublicationOrigin;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, Publication};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
 use orbweb_protocol::value::ValueQuery;
 
@@ -39,7 +39,7 @@ impl OwnerState {
     /// or one that has returned since and may have continued on its own.
     pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
         let has_returned = cx.node.departures.has_recent_rejoin(cx.now);
-        has_returned && !without(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
+        has_returned && !is_disabled(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
     }
 
     /// Whether another node may know a position that a gateway sent and that this owner doesn't know. That is also
@@ -51,7 +51,8 @@ impl OwnerState {
         cx: &mut SlotContext<'_>,
     ) -> bool {
         let sender_may_be_ahead = cx.node.departures.may_have_diverged(gateway, cx.now);
-        sender_may_be_ahead && !without(Rule::NoGapWhileIncomplete) || self.peers_may_be_ahead(cx)
+        sender_may_be_ahead && !is_disabled(Rule::NoGapWhileIncomplete)
+            || self.peers_may_be_ahead(cx)
     }
 }
 
@@ -119,11 +120,11 @@ impl OwnedSlot<'_> {
 pub(super) fn delivery_frame(
     slot: Slot,
     channel: &Channel,
-    follows: Position,
+    previous: Position,
     publication: Publication,
 ) -> PeerFrame {
     let is_consecutive =
-        follows.epoch == publication.epoch && follows.offset + 1 == publication.offset;
-    let follows = (!is_consecutive).then_some(follows);
-    PeerFrame::Deliver { slot, channel: channel.clone(), follows, publication }
+        previous.epoch == publication.epoch && previous.offset + 1 == publication.offset;
+    let previous = (!is_consecutive).then_some(previous);
+    PeerFrame::Deliver { slot, channel: channel.clone(), previous, publication }
 }

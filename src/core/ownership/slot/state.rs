@@ -11,7 +11,7 @@ use super::subscribers::Subscribers;
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ChannelInterest;
 use orbweb_protocol::time::Millis;
 
@@ -95,7 +95,7 @@ impl SlotState {
 
     /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
     pub(crate) fn promise(&mut self, epoch: Epoch, me: Incarnation) -> PromiseResult {
-        if epoch < self.promised && !without(Rule::Fence) {
+        if epoch < self.promised && !is_disabled(Rule::Fence) {
             return PromiseResult::Refused(self.promised);
         }
         let before = self.set_promised(epoch);

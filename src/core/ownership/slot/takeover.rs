@@ -7,7 +7,7 @@ use super::requests::PublicationOrigin;
 use super::state::GatewayInterest;
 use super::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ChannelInterest;
 
 impl OwnedSlot<'_> {
@@ -30,7 +30,7 @@ impl OwnedSlot<'_> {
         let mut subscribers = Subscribers::default();
         for (gateway, channels) in interest {
             self.catch_up(gateway, &channels, cx);
-            if !without(Rule::InterestInClaims) {
+            if !is_disabled(Rule::InterestInClaims) {
                 channels.into_iter().for_each(|it| add_interest(&mut subscribers, gateway, it));
             }
         }

@@ -10,7 +10,7 @@ use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
 
 /// The changes of a slot that this node had applied when a batch was taken.
@@ -112,7 +112,7 @@ impl UnsyncedAcks {
 
     /// Makes this node count as a replica only for what is on its disk.
     pub(crate) fn enable(&mut self) {
-        self.enabled = !without(Rule::PersistFirst);
+        self.enabled = !is_disabled(Rule::PersistFirst);
     }
 
     /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.

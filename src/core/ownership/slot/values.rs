@@ -19,7 +19,7 @@ use crate::data::values::{REPLY_TTL_MS, ValueTable};
 use execution::Execution;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     Change, Outcome, PurgedKey, ReplySnapshot, ValueSnapshot, ValuesSnapshot,
 };
@@ -80,7 +80,7 @@ impl OwnedValues<'_, '_> {
         let replies = self.table().replies();
         (is_retry || replies.contains(id))
             && replies.get(id).is_none()
-            && !without(Rule::RetryGetsFirstReply)
+            && !is_disabled(Rule::RetryGetsFirstReply)
     }
 
     /// Executes a request, unless it was executed before. `None`: the sender gets the result once the change is
@@ -91,8 +91,12 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let original_reply =
-            self.table().replies().get(id).filter(|_| !without(Rule::RetryGetsFirstReply)).cloned();
+        let original_reply = self
+            .table()
+            .replies()
+            .get(id)
+            .filter(|_| !is_disabled(Rule::RetryGetsFirstReply))
+            .cloned();
         if let Some(original_reply) = original_reply {
             if self.0.state.may_miss_values(cx.now) {
                 return Some(Outcome::Failed(ErrorCode::Internal));

@@ -156,9 +156,9 @@ pub(super) fn changes() -> Vec<Change> {
         operation: Some(OPERATION),
         stamped,
     };
-    let publish = |follows, key| {
+    let publish = |previous, key| {
         let (channel, options) = (channel(), OPTIONS);
-        Change::Publish { channel, options, follows, entry: entry(), key, event: None }
+        Change::Publish { channel, options, previous, entry: entry(), key, event: None }
     };
     let mut changes = vec![
         publish(None, None),
@@ -174,17 +174,17 @@ pub(super) fn changes() -> Vec<Change> {
 pub(super) fn slot_snapshot() -> SlotSnapshot {
     let forks = ForksSnapshot {
         epochs: vec![
-            ForkEpoch { epoch: STREAM, start: ForkStart { first: 5, follows: Some(POSITION) } },
-            ForkEpoch { epoch: STREAM, start: ForkStart { first: 1, follows: None } },
+            ForkEpoch { epoch: STREAM, start: ForkStart { first: 5, previous: Some(POSITION) } },
+            ForkEpoch { epoch: STREAM, start: ForkStart { first: 1, previous: None } },
         ],
-        aliases: vec![ForkAlias { position: POSITION, operation: OPERATION }],
-        truncated: vec![TruncatedFork { last: POSITION, gap_offset: 12 }],
+        positions: vec![ForkPosition { position: POSITION, operation: OPERATION }],
+        gaps: vec![ForkGap { last: POSITION, gap_offset: 12 }],
         merged: vec![MergedEpoch { epoch: STREAM, up_to: 13 }],
     };
     let stream = StreamSnapshot {
         channel: channel(),
         options: OPTIONS,
-        lineage: vec![EpochStart { epoch: STREAM, first: 1 }],
+        epoch_history: vec![EpochStart { epoch: STREAM, first: 1 }],
         last_offset: 301,
         low: 201,
         committed: 300,
@@ -195,7 +195,7 @@ pub(super) fn slot_snapshot() -> SlotSnapshot {
         forks,
         gap: 2,
     };
-    let detached = DetachedPublication { options: OPTIONS, follows: POSITION, entry: entry() };
+    let detached = DetachedPublication { options: OPTIONS, previous: POSITION, entry: entry() };
     let field = FieldSnapshot { stamped: stamped(UserChange::Online), committed: true, age_ms: 77 };
     SlotSnapshot {
         slot: SLOT,
@@ -210,7 +210,7 @@ pub(super) fn slot_snapshot() -> SlotSnapshot {
             position: None,
         }],
         users: vec![UserSnapshot { user: inbox(), ttl_ms: 120_000, fields: vec![field] }],
-        extras: None,
+        extensions: None,
     }
 }
 
@@ -225,10 +225,10 @@ pub(super) fn slot_snapshot_v2() -> SlotSnapshot {
     snapshot
 }
 
-/// A slot snapshot with extras.
-pub(super) fn snapshot_with_extras() -> SlotSnapshot {
+/// A slot snapshot with extensions.
+pub(super) fn snapshot_with_extensions() -> SlotSnapshot {
     let mut snapshot = slot_snapshot_v2();
-    snapshot.extras_mut().removed =
+    snapshot.extensions_mut().removed =
         vec![RemovalSnapshot { channel: channel(), removal: removal() }];
     snapshot
 }
@@ -241,9 +241,9 @@ pub(super) fn watermark() -> EventWatermark {
 pub(super) fn snapshot_with_events() -> SlotSnapshot {
     let event =
         PendingEvent { stamp: STAMP, subject: inbox(), is_present: true, ago_ms: 40, detail: None };
-    let mut snapshot = snapshot_with_extras();
+    let mut snapshot = snapshot_with_extensions();
     snapshot
-        .extras_mut()
+        .extensions_mut()
         .add_events(EventsSnapshot { pending: vec![event], watermarks: vec![watermark()] });
     snapshot
 }
@@ -257,8 +257,8 @@ pub(super) fn snapshot_with_publication_events() -> SlotSnapshot {
     let publication = EventDetail::Publication { position: POSITION, message: message() };
     let connection = event(inbox(), EventDetail::Connection(CLIENT));
     let pending = vec![connection, event(channel(), publication)];
-    let mut snapshot = snapshot_with_extras();
-    snapshot.extras_mut().add_events(EventsSnapshot { pending, watermarks: vec![] });
+    let mut snapshot = snapshot_with_extensions();
+    snapshot.extensions_mut().add_events(EventsSnapshot { pending, watermarks: vec![] });
     snapshot
 }
 
@@ -269,8 +269,8 @@ pub(super) fn changes_with_events() -> Vec<Arc<Change>> {
         Change::User { user, ttl_ms, operation: None, stamped, range: None }
     };
     let (channel, options, entry) = (channel(), OPTIONS, entry());
-    let (follows, key, event) = (None, None, Some(Box::new(STAMP)));
-    let publish = Change::Publish { channel, options, follows, entry, key, event };
+    let (previous, key, event) = (None, None, Some(Box::new(STAMP)));
+    let publish = Change::Publish { channel, options, previous, entry, key, event };
     let connections = [UserChange::Connected(CLIENT), UserChange::Disconnected(CLIENT)];
     connections.map(user).into_iter().chain([publish]).map(Arc::new).collect()
 }

@@ -15,14 +15,14 @@ fn set() -> Arc<ReplicaSet> {
 
 fn table(part: TablePart, records: RecordsPart) -> PeerFrame {
     let mut snapshot = values::snapshot();
-    snapshot.extras_mut().values_mut(EPOCH).values[0].in_transaction = true;
-    snapshot.extras_mut().table_part = Some(part);
-    snapshot.extras_mut().records_part = Some(records);
+    snapshot.extensions_mut().values_mut(EPOCH).values[0].in_transaction = true;
+    snapshot.extensions_mut().table_part = Some(part);
+    snapshot.extensions_mut().records_part = Some(records);
     PeerFrame::Pulled { claim: 4, pull: 6, number: 0, snapshots: vec![snapshot], last: true }
 }
 
 fn tail() -> SlotTail {
-    let link = Some(ChangeLink { follows: 7, index: 10, merge_id: None });
+    let link = Some(ChangeLink { previous: 7, index: 10, merge_id: None });
     let changes = [
         Change::TakeOverValues { epoch: EPOCH, base: 99 },
         Change::Values { change: ValuesSnapshot::new(EPOCH).into(), lowest_pending: 1, link },
@@ -83,7 +83,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
             live: vec![],
             failed: vec![],
             last: true,
-            compact: Some(CompactResponse::default()),
+            omissions: Some(ClaimOmissions::default()),
             replica_sets: vec![known],
         }),
     ]

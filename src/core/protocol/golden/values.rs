@@ -95,8 +95,8 @@ pub(super) fn changes() -> Vec<Arc<Change>> {
 }
 
 pub(super) fn snapshot() -> SlotSnapshot {
-    let mut snapshot = snapshot_with_extras();
-    *snapshot.extras_mut().values_mut(EPOCH) = values();
+    let mut snapshot = snapshot_with_extensions();
+    *snapshot.extensions_mut().values_mut(EPOCH) = values();
     snapshot
 }
 

@@ -77,7 +77,7 @@ pub enum Change {
         /// The channel's configuration.
         options: ChannelOptions,
         /// The preceding position; `None` if that is the previous offset of the same epoch.
-        follows: Option<Position>,
+        previous: Option<Position>,
         /// The publication, with the operation that created it.
         entry: EntrySnapshot,
         /// The publication's idempotency key.

@@ -19,7 +19,7 @@ pub struct ClaimResponse {
     pub digests: Vec<SlotDigest>,
     /// The sender's interest in the slots.
     pub interest: Vec<SlotInterest>,
-    /// The live nodes in the sender's view, and gateways that it has served. See [`CompactResponse::same_live_nodes`].
+    /// The live nodes in the sender's view, and gateways that it has served. See [`ClaimOmissions::same_live_nodes`].
     pub live: Vec<Incarnation>,
     /// Members that the sender recently saw fail.
     pub failed: Vec<FailedMember>,
@@ -27,15 +27,15 @@ pub struct ClaimResponse {
     pub last: bool,
     /// Set in the last part, if the `Prepare` allowed it (version 4).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compact: Option<CompactResponse>,
-    /// The replica sets that the sender knows for the slots. Only sent together with `compact` (version 5).
+    pub omissions: Option<ClaimOmissions>,
+    /// The replica sets that the sender knows for the slots. Only sent together with `omissions` (version 5).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_sets: Vec<KnownReplicaSet>,
 }
 
 /// Flags for what a response omits, and for what the claimant may omit. In a large cluster, most responses set both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct CompactResponse {
+pub struct ClaimOmissions {
     /// The sender sees the same live nodes as the claimant, so the response doesn't list them.
     pub same_live_nodes: bool,
     /// The sender has no data of the slots, and its clients have no interest or pending request in them. So it needs no

@@ -12,7 +12,7 @@ impl PeerFrame {
             }
             Self::Pulled { snapshots, .. } => {
                 let parts =
-                    snapshots.iter_mut().filter_map(|snapshot| snapshot.extras.as_deref_mut());
+                    snapshots.iter_mut().filter_map(|snapshot| snapshot.extensions.as_deref_mut());
                 for part in parts {
                     (part.table_part, part.records_part) = (None, None);
                     part.values.iter_mut().for_each(downgrade_values);

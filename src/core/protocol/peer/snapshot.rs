@@ -30,19 +30,19 @@ pub struct SlotSnapshot {
     pub users: Vec<UserSnapshot>,
     /// Data that few slots have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extras: Option<Box<SnapshotExtras>>,
+    pub extensions: Option<Box<SnapshotExtensions>>,
 }
 
 impl SlotSnapshot {
-    /// The extras, created if there are none yet.
-    pub fn extras_mut(&mut self) -> &mut SnapshotExtras {
-        self.extras.get_or_insert_default()
+    /// The extensions, created if there are none yet.
+    pub fn extensions_mut(&mut self) -> &mut SnapshotExtensions {
+        self.extensions.get_or_insert_default()
     }
 }
 
 /// The optional part of a snapshot, with data that few slots have.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize)]
-pub struct SnapshotExtras {
+pub struct SnapshotExtensions {
     /// The publications that were removed from histories.
     pub removed: Vec<RemovalSnapshot>,
     /// Webhook events.
@@ -61,7 +61,7 @@ pub struct SnapshotExtras {
 
 /// Fields are positional on the wire, and earlier versions read fewer of them. So only trailing empty fields are
 /// omitted.
-impl Serialize for SnapshotExtras {
+impl Serialize for SnapshotExtensions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { removed, events, values, table_part, records_part } = self;
         match (events, values, table_part, records_part) {
@@ -103,7 +103,7 @@ impl ChangeRange {
     }
 }
 
-impl SnapshotExtras {
+impl SnapshotExtensions {
     /// The values, created if there are none yet.
     pub fn values_mut(&mut self, epoch: Epoch) -> &mut ValuesSnapshot {
         // Version 4 always encodes the events when there are values.
@@ -174,7 +174,7 @@ pub struct DetachedPublication {
     /// The channel's configuration when it was published.
     pub options: ChannelOptions,
     /// The preceding position on its own branch.
-    pub follows: Position,
+    pub previous: Position,
     /// The publication.
     pub entry: EntrySnapshot,
 }
@@ -203,7 +203,7 @@ pub struct StreamSnapshot {
     /// The channel's configuration as of the last publication.
     pub options: ChannelOptions,
     /// The stream's epochs, oldest first.
-    pub lineage: Vec<EpochStart>,
+    pub epoch_history: Vec<EpochStart>,
     /// The offset of the last publication.
     pub last_offset: u64,
     /// The low watermark: publications up to this offset are evicted.
@@ -231,9 +231,9 @@ pub struct ForksSnapshot {
     /// The epochs of the forks, and where each starts.
     pub epochs: Vec<ForkEpoch>,
     /// The positions that publications had on the forks.
-    pub aliases: Vec<ForkAlias>,
+    pub positions: Vec<ForkPosition>,
     /// The forks that had evicted publications before this node received them.
-    pub truncated: Vec<TruncatedFork>,
+    pub gaps: Vec<ForkGap>,
     /// The epochs whose publications were merged.
     pub merged: Vec<MergedEpoch>,
 }
@@ -249,7 +249,7 @@ pub struct ForkEpoch {
 
 /// The position that a publication had on a fork.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ForkAlias {
+pub struct ForkPosition {
     /// The position.
     pub position: Position,
     /// The operation that created the publication.
@@ -259,7 +259,7 @@ pub struct ForkAlias {
 /// A fork that had evicted publications. A client whose offset is lower than `gap_offset` can resume only if it has
 /// already passed the evicted publications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TruncatedFork {
+pub struct ForkGap {
     /// The position of the last evicted publication.
     pub last: Position,
     /// The stream's next offset at the time when it learned of the eviction; 0 = clients needn't be notified.
@@ -281,7 +281,7 @@ pub struct ForkStart {
     /// The epoch's first offset.
     pub first: u64,
     /// The position before the epoch's first publication; `None` if the channel started with this epoch.
-    pub follows: Option<Position>,
+    pub previous: Option<Position>,
 }
 
 /// An epoch of a stream and its first offset.

@@ -125,7 +125,7 @@ pub struct EpochChanges {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeLink {
     /// The index of the previous change; 0 = none.
-    pub follows: u64,
+    pub previous: u64,
     /// The index of this change.
     pub index: u64,
     /// The [`ValueHistory::merge_id`] of the table that the owner applied the change to.

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::Epoch;
-use crate::mutant::{Rule, without};
+use crate::mutant::{Rule, is_disabled};
 use crate::peer::{EpochChanges, HistoryOrigin, ValueHistory};
 use crate::user::Stamp;
 
@@ -153,7 +153,7 @@ impl ValueHistory {
 
     /// Records a merge by key of two tables with these fingerprints.
     pub fn record_merge(&mut self, one: u64, other: u64) {
-        if !without(Rule::MergesAreVersioned) {
+        if !is_disabled(Rule::MergesAreVersioned) {
             self.merge_id = Some(NonZeroU64::MIN | one.wrapping_add(other));
         }
     }

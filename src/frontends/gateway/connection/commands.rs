@@ -51,7 +51,7 @@ impl<S> Connection<S> {
         context: Context<'_>,
         effects: &mut Effects,
     ) -> Processed {
-        let (now, rules, bounds) = (wheel.now(), context.rules, &context.rules.bounds);
+        let (now, rules, limits) = (wheel.now(), context.rules, &context.rules.client_limits);
         let format = self.wire.format();
         let mut processed = Processed { commands: 0, has_uncounted: false, bytes: frame.len() };
         while effects.close.is_none() && effects.close_with.is_none() {
@@ -69,7 +69,7 @@ impl<S> Connection<S> {
             let start = stream.byte_offset();
             let Some(command) = stream.next() else { break };
             let command_bytes = frame.get(start..stream.byte_offset()).unwrap_or_default();
-            if self.session.hooks.must_wait(command_bytes, format, bounds) {
+            if self.session.hooks.must_wait(command_bytes, format, limits) {
                 (processed.has_uncounted, processed.bytes) =
                     (true, self.session.hooks.enqueue(frame, start, stream, format));
                 break;
@@ -77,12 +77,12 @@ impl<S> Connection<S> {
             // A command that is replayed with its hook response has already been counted.
             if self.session.hooks.has_response() {
                 processed.has_uncounted = true;
-            } else if !self.session.requests.has_capacity(bounds) || !self.has_tokens(now, bounds) {
+            } else if !self.session.requests.has_capacity(limits) || !self.has_tokens(now, limits) {
                 (processed.has_uncounted, processed.bytes) = (true, start);
                 break;
             } else {
                 processed.commands += 1;
-                if let Err(exceeded) = self.count_command(now, bounds) {
+                if let Err(exceeded) = self.count_command(now, limits) {
                     close_rate_limited(effects, exceeded.to_string().into());
                     break;
                 }
@@ -97,7 +97,7 @@ impl<S> Connection<S> {
                 self.session.hooks.set_current_command(command_bytes);
             }
             match command {
-                Ok(command) if bytes > bounds.message_bytes() => {
+                Ok(command) if bytes > limits.message_bytes() => {
                     self.session.handle_oversized(command.id, bytes, context, effects);
                 }
                 Ok(command) => self.session.handle(command, context, effects),
@@ -117,16 +117,16 @@ impl<S> Connection<S> {
     pub(crate) fn count_command(
         &mut self,
         now: u64,
-        bounds: &ClientLimits,
+        limits: &ClientLimits,
     ) -> Result<(), LimitExceeded> {
-        self.bucket.take(tick_ns(now), command_rate(bounds));
+        self.bucket.take(tick_ns(now), command_rate(limits));
         self.last_command_at = now;
         self.session.quota.count_command()
     }
 
     /// Whether the connection's rate limit allows another command.
-    fn has_tokens(&self, now: u64, bounds: &ClientLimits) -> bool {
-        self.bucket.delay(tick_ns(now), command_rate(bounds)).is_none()
+    fn has_tokens(&self, now: u64, limits: &ClientLimits) -> bool {
+        self.bucket.delay(tick_ns(now), command_rate(limits)).is_none()
     }
 
     /// Applies a reloaded command rate.
@@ -147,24 +147,24 @@ impl<S> Connection<S> {
     }
 
     /// Whether there are deferred commands that can be processed now.
-    pub(crate) fn can_resume(&self, now: u64, bounds: &ClientLimits) -> bool {
+    pub(crate) fn can_resume(&self, now: u64, limits: &ClientLimits) -> bool {
         let has_pending = !self.deferred.is_empty() && !self.session.hooks.has_queued();
         let is_ready = has_pending
             && !self.has_too_many_unread_replies()
-            && self.session.requests.is_at_most_half_full(bounds);
-        is_ready && self.has_tokens(now, bounds)
+            && self.session.requests.is_at_most_half_full(limits);
+        is_ready && self.has_tokens(now, limits)
     }
 
     /// Whether the shard must pause reading from the socket: the client must read its replies first, or some of its
     /// commands are still pending.
-    pub(crate) fn must_pause(&self, now: u64, bounds: &ClientLimits) -> bool {
+    pub(crate) fn must_pause(&self, now: u64, limits: &ClientLimits) -> bool {
         if self.has_too_many_unread_replies() || self.closing {
             return self.has_too_many_unread_replies();
         }
         let has_pending = !self.deferred.is_empty()
-            || self.blocked_command_bytes() > bounds.buffered_command_bytes();
+            || self.blocked_command_bytes() > limits.buffered_command_bytes();
         // If input is discarded, commands arrive through the emulation endpoint.
-        (has_pending && !self.discard_input) || !self.has_tokens(now, bounds)
+        (has_pending && !self.discard_input) || !self.has_tokens(now, limits)
     }
 
     /// Whether so many replies are queued that the client must read some before its commands are read.
@@ -190,8 +190,8 @@ fn close_rate_limited(effects: &mut Effects, reason: Cow<'static, str>) {
     (effects.close, effects.close_reason) = (Some(DisconnectCode::TooManyRequests), reason);
 }
 
-fn command_rate(bounds: &ClientLimits) -> Rate {
-    Rate::per_second(bounds.commands_per_second).with_burst(bounds.commands_burst().into())
+fn command_rate(limits: &ClientLimits) -> Rate {
+    Rate::per_second(limits.commands_per_second).with_burst(limits.commands_burst().into())
 }
 
 fn tick_ns(tick: u64) -> u64 {

@@ -41,7 +41,7 @@ async fn the_user_connection_limit_applies_across_addresses() {
     let tracker = new_tracker(two, UNLIMITED, &Channels::default());
     let connect = |address: &str, user: &str| {
         let mut quota = tracker.admit(ip(address)).expect("addresses have no limit");
-        quota.sign_in(&user.into()).map(|()| quota)
+        quota.acquire_for_user(&user.into()).map(|()| quota)
     };
     let first = connect("10.0.0.1", "alice").expect("the first");
     let _second = connect("10.0.0.2", "alice").expect("the second");
@@ -74,7 +74,7 @@ async fn connections_of_a_user_share_its_rates() {
     let quota = Quota { commands_per_second: 5, publications_per_second: 2, ..UNLIMITED };
     let tracker = new_tracker(quota, UNLIMITED, &Channels::default());
     let mut both = [(); 2].map(|()| tracker.admit(ip("10.0.0.1")).expect("no limit"));
-    both.iter_mut().for_each(|each| each.sign_in(&"alice".into()).expect("no limit"));
+    both.iter_mut().for_each(|each| each.acquire_for_user(&"alice".into()).expect("no limit"));
     let [one, other] = &both;
     assert!((0..10).all(|n| [one, other][n % 2].count_command().is_ok()));
     assert!(one.count_command().is_err() && other.count_command().is_err());
@@ -87,7 +87,7 @@ async fn connections_of_a_user_share_its_rates() {
     );
     drop(both);
     let mut again = tracker.admit(ip("10.0.0.1")).expect("no limit");
-    again.sign_in(&"alice".into()).expect("no limit");
+    again.acquire_for_user(&"alice".into()).expect("no limit");
     assert!(again.count_command().is_err(), "reconnecting doesn't reset the limit");
 }
 
@@ -123,7 +123,7 @@ async fn idle_entries_are_removed() {
     let quota = Quota { connects_per_second: 10, ..UNLIMITED };
     let tracker = new_tracker(UNLIMITED, quota, &Channels::default());
     let address = |n: u32| IpAddr::from(std::net::Ipv4Addr::from(n));
-    let count = || lock(&tracker.subjects).entries.len();
+    let count = || lock(&tracker.usage).entries.len();
     let open: Vec<_> =
         (0..100).map(|n| tracker.admit(address(n)).expect("within the limit")).collect();
     for n in 100..20_000 {

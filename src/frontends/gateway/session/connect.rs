@@ -69,8 +69,8 @@ impl Session {
             self.assignments.set_client_positions(client_positions(request, &channels, ctx));
         }
         self.info.user = claims.user.into();
-        let signed_in = self.quota.sign_in(&self.info.user);
-        signed_in.map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
+        let acquired = self.quota.acquire_for_user(&self.info.user);
+        acquired.map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         self.info.conn_info = claims.info;
         self.auth.lifetime = claims.lifetime;
         self.auth.credentials = claims.credentials;
@@ -216,7 +216,7 @@ fn client_positions(
         let is_server_side = server_side.iter().any(|(server_side, _)| *server_side == channel);
         (!is_server_side).then(|| (channel, recovery_position(subscribe)))
     });
-    channels.take(ctx.rules.bounds.channels()).collect()
+    channels.take(ctx.rules.client_limits.channels()).collect()
 }
 
 /// Returns the user's inbox and the channels that a token or a backend lists, deduplicated, with their grants. The
@@ -239,7 +239,7 @@ pub(super) fn server_side_channels(
         if !channels.iter().any(|(existing, _)| *existing == channel) {
             channels.push((channel, grant.clone()));
         }
-        let max = ctx.rules.bounds.channels();
+        let max = ctx.rules.client_limits.channels();
         if channels.len() > max {
             return Err(format!("there are more than {} server-side subscriptions", max - 1));
         }

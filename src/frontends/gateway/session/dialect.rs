@@ -90,7 +90,9 @@ impl Session {
                     .and_then(|()| {
                         self.request_builder(ctx).publish_from_dialect(publication, &*dialect)
                     })
-                    .and_then(|outbound| self.requests.send(outbound, &ctx.rules.bounds, effects))
+                    .and_then(|outbound| {
+                        self.requests.send(outbound, &ctx.rules.client_limits, effects)
+                    })
             }
             ClientAction::SignIn { user, reply: response } => {
                 self.sign_in(user, ctx, effects).map(|()| effects.push_raw(&response))
@@ -136,11 +138,11 @@ impl Session {
             ctx.check_user_id_len(user)?;
             // Most of these clients never sign in. The limits of the first user id that they show to others apply.
             self.quota
-                .sign_in(user)
+                .acquire_for_user(user)
                 .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         }
         ctx.check_memory(grant.bytes())?;
-        self.subscriptions.check_can_add(&channel, false, ctx.rules.bounds.channels())?;
+        self.subscriptions.check_can_add(&channel, false, ctx.rules.client_limits.channels())?;
         let grant = grant.tracked(&ctx.rules.memory).into_non_default();
         let last_publication =
             if last_publication { LastPublication::Wanted } else { LastPublication::No };
@@ -164,7 +166,7 @@ impl Session {
         }
         ctx.check_user_id_len(&user)?;
         self.quota
-            .sign_in(&user)
+            .acquire_for_user(&user)
             .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         self.info.user = user;
         if let Ok(inbox) = Channel::inbox(&self.info.user) {

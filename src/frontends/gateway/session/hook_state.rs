@@ -225,13 +225,13 @@ impl HookState {
     }
 
     /// Whether a command must queue behind the pending ones.
-    pub(crate) fn must_wait(&self, command: &[u8], format: Format, bounds: &ClientLimits) -> bool {
+    pub(crate) fn must_wait(&self, command: &[u8], format: Format, limits: &ClientLimits) -> bool {
         let Some(inner) = self.0.as_ref().filter(|inner| !inner.pending.is_empty()) else {
             return false;
         };
         let bytes: usize = inner.pending.iter().map(|pending| pending.command.len()).sum();
         let full =
-            inner.pending.len() >= bounds.requests() || bytes > bounds.buffered_command_bytes();
+            inner.pending.len() >= limits.requests() || bytes > limits.buffered_command_bytes();
         inner.response.is_none() && (full || !inner.can_overtake(format, command))
     }
 

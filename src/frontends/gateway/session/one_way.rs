@@ -25,7 +25,7 @@ impl Session {
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         // The most channels that a connection can have had, including those in its user's record.
-        let max = ctx.rules.bounds.channels() + USER_SUBSCRIPTIONS_MAX;
+        let max = ctx.rules.client_limits.channels() + USER_SUBSCRIPTIONS_MAX;
         if request.subs.len() > max {
             let reason = format!("the request lists more than {max} channels");
             return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));

@@ -85,7 +85,7 @@ impl Session {
             kind: request_kind,
             expected_reply,
         };
-        self.requests.send(outbound, &ctx.rules.bounds, effects)
+        self.requests.send(outbound, &ctx.rules.client_limits, effects)
     }
 }
 
@@ -102,7 +102,7 @@ fn apply_hook_changes(
     let has_history = namespace.options().is_stream();
     let is_stored = has_history && !skip_history;
     let tag_bytes: usize = tags.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let max = ctx.rules.bounds.message_bytes();
+    let max = ctx.rules.client_limits.message_bytes();
     let problem = if data.len() > max {
         format!("`data` has more than {max} bytes")
     } else if tag_bytes > TAG_BYTES_MAX {

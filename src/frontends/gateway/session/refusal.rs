@@ -169,7 +169,7 @@ pub(super) fn hook_unsupported(hook: &str) -> CommandRefusal {
 impl Context<'_> {
     /// Refuses a user id that is too long.
     pub(super) fn check_user_id_len(self, user: &str) -> Result<(), CommandRefusal> {
-        let (bytes, max) = (user.len(), self.rules.bounds.user_bytes_max);
+        let (bytes, max) = (user.len(), self.rules.client_limits.user_bytes_max);
         if bytes <= max as usize {
             return Ok(());
         }

@@ -67,7 +67,7 @@ impl RequestBuilder<'_> {
         if ctx.rules.hooks.get(&namespace.publish_hook).is_some() {
             return Err(hook_unsupported("publish_hook"));
         }
-        let (bytes, max) = (data.len(), ctx.rules.bounds.message_bytes());
+        let (bytes, max) = (data.len(), ctx.rules.client_limits.message_bytes());
         if bytes > max {
             let reason = format!("the data has {bytes} bytes; at most {max} are allowed");
             return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
@@ -128,7 +128,7 @@ impl RequestBuilder<'_> {
             ));
         }
         self.check_permission(Permission::History, &channel, &namespace)?;
-        let max = self.ctx.rules.bounds.history_max;
+        let max = self.ctx.rules.client_limits.history_max;
         let limit = u32::try_from(request.limit.0).map_or(max, |n| n.min(max));
         let (offset, epoch) =
             request.since.as_ref().map_or((0, ""), |since| (since.offset, since.epoch.as_ref()));

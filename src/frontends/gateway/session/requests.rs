@@ -14,24 +14,24 @@ impl PendingRequests {
     }
 
     /// Whether one more request is within the limit.
-    pub(crate) fn has_capacity(&self, bounds: &ClientLimits) -> bool {
-        self.0 < bounds.requests()
+    pub(crate) fn has_capacity(&self, limits: &ClientLimits) -> bool {
+        self.0 < limits.requests()
     }
 
     /// Whether at most half of the limit is in use.
-    pub(crate) fn is_at_most_half_full(&self, bounds: &ClientLimits) -> bool {
-        2 * self.0 <= bounds.requests()
+    pub(crate) fn is_at_most_half_full(&self, limits: &ClientLimits) -> bool {
+        2 * self.0 <= limits.requests()
     }
 
     /// Queues a request that expects a reply from the state machines.
     pub(super) fn send(
         &mut self,
         outbound: OutboundRequest,
-        bounds: &ClientLimits,
+        limits: &ClientLimits,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         // The shard defers commands at the regular limit. This hard limit is for commands that make several requests.
-        if self.0 >= 2 * bounds.requests() {
+        if self.0 >= 2 * limits.requests() {
             return Err(too_many_requests());
         }
         self.0 += 1;

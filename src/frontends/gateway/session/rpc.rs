@@ -25,7 +25,7 @@ impl Session {
     ) -> Result<(), CommandRefusal> {
         if METHODS.contains(&&*request.method) {
             let outbound = attributes_request(id, request, &self.info.user, ctx)?;
-            return self.requests.send(outbound, &ctx.rules.bounds, effects);
+            return self.requests.send(outbound, &ctx.rules.client_limits, effects);
         }
         if request.method != METHOD_NODE {
             if let Some(backend) = ctx.rules.hooks.rpc() {

@@ -105,7 +105,7 @@ impl Session {
         let expected_reply = Some(ExpectedReply::ServerSide { channel: channel.clone(), attempt });
         let (channel, options) = (channel.clone(), namespace.options());
         let outbound = OutboundRequest { channel, options, kind: request_kind, expected_reply };
-        self.requests.send(outbound, &ctx.rules.bounds, effects)?;
+        self.requests.send(outbound, &ctx.rules.client_limits, effects)?;
         let params = Box::new(SubscribeParams { from, delivery_options: None, last_publication });
         subscription.state = SubscriptionState::Pending { attempt, params };
         Ok(())

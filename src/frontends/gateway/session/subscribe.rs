@@ -77,7 +77,7 @@ impl Session {
             delivery_options,
             last_publication: LastPublication::No,
         });
-        let max = ctx.rules.bounds.requests();
+        let max = ctx.rules.client_limits.requests();
         if self.subscriptions.coalesce(id, &channel, kind, &params, max)? {
             if let Some(subscription) = self.subscriptions.all.get_mut(&channel) {
                 subscription.set_grant(grant, effects);
@@ -110,7 +110,7 @@ impl Session {
             kind: request_kind,
             expected_reply,
         };
-        self.requests.send(outbound, &ctx.rules.bounds, effects)?;
+        self.requests.send(outbound, &ctx.rules.client_limits, effects)?;
         let previous = self.subscriptions.all.insert(channel.clone(), subscription);
         if recoverable
             && previous.is_some_and(|previous| previous.kind == SubscriptionKind::ServerSide)
@@ -131,7 +131,7 @@ impl Session {
         ctx: Context<'_>,
     ) -> Result<Namespace, CommandRefusal> {
         let is_replaceable = self.assignments.is_replaceable(channel);
-        let max = ctx.rules.bounds.channels();
+        let max = ctx.rules.client_limits.channels();
         self.subscriptions.check_can_add(channel, is_replaceable, max)?;
         let namespace = namespace_of(channel, ctx)?;
         if granted && channel.inbox_user().is_none() {

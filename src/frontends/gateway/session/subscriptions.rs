@@ -7,7 +7,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::{ErrorCode, UnsubscribeCode};
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::small_map::SmallMap;
 
 use super::effects::PendingSubscribe;
@@ -312,7 +312,7 @@ impl Effects {
     /// Stops deliveries, both in this shard and from the owner.
     pub(super) fn detach(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
         self.unsubscribed.push(channel.clone());
-        if without(Rule::ReportUnsubscribe) {
+        if is_disabled(Rule::ReportUnsubscribe) {
             return;
         }
         // The namespace may have been removed since the client subscribed. Unsubscribing doesn't need its options.

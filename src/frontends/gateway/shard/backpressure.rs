@@ -69,7 +69,7 @@ impl<S: Socket> Shard<S> {
         if connection.deferred.is_empty() && connection.reader.is_some() {
             return;
         }
-        if connection.can_resume(now, &self.rules.bounds) {
+        if connection.can_resume(now, &self.rules.client_limits) {
             let bytes_before = connection.buffered_input_bytes();
             let mut deferred = std::mem::take(&mut connection.deferred);
             let consumed = match connection.commands(deferred.pending()) {
@@ -83,7 +83,7 @@ impl<S: Socket> Shard<S> {
             self.track_partial_message(key, bytes_before, true);
         }
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let must_pause = connection.must_pause(now, &self.rules.bounds);
+        let must_pause = connection.must_pause(now, &self.rules.client_limits);
         if connection.reader.is_none() && !must_pause {
             spawn_reader(&self.weak_self, connection);
         } else if !connection.deferred.is_empty() || !connection.has_too_many_unread_replies() {

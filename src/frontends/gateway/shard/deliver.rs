@@ -8,7 +8,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::Message;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
 
 use super::latency::LatencySample;
@@ -31,13 +31,13 @@ impl<S: Socket> Shard<S> {
                 include_epoch: announces_epoch,
             } => {
                 let span = self.rules.tracer.start_child_span(message, SpanKind::Deliver, channel);
-                let subscribers = if new_epoch_after.is_some() && !without(Rule::ReportEpoch) {
+                let subscribers = if new_epoch_after.is_some() && !is_disabled(Rule::ReportEpoch) {
                     self.deliver_new_epoch(channel, message, *position)
                 } else {
                     let mark = self.subscriptions.drop_policy(channel, &self.rules);
                     let without_epoch =
                         publication_push(channel, message, *position, false).shared(frames);
-                    let include_epoch = *announces_epoch && !without(Rule::ReportEpoch);
+                    let include_epoch = *announces_epoch && !is_disabled(Rule::ReportEpoch);
                     let with_epoch =
                         include_epoch.then(|| publication_push(channel, message, *position, true));
                     self.fan_out(channel, *position, |it| match &with_epoch {

@@ -77,7 +77,7 @@ impl<S: Socket> Shard<S> {
         let mut outcome = ReadOutcome::Yield;
         for _ in 0..READS_PER_SLICE {
             let Some(connection) = self.connections.get_mut(key) else { break };
-            if connection.must_pause(now, &self.rules.bounds) {
+            if connection.must_pause(now, &self.rules.client_limits) {
                 connection.reader = None;
                 match connection.has_too_many_unread_replies() {
                     true => self.stats.held_back.add(1),
@@ -191,7 +191,8 @@ impl<S: Socket> Shard<S> {
     /// Counts a frame without commands as one command.
     fn count_frame(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_open(key) else { return };
-        if let Err(exceeded) = connection.count_command(self.wheel.now(), &self.rules.bounds) {
+        if let Err(exceeded) = connection.count_command(self.wheel.now(), &self.rules.client_limits)
+        {
             self.close(key, DisconnectCode::TooManyRequests, &exceeded.to_string());
         }
     }

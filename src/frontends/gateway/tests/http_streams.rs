@@ -246,7 +246,7 @@ async fn an_oversized_request_is_reported_on_the_clients_stream() {
             assert!(
                 disconnect["reason"]
                     .as_str()
-                    .is_some_and(|expected| expected.contains("2098176 bytes")),
+                    .is_some_and(|reason| reason.contains("2098176 bytes")),
                 "{disconnect}"
             );
             assert_eq!(client.message().await, None);
@@ -258,7 +258,7 @@ async fn an_oversized_request_is_reported_on_the_clients_stream() {
 #[tokio::test(start_paused = true)]
 async fn escaped_quotes_do_not_count_toward_the_command_size() {
     let mut large = config();
-    large.bounds.message_max = ByteSize(256 << 10);
+    large.client_limits.message_max = ByteSize(256 << 10);
     run(large, async |harness| {
         let mut client = StreamClient::http_stream(&harness, "u").await;
         client.request(&harness, json!({"id": 2, "subscribe": {"channel": "a"}})).await;

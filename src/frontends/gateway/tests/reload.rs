@@ -41,7 +41,7 @@ async fn after_a_reload_clients_stay_subscribed_and_the_new_settings_apply() {
 #[tokio::test(start_paused = true)]
 async fn a_higher_command_rate_applies_to_a_client_that_has_used_its_burst() {
     let mut slow = config();
-    slow.bounds.commands_per_second = 1;
+    slow.client_limits.commands_per_second = 1;
     run(slow, async |harness| {
         let mut client = harness.connect("u").await;
         client.send_text(&"{}\n".repeat(COMMANDS_BURST as usize - 2)).await;
@@ -96,7 +96,7 @@ async fn a_reload_lowers_the_pending_request_limit_of_connected_clients() {
         let mut busy = harness.connect("busy").await;
         busy.request(json!({"id": 2, "subscribe": {"channel": "chat:a"}})).await;
         let mut other = config();
-        (other.bounds.requests_max, other.bounds.channels_max) = (16, 16);
+        (other.client_limits.requests_max, other.client_limits.channels_max) = (16, 16);
         harness.gateway.reload(other).await.expect("a valid configuration");
         harness.core.stall("chat:a");
         for id in 3..30 {

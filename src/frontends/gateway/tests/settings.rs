@@ -24,7 +24,7 @@ fn with_permissions(permissions: Permissions) -> GatewayConfig {
 }
 
 fn with_limits(limits: ClientLimits) -> GatewayConfig {
-    GatewayConfig { bounds: limits, ..config() }
+    GatewayConfig { client_limits: limits, ..config() }
 }
 
 /// The error code of a reply; 0 = none.

@@ -377,7 +377,7 @@ async fn token_verification_is_rate_limited() {
 #[tokio::test(start_paused = true)]
 async fn a_client_may_send_a_token_for_each_of_its_channels() {
     let mut many = with_prefix();
-    many.bounds.channels_max = 600;
+    many.client_limits.channels_max = 600;
     run(many, async |harness| {
         let mut alice = harness.connect("alice").await;
         for n in 1..600 {

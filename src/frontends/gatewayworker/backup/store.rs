@@ -1,4 +1,4 @@
-//! The backup node's side: it stores the clients of other nodes. When one of these nodes dies, it requests approval
+//! The backup node's side: it stores the clients of other nodes. When one of these nodes dies, it requests votes
 //! from all other live nodes before it sends `onClose`, because two nodes may briefly have backups of the same clients.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddrV4;
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{BackupReport, ClientBackup, Cluster};
+use super::{BackupUpdate, ClientBackup, Cluster};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// A node that is missing for this long counts as dead. If its process is known to have exited, it counts as dead at
 /// once.
@@ -18,7 +18,7 @@ pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_EVENT_DELAY: Duration = Duration::from_secs(1);
 /// A gap this long between two polls means that this node was stalled, so its knowledge of other nodes is stale.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// Maximum number of handled dead nodes to remember. Their last reports are only moments late.
+/// Maximum number of handled dead nodes to remember. Their last updates are only moments late.
 const HANDLED_MAX: usize = 1_000;
 
 /// Stores the client backups of other nodes, and decides when to send `onClose` for them.
@@ -35,7 +35,7 @@ pub struct BackupStore {
 #[derive(Debug)]
 struct NodeBackup {
     address: SocketAddrV4,
-    /// See [`BackupReport::generation`].
+    /// See [`BackupUpdate::generation`].
     generation: u64,
     complete: bool,
     clients: BTreeMap<u32, ClientBackup>,
@@ -51,8 +51,8 @@ struct NodeBackup {
 struct DeadNode {
     backup: NodeBackup,
     since: Instant,
-    /// The nodes that have approved that this node sends `onClose`.
-    approved_by: BTreeSet<Incarnation>,
+    /// The nodes that have voted for this node to send `onClose`.
+    votes: BTreeSet<Incarnation>,
 }
 
 /// The next action for a dead node.
@@ -60,18 +60,18 @@ struct DeadNode {
 pub enum BackupAction {
     /// Nothing yet.
     Wait,
-    /// Request approval from these nodes. The number is the generation of this node's backup.
-    RequestApproval(Vec<Incarnation>, u64),
+    /// Request votes from these nodes. The number is the generation of this node's backup.
+    RequestVotes(Vec<Incarnation>, u64),
     /// Send workers `onClose` for these clients. The address is where workers reached the dead node.
     SendCloseEvents(SocketAddrV4, Vec<ClientBackup>),
 }
 
 impl BackupStore {
-    /// Applies a node's report. Returns false if the node must start a full sync.
-    pub fn handle_report(&mut self, from: Incarnation, report: BackupReport) -> bool {
-        let BackupReport { node_address: node, generation, reset, complete, removed, updated } =
-            report;
-        // The report arrived after its sender was declared dead.
+    /// Applies a node's update. Returns false if the node must start a full sync.
+    pub fn handle_update(&mut self, from: Incarnation, update: BackupUpdate) -> bool {
+        let BackupUpdate { node_address: node, generation, reset, complete, removed, updated } =
+            update;
+        // The update arrived after its sender was declared dead.
         if self.dead_nodes.contains_key(&from) || self.handled.contains(&from) {
             return false;
         }
@@ -119,7 +119,7 @@ impl BackupStore {
             self.nodes.values_mut().for_each(|backup| backup.missing_since = None);
             for dead_node in self.dead_nodes.values_mut() {
                 dead_node.since = now;
-                dead_node.approved_by.clear();
+                dead_node.votes.clear();
             }
         }
         // Nodes that were only unreachable for a long time are back, or this node was the unreachable one.
@@ -137,11 +137,11 @@ impl BackupStore {
                 continue;
             };
             if backup.is_draining && backup.clients.is_empty() {
-                // The node has closed its clients itself, and reported that.
+                // The node has closed its clients itself, and sent an update about that.
                 self.mark_handled(node);
             } else {
                 self.dead_nodes
-                    .insert(node, DeadNode { backup, since: now, approved_by: BTreeSet::new() });
+                    .insert(node, DeadNode { backup, since: now, votes: BTreeSet::new() });
             }
         }
         let nodes: Vec<Incarnation> = self.dead_nodes.keys().copied().collect();
@@ -163,12 +163,10 @@ impl BackupStore {
             return Some(BackupAction::Wait);
         }
         let others = cluster.nodes.keys().filter(|node| **node != local_node);
-        let pending = others
-            .filter(|node| !dead_node.approved_by.contains(node))
-            .copied()
-            .collect::<Vec<_>>();
-        if !pending.is_empty() && !without(Rule::OneNodeReportsLostClients) {
-            return Some(BackupAction::RequestApproval(pending, dead_node.backup.generation));
+        let pending =
+            others.filter(|node| !dead_node.votes.contains(node)).copied().collect::<Vec<_>>();
+        if !pending.is_empty() && !is_disabled(Rule::OneNodeReportsLostClients) {
+            return Some(BackupAction::RequestVotes(pending, dead_node.backup.generation));
         }
         let DeadNode { backup, .. } = self.dead_nodes.remove(&dead)?;
         self.mark_handled(dead);
@@ -184,7 +182,7 @@ impl BackupStore {
 
     /// Returns whether another node may send `onClose` for the clients of a dead node. If two nodes have a backup, the
     /// newer one wins. `generation` is that of the requester's backup.
-    pub fn handle_approval_request(&mut self, dead: Incarnation, generation: u64) -> bool {
+    pub fn handle_vote_request(&mut self, dead: Incarnation, generation: u64) -> bool {
         let backup =
             self.nodes.get(&dead).or(self.dead_nodes.get(&dead).map(|dead_node| &dead_node.backup));
         let has_newer_backup =
@@ -197,10 +195,10 @@ impl BackupStore {
         true
     }
 
-    /// Records the response to an approval request. A node that refuses has sent `onClose` itself, or will do so.
-    pub fn handle_approval(&mut self, node: Incarnation, dead: Incarnation, approved: bool) {
+    /// Records the response to a vote request. A node that refuses has sent `onClose` itself, or will do so.
+    pub fn handle_vote(&mut self, node: Incarnation, dead: Incarnation, is_granted: bool) {
         match self.dead_nodes.get_mut(&dead) {
-            Some(dead_node) if approved => _ = dead_node.approved_by.insert(node),
+            Some(dead_node) if is_granted => _ = dead_node.votes.insert(node),
             _ => _ = self.dead_nodes.remove(&dead),
         }
     }

@@ -1,4 +1,4 @@
-//! End-to-end properties: whatever happens to clients, and however reports are split, the backup node sends `onClose`
+//! End-to-end properties: whatever happens to clients, and however updates are split, the backup node sends `onClose`
 //! for exactly the clients that were connected when their node died. `simulations` tests this with many nodes and
 //! faults.
 use std::collections::HashMap;
@@ -9,7 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::time::Instant;
 
-use super::reporter::REPORT_BYTES;
+use super::sender::UPDATE_BYTES;
 use super::store::DEAD_NODE_TIMEOUT;
 use super::*;
 
@@ -35,20 +35,20 @@ fn backup_of(client: u32, session: usize) -> ClientBackup {
     ClientBackup { id: client, port: 8282, from, session: vec![b's'; session].into() }
 }
 
-fn report(reset: bool, complete: bool, updated: Vec<ClientBackup>) -> BackupReport {
-    report_with_generation(1, reset, complete, updated)
+fn update(reset: bool, complete: bool, updated: Vec<ClientBackup>) -> BackupUpdate {
+    update_with_generation(1, reset, complete, updated)
 }
 
-fn report_with_generation(
+fn update_with_generation(
     generation: u64,
     reset: bool,
     complete: bool,
     updated: Vec<ClientBackup>,
-) -> BackupReport {
-    BackupReport { node_address: ADDRESS, generation, reset, complete, removed: vec![], updated }
+) -> BackupUpdate {
+    BackupUpdate { node_address: ADDRESS, generation, reset, complete, removed: vec![], updated }
 }
 
-/// The clients for which the store sends `onClose` within two seconds. All other nodes approve.
+/// The clients for which the store sends `onClose` within two seconds. All other nodes grant their vote.
 fn closed_clients(
     store: &mut BackupStore,
     cluster: &Cluster,
@@ -68,8 +68,8 @@ fn closed_clients_within(
         for (dead, action) in store.poll(cluster, BACKUP_NODE, now) {
             match action {
                 BackupAction::Wait => {}
-                BackupAction::RequestApproval(nodes, _) => {
-                    nodes.iter().for_each(|node| store.handle_approval(*node, dead, true))
+                BackupAction::RequestVotes(nodes, _) => {
+                    nodes.iter().for_each(|node| store.handle_vote(*node, dead, true))
                 }
                 BackupAction::SendCloseEvents(address, clients) => closed.push((address, clients)),
             }
@@ -110,7 +110,7 @@ fn workers_get_only_reachable_addresses() {
 fn close_events_are_sent_once_and_only_for_dead_nodes() {
     let new_store = || {
         let mut store = BackupStore::default();
-        assert!(store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])));
+        assert!(store.handle_update(NODE, update(true, true, vec![backup_of(8, 3)])));
         store
     };
     let (both, alone) =
@@ -120,7 +120,7 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     let mut store = new_store();
     assert!(closed_clients(&mut store, &both, now).is_empty());
     assert_eq!(closed_clients(&mut store, &killed, now), expected, "its process has exited");
-    assert!(!store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])), "a late report");
+    assert!(!store.handle_update(NODE, update(true, true, vec![backup_of(8, 3)])), "a late update");
     assert!(closed_clients(&mut store, &killed, now).is_empty());
     let mut store = new_store();
     assert!(
@@ -147,17 +147,17 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     );
     let mut store = new_store();
     store.poll(&draining, BACKUP_NODE, now);
-    store.handle_report(NODE, BackupReport { removed: vec![8], ..report(false, true, vec![]) });
+    store.handle_update(NODE, BackupUpdate { removed: vec![8], ..update(false, true, vec![]) });
     assert!(
         closed_clients(&mut store, &killed, now).is_empty(),
         "it has closed its clients itself"
     );
     let mut store = new_store();
-    store.handle_report(NODE, report(true, false, vec![]));
+    store.handle_update(NODE, update(true, false, vec![]));
     assert!(closed_clients(&mut store, &killed, now).is_empty(), "it has another backup node");
     assert!(
-        !BackupStore::default().handle_report(NODE, report(false, true, vec![])),
-        "the first report is missing"
+        !BackupStore::default().handle_update(NODE, update(false, true, vec![])),
+        "the first update is missing"
     );
 }
 
@@ -166,39 +166,39 @@ fn only_one_of_two_backup_nodes_sends_close_events() {
     let killed = cluster(&[(2, 2, false), (3, 3, false)], &[1]);
     let [mut former, mut current] = [1, 2].map(|generation| {
         let mut store = BackupStore::default();
-        store.handle_report(
+        store.handle_update(
             NODE,
-            report_with_generation(generation, true, true, vec![backup_of(8, 3)]),
+            update_with_generation(generation, true, true, vec![backup_of(8, 3)]),
         );
         store
     });
-    assert!(!current.handle_approval_request(NODE, 1), "its own backup is newer");
-    assert!(former.handle_approval_request(NODE, 2));
+    assert!(!current.handle_vote_request(NODE, 1), "its own backup is newer");
+    assert!(former.handle_vote_request(NODE, 2));
     assert!(
         closed_clients(&mut former, &killed, Instant::now()).is_empty(),
         "it has dropped its backup"
     );
     assert_eq!(closed_clients(&mut current, &killed, Instant::now()).len(), 1);
-    assert!(!current.handle_approval_request(NODE, 3), "it has already sent the close events");
+    assert!(!current.handle_vote_request(NODE, 3), "it has already sent the close events");
 }
 
 proptest! {
     #[test]
     fn the_backup_has_exactly_the_connected_clients(
         steps in vec((0..8_u32, 0..3_usize, any::<bool>(), 0..10_u8), 0..80),
-        size in prop_oneof![Just(1), Just(REPORT_BYTES / 2)],
+        size in prop_oneof![Just(1), Just(UPDATE_BYTES / 2)],
     ) {
         let both = cluster(&[(1, 1, false), (2, 2, false)], &[]);
-        let (mut clients, mut reporter) = (HashMap::new(), BackupReporter::default());
+        let (mut clients, mut sender) = (HashMap::new(), BackupSender::default());
         let mut store = BackupStore::default();
-        reporter.set_cluster(&both, NODE, [].into_iter());
-        let mut send_reports = |reporter: &mut BackupReporter, clients: &HashMap<u32, ClientBackup>, limit| {
+        sender.set_cluster(&both, NODE, [].into_iter());
+        let mut send_updates = |sender: &mut BackupSender, clients: &HashMap<u32, ClientBackup>, limit| {
             for _ in 0..limit {
-                let next = reporter.next_report(ADDRESS, |client| clients.get(&client).cloned());
-                let Some((to, report)) = next else { return };
+                let next = sender.next_update(ADDRESS, |client| clients.get(&client).cloned());
+                let Some((to, update)) = next else { return };
                 assert_eq!(to, BACKUP_NODE);
-                let accepted = store.handle_report(NODE, report);
-                reporter.handle_response(to, accepted, clients.keys().copied());
+                let accepted = store.handle_update(NODE, update);
+                sender.handle_response(to, accepted, clients.keys().copied());
             }
         };
         for (client, session, connected, chance) in steps {
@@ -206,19 +206,19 @@ proptest! {
                 true => _ = clients.insert(client, backup_of(client, size * (session + 1))),
                 false => _ = clients.remove(&client),
             }
-            reporter.mark_dirty(client);
+            sender.mark_dirty(client);
             match chance {
-                // A report is lost.
+                // An update is lost.
                 0 => {
-                    reporter.next_report(ADDRESS, |client| clients.get(&client).cloned());
-                    reporter.handle_response(BACKUP_NODE, false, clients.keys().copied());
+                    sender.next_update(ADDRESS, |client| clients.get(&client).cloned());
+                    sender.handle_response(BACKUP_NODE, false, clients.keys().copied());
                 }
-                1..=3 => send_reports(&mut reporter, &clients, 1),
+                1..=3 => send_updates(&mut sender, &clients, 1),
                 _ => {}
             }
         }
-        send_reports(&mut reporter, &clients, usize::MAX);
-        prop_assert!(reporter.is_synced());
+        send_updates(&mut sender, &clients, usize::MAX);
+        prop_assert!(sender.is_synced());
         let closed = closed_clients(&mut store, &cluster(&[(2, 2, false)], &[1]), Instant::now());
         let mut expected: Vec<ClientBackup> = clients.into_values().collect();
         expected.sort_by_key(|client_backup| client_backup.id);

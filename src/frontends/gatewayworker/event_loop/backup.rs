@@ -1,5 +1,5 @@
-//! Reports the local clients to the backup node, and sends workers `onClose` for the clients of dead nodes; see
-//! [`crate::backup`].
+//! Sends updates about the local clients to the backup node, and sends workers `onClose` for the clients of dead nodes;
+//! see [`crate::backup`].
 use std::net::SocketAddrV4;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,18 +11,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::PendingWrites;
 use super::{EventLoop, EventLoopRef, run_turn};
-use crate::backup::{
-    BackupAction, BackupReport, BackupReporter, BackupStore, ClientBackup, Cluster,
-};
+use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, ClientBackup, Cluster};
 use crate::envelope::Envelope;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
 
 /// How long another node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Changes within this time are batched into one report.
+/// Changes within this time are batched into one update.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// Initial backoff before a report that wasn't accepted is retried; it doubles each time. A node that has just joined
+/// Initial backoff before an update that wasn't accepted is retried; it doubles each time. A node that has just joined
 /// may not know this one yet.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -31,20 +29,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of `onClose` events sent in one turn.
 const CLOSE_BATCH_LEN: usize = 64;
 
-/// The reports to this node's backup node, and the signals that tasks wait on.
+/// The updates to this node's backup node, and the signals that tasks wait on.
 #[derive(Default)]
-pub(super) struct BackupReports {
-    reporter: BackupReporter,
-    /// Notified when there is something to report.
+pub(super) struct BackupUpdates {
+    sender: BackupSender,
+    /// Notified when there is something to send.
     changed: Rc<Notify>,
-    /// Notified when a report was answered or has timed out.
+    /// Notified when an update was answered or has timed out.
     responded: Rc<Notify>,
 }
 
-impl BackupReports {
-    /// Schedules a report about this client.
+impl BackupUpdates {
+    /// Schedules an update about this client.
     pub(super) fn mark_dirty(&mut self, client: u32) {
-        if self.reporter.mark_dirty(client) {
+        if self.sender.mark_dirty(client) {
             self.changed.notify_one();
         }
     }
@@ -59,18 +57,18 @@ pub(super) struct Backups {
 }
 
 impl Backups {
-    /// Applies a node's report. Returns false if the node must start a full sync.
-    fn handle_report(
+    /// Applies a node's update. Returns false if the node must start a full sync.
+    fn handle_update(
         &mut self,
         from: Incarnation,
-        report: BackupReport,
+        update: BackupUpdate,
         writes: &mut PendingWrites,
     ) -> bool {
-        let sessions: usize = report.updated.iter().map(|backup| backup.session.len()).sum();
-        let clients = report.updated.len();
-        // A report that only removes clients frees memory.
-        let has_capacity = report.updated.is_empty() || writes.has_capacity(0);
-        let stored = has_capacity && self.store.handle_report(from, report);
+        let sessions: usize = update.updated.iter().map(|backup| backup.session.len()).sum();
+        let clients = update.updated.len();
+        // An update that only removes clients frees memory.
+        let has_capacity = update.updated.is_empty() || writes.has_capacity(0);
+        let stored = has_capacity && self.store.handle_update(from, update);
         if stored {
             tracing::debug!(%from, clients, sessions, "gatewayworker.kept");
         } else {
@@ -82,23 +80,23 @@ impl Backups {
 }
 
 /// Keeps the backup node up to date.
-pub(crate) async fn report_to_backup(
+pub(crate) async fn send_backup_updates(
     event_loop: EventLoopRef,
     local_node: Incarnation,
     mut cluster: watch::Receiver<Cluster>,
 ) {
-    let changed = event_loop.borrow().backup_reports.changed.clone();
+    let changed = event_loop.borrow().backup_updates.changed.clone();
     let mut backoff = RETRY_BACKOFF;
     loop {
-        let next = event_loop.borrow_mut().next_report(&cluster.borrow_and_update(), local_node);
-        if let Some((to, report)) = next {
-            let envelope = |request_id| Envelope::Report { request_id, report };
+        let next = event_loop.borrow_mut().next_update(&cluster.borrow_and_update(), local_node);
+        if let Some((to, update)) = next {
+            let envelope = |request_id| Envelope::Update { request_id, update };
             let accepted = request(&event_loop, to, envelope).await == Some(true);
-            event_loop.borrow_mut().handle_report_response(to, accepted);
+            event_loop.borrow_mut().handle_update_response(to, accepted);
             if accepted {
                 backoff = RETRY_BACKOFF;
             } else {
-                // That node may have failed, which membership will soon report.
+                // That node may have failed, which membership will soon detect.
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
             }
@@ -115,8 +113,8 @@ pub(crate) async fn report_to_backup(
 
 /// Waits until the backup node knows of all changes to clients.
 pub(crate) async fn backup_synced(event_loop: &EventLoopRef) {
-    let responded = event_loop.borrow().backup_reports.responded.clone();
-    while !event_loop.borrow().backup_reports.reporter.is_synced() {
+    let responded = event_loop.borrow().backup_updates.responded.clone();
+    while !event_loop.borrow().backup_updates.sender.is_synced() {
         responded.notified().await;
     }
 }
@@ -147,11 +145,11 @@ pub(crate) async fn watch_for_dead_nodes(
         for (dead, action) in actions {
             match action {
                 BackupAction::Wait => {}
-                BackupAction::RequestApproval(nodes, generation) => {
+                BackupAction::RequestVotes(nodes, generation) => {
                     nodes.into_iter().for_each(|node| {
                         tasks::local::spawn_background(
                             "GatewayWorker close approval",
-                            request_approval(event_loop.clone(), node, dead, generation),
+                            request_vote(event_loop.clone(), node, dead, generation),
                         );
                     })
                 }
@@ -166,15 +164,15 @@ pub(crate) async fn watch_for_dead_nodes(
     }
 }
 
-async fn request_approval(
+async fn request_vote(
     event_loop: EventLoopRef,
     node: Incarnation,
     dead: Incarnation,
     generation: u64,
 ) {
     let envelope = |request_id| Envelope::Died { request_id, node: dead, generation };
-    if let Some(approved) = request(&event_loop, node, envelope).await {
-        event_loop.borrow_mut().backups.store.handle_approval(node, dead, approved);
+    if let Some(is_granted) = request(&event_loop, node, envelope).await {
+        event_loop.borrow_mut().backups.store.handle_vote(node, dead, is_granted);
     }
 }
 
@@ -205,15 +203,15 @@ async fn send_close_events(
 }
 
 impl EventLoop {
-    fn next_report(
+    fn next_update(
         &mut self,
         cluster: &Cluster,
         local_node: Incarnation,
-    ) -> Option<(Incarnation, BackupReport)> {
-        let Self { backup_reports, clients, directory, settings, outage, .. } = self;
+    ) -> Option<(Incarnation, BackupUpdate)> {
+        let Self { backup_updates, clients, directory, settings, outage, .. } = self;
         let ids = clients.by_id.keys().chain(outage.closed_clients.keys()).copied();
-        backup_reports.reporter.set_cluster(cluster, local_node, ids);
-        backup_reports.reporter.next_report(settings.node_address, |id| {
+        backup_updates.sender.set_cluster(cluster, local_node, ids);
+        backup_updates.sender.next_update(settings.node_address, |id| {
             let Some(client) = clients.by_id.get(&id).filter(|client| client.announced) else {
                 return outage.closed_clients.get(&id).cloned();
             };
@@ -222,10 +220,10 @@ impl EventLoop {
         })
     }
 
-    fn handle_report_response(&mut self, from: Incarnation, accepted: bool) {
+    fn handle_update_response(&mut self, from: Incarnation, accepted: bool) {
         let ids = self.clients.by_id.keys().chain(self.outage.closed_clients.keys()).copied();
-        self.backup_reports.reporter.handle_response(from, accepted, ids);
-        self.backup_reports.responded.notify_one();
+        self.backup_updates.sender.handle_response(from, accepted, ids);
+        self.backup_updates.responded.notify_one();
     }
 
     /// Handles an envelope from another node, and responds if it is a request.
@@ -233,11 +231,11 @@ impl EventLoop {
         self.writes.batching.record_input();
         let (request_id, accepted) = match Envelope::decode(envelope) {
             Ok(Envelope::Packet(packet)) => return self.handle_peer_packet(from, packet),
-            Ok(Envelope::Report { request_id, report }) => {
-                (request_id, self.backups.handle_report(from, report, &mut self.writes))
+            Ok(Envelope::Update { request_id, update }) => {
+                (request_id, self.backups.handle_update(from, update, &mut self.writes))
             }
             Ok(Envelope::Died { request_id, node, generation }) => {
-                (request_id, self.backups.store.handle_approval_request(node, generation))
+                (request_id, self.backups.store.handle_vote_request(node, generation))
             }
             Ok(Envelope::Response { request_id, accepted }) => {
                 return self.rpc.handle_response(from, request_id, accepted);

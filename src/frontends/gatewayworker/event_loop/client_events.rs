@@ -132,7 +132,7 @@ impl EventLoop {
         if let Some(client) = self.clients.by_id.get_mut(&id) {
             client.announced = true;
         }
-        self.backup_reports.mark_dirty(id);
+        self.backup_updates.mark_dirty(id);
     }
 
     /// Reads the pending input from a client's worker. Otherwise the client's reply could reach the worker with an
@@ -273,14 +273,14 @@ impl EventLoop {
                 let (port, from) = (self.settings.port, client.from);
                 let backup = ClientBackup { id, port, from, session: session.into() };
                 if !self.outage.buffer_closed_client(backup, &mut self.writes) {
-                    self.backup_reports.mark_dirty(id);
+                    self.backup_updates.mark_dirty(id);
                 }
             }
             Some(route) if client.announced => {
                 let origin = client.origin(&self.settings);
                 let event = origin.encode_event(ON_CLOSE, BodyFormat::Raw, &session, b"");
                 self.send_event_via(route, id, event);
-                self.backup_reports.mark_dirty(id);
+                self.backup_updates.mark_dirty(id);
             }
             _ => {}
         }

@@ -241,7 +241,7 @@ impl EventLoop {
                         .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
                 }
                 Ok(()) if matches!(change, SetSession(_) | UpdateSession(_)) => {
-                    self.backup_reports.mark_dirty(*client);
+                    self.backup_updates.mark_dirty(*client);
                 }
                 Ok(()) => {}
             },

@@ -129,7 +129,7 @@ impl EventLoop {
     fn complete_handshake(&mut self, id: u32, handshake: Handshake) -> bool {
         let Some(client) = self.clients.by_id.get_mut(&id) else { return false };
         client.from = handshake.from;
-        self.backup_reports.mark_dirty(id);
+        self.backup_updates.mark_dirty(id);
         // The worker learns of the handshake before the client does.
         if !self.send_event(
             id,

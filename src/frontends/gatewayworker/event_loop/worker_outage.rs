@@ -138,7 +138,7 @@ impl EventLoop {
             let Some(route) = route else { return };
             let remaining = if let Some((client, backup)) = self.outage.closed_clients.pop_first() {
                 self.send_event_via(route, client, backup.close_event(self.settings.node_address));
-                self.backup_reports.mark_dirty(client);
+                self.backup_updates.mark_dirty(client);
                 self.outage.bytes - backup.bytes()
             } else if let Some((client, event)) = self.outage.peer_close_events.pop() {
                 let remaining = self.outage.bytes - event.len();

@@ -18,13 +18,13 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
         [PhpProcess::worker(&victim), PhpProcess::worker(&survivor)];
     let (_browser, client) = connect_client(&victim, &mut victim_worker);
     victim_worker.send(204, client, "a:0:{}", "");
-    // Waits for the report with the session, and for the backup node's response.
+    // Waits for the update with the session, and for the backup node's response.
     let has_session =
         |backup: &backup::ClientBackup| backup.id == client && !backup.session.is_empty();
     let expected = loop {
         let envelope = victim.envelopes.blocking_recv().expect("an envelope");
-        if let envelope::Envelope::Report { request_id, report } = envelope
-            && report.updated.iter().any(has_session)
+        if let envelope::Envelope::Update { request_id, update } = envelope
+            && update.updated.iter().any(has_session)
         {
             break envelope::Envelope::Response { request_id, accepted: true };
         }

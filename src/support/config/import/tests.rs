@@ -181,8 +181,8 @@ fn both_versions_in_all_formats_give_the_same_valid_configuration() {
     assert_eq!(config.client.allowed_origins, ["https://*.example.org"]);
     assert_eq!(config.client.auth_timeout, Duration::from_secs(90));
     assert!(config.client.allow_anonymous);
-    assert_eq!((config.bounds.channels_max, config.per_user.connections_max), (201, 5));
-    assert_eq!(config.bounds.message_bytes(), 128 << 10);
+    assert_eq!((config.client_limits.channels_max, config.per_user.connections_max), (201, 5));
+    assert_eq!(config.client_limits.message_bytes(), 128 << 10);
     let secrets = [&config.token.hmac_secret, &config.api.keys.first().cloned(), &config.secret];
     let secrets = secrets.map(|secret| secret.as_ref().expect("a secret").expose());
     assert_eq!(secrets, [KEY, KEY, CLUSTER_SECRET]);
@@ -277,7 +277,7 @@ fn a_non_centrifugo_file_is_rejected_with_the_reason() {
 
 #[test]
 fn the_client_message_limit_never_restricts_backends() {
-    let default = Config::default().bounds.message_bytes();
+    let default = Config::default().client_limits.message_bytes();
     for (input, expected, breaking) in [
         (4096, default, Some(false)),
         (65_536, default, None),
@@ -285,7 +285,7 @@ fn the_client_message_limit_never_restricts_backends() {
         (1_000_000, 256 << 10, Some(true)),
     ] {
         let (config, notes) = import_json(&json!({"websocket_message_size_limit": input}));
-        assert_eq!(config.bounds.message_bytes(), expected, "{input}");
+        assert_eq!(config.client_limits.message_bytes(), expected, "{input}");
         assert_eq!(find_note(&notes, "websocket_message_size_limit", " KiB"), breaking, "{input}");
     }
 }
@@ -301,7 +301,7 @@ fn an_out_of_range_number_is_clamped() {
         (i64::MIN, 2, false),
     ] {
         let (config, notes) = import_json(&json!({"client_channel_limit": input}));
-        assert_eq!(config.bounds.channels_max, expected, "{input}");
+        assert_eq!(config.client_limits.channels_max, expected, "{input}");
         let expected = format!("from 2 to 1000, so {expected} is used");
         let note = find_note(&notes, "client_channel_limit", &expected);
         assert_eq!(note, (!in_range).then_some(true), "{notes:?}");
@@ -309,7 +309,7 @@ fn an_out_of_range_number_is_clamped() {
     let (config, notes) = import_json(
         &json!({"client": {"queue_max_size": 1000, "expired_close_delay": "1m", "ping_interval": "1ms", "pong_timeout": "500ms"}}),
     );
-    assert_eq!(config.bounds.unread_max.0, 64 << 10, "{notes:?}");
+    assert_eq!(config.client_limits.unread_max.0, 64 << 10, "{notes:?}");
     assert_eq!(config.client.expired_close_delay.as_secs(), 30, "{notes:?}");
     assert_eq!(config.client.ping_interval.as_secs(), 1, "{notes:?}");
     assert!(find_note(&notes, "client.expired_close_delay", "so \"30s\" is used").is_some());

@@ -10,7 +10,7 @@ fn settings_are_accepted_under_both_names() {
         .env("ORBWEB_NAMESPACES_CHAT_HISTORY_SIZE", "9")
         .env("ORBWEB_NAMESPACES_CHAT_HISTORY_TTL", "1m")
         .config();
-    assert_eq!((config.bounds.channels_max, config.per_user.connections_max), (200, 3));
+    assert_eq!((config.client_limits.channels_max, config.per_user.connections_max), (200, 3));
     assert_eq!(config.client.auth_timeout, Duration::from_secs(30));
     assert!(config.channels.namespaces["chat"].recovery);
     assert!(matches!(config.origin("client.channels_max"), SettingOrigin::File(_)));
@@ -23,7 +23,7 @@ fn both_names_of_a_setting_in_one_layer_are_an_error() {
         "`client.channel_limit` and `client.channels_max` are two names of the same setting";
     assert!(error.starts_with(expected), "{error}");
     let later = file("[client]\nchannel_limit = 200").env("ORBWEB_CLIENT_CHANNELS_MAX", "100");
-    assert_eq!(later.config().bounds.channels_max, 100, "a variable overrides the file");
+    assert_eq!(later.config().client_limits.channels_max, 100, "a variable overrides the file");
     let invalid = file("[client]\nchannel_limit = 1").error();
     assert!(
         invalid.starts_with("`client.channel_limit` is 1 (file FILE), but must be"),

@@ -7,7 +7,7 @@ use super::subscriptions::SubscriptionTable;
 use super::wire::{BusPacket, LossReport, PeerMessage};
 use crate::bus::BusSpace;
 use crate::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// How long a peer may take to acknowledge a sync round or any message. After that, nothing waits for it. Socket.IO
 /// times out after 5 s.
@@ -132,7 +132,7 @@ impl BusPeer {
 
     /// Discards the peer's subscriptions, so that the next snapshot requests them again.
     pub(super) fn forget_subscriptions(&mut self) {
-        self.loss_report.lost_subscriptions = !without(Rule::BusResyncsSubscriptions);
+        self.loss_report.lost_subscriptions = !is_disabled(Rule::BusResyncsSubscriptions);
         (self.snapshot_state, self.topic_counts) = (SnapshotState::Pending, Default::default());
     }
 
@@ -167,9 +167,9 @@ impl BusPeer {
 
     /// Whether the peer receives the messages of a topic space.
     pub(super) fn is_interested(&self, space: BusSpace) -> bool {
-        let is_interest_unknown =
-            self.snapshot_state != SnapshotState::Complete && !without(Rule::BusSendsToUnannounced);
-        let is_excluded = self.missing_since.is_some() && without(Rule::BusWaitsForMissing);
+        let is_interest_unknown = self.snapshot_state != SnapshotState::Complete
+            && !is_disabled(Rule::BusSendsToUnannounced);
+        let is_excluded = self.missing_since.is_some() && is_disabled(Rule::BusWaitsForMissing);
         (is_interest_unknown || self.topic_counts[space as usize] > 0) && !is_excluded
     }
 
@@ -201,8 +201,9 @@ impl BusPeer {
             self.sync_requested_at = Some(now);
             self.channel.push(PeerMessage::SyncRequest(round));
         }
-        let is_within_timeout =
-            |since: Instant| now - since < RESPONSE_TIMEOUT || without(Rule::BusSkipsStalledNodes);
+        let is_within_timeout = |since: Instant| {
+            now - since < RESPONSE_TIMEOUT || is_disabled(Rule::BusSkipsStalledNodes)
+        };
         self.is_unresponsive |= !self.sync_requested_at.is_none_or(is_within_timeout);
         let acked = self.channel.acked();
         if self.channel.unacked_bytes() == 0
@@ -215,7 +216,7 @@ impl BusPeer {
         let transfer_time =
             Duration::from_millis((self.channel.in_flight_bytes() / BYTES_PER_MS) as u64);
         let retransmit_timeout = RETRANSMIT_TIMEOUT * (1 << self.backoff_exponent) + transfer_time;
-        if self.channel.is_stalled(now, retransmit_timeout) && !without(Rule::BusRetransmits) {
+        if self.channel.is_stalled(now, retransmit_timeout) && !is_disabled(Rule::BusRetransmits) {
             self.backoff_exponent = BACKOFF_EXPONENT_MAX.min(self.backoff_exponent + 1);
             self.channel.retransmit();
         }

@@ -9,7 +9,7 @@ use super::wire::{LossReport, PeerMessage};
 use super::{BusPacket, LocalSubscribers, Router};
 use crate::bus::{BusMessage, BusTopic};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl Router {
     /// Handles a packet. A packet from an unknown node is dropped; that node will retransmit it.
@@ -50,7 +50,7 @@ impl Router {
                 if lost_subscriptions {
                     peer.send_snapshot(LossReport::default(), &self.table);
                 }
-                if dropped_messages && !without(Rule::BusReportsGaps) {
+                if dropped_messages && !is_disabled(Rule::BusReportsGaps) {
                     tracing::warn!(node = %from, "bus.messages_missed");
                     self.table.local_subscribers().for_each(|key| local.report_gap(key));
                 }

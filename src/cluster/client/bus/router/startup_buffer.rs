@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::wire::PeerMessage;
 use crate::bus::BusMessage;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// How long after startup a node buffers messages. Peers reconnect to a missing node within this time.
 const BUFFERING_PERIOD: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ pub(super) struct StartupBuffer {
 impl StartupBuffer {
     pub(super) fn new(start: Instant) -> Self {
         Self {
-            expires_at: (!without(Rule::BusBuffersAtStartup)).then(|| start + BUFFERING_PERIOD),
+            expires_at: (!is_disabled(Rule::BusBuffersAtStartup)).then(|| start + BUFFERING_PERIOD),
             ..Self::default()
         }
     }

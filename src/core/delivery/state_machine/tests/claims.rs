@@ -44,7 +44,7 @@ fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
         mesh.inject_frame(receiver, claimant, prepare(live)).into_iter().find_map(|frame| {
             match frame {
                 PeerFrame::Promise(it) => {
-                    Some((it.live.len(), it.compact.map(|it| it.same_live_nodes)))
+                    Some((it.live.len(), it.omissions.map(|it| it.same_live_nodes)))
                 }
                 _ => None,
             }
@@ -54,13 +54,13 @@ fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
 }
 
 #[test]
-fn a_witness_fences_a_former_owner_unless_the_claimant_contacts_it_directly() {
+fn a_grantor_fences_a_former_owner_unless_the_claimant_contacts_it_directly() {
     for sees_same in [false, true] {
         let mut mesh = Mesh::new();
-        let [_, claimant, witness] = mesh.roles();
-        let hash = mesh.machines[&witness].ownership().cluster_state().live_hash();
+        let [_, claimant, grantor] = mesh.roles();
+        let hash = mesh.machines[&grantor].ownership().cluster_state().live_hash();
         let sent =
-            mesh.inject_frame(witness, claimant, prepare(Some(hash ^ u64::from(!sees_same))));
+            mesh.inject_frame(grantor, claimant, prepare(Some(hash ^ u64::from(!sees_same))));
         assert_eq!(sent.iter().any(|frame| matches!(frame, PeerFrame::Fenced { .. })), !sees_same);
     }
 }
@@ -91,15 +91,15 @@ fn a_lease_needs_as_many_nodes_as_a_claim() {
     let ([owner, one, other], slot) = (mesh.roles(), alice().slot(SLOTS));
     let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
     let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
-    let Some(PeerFrame::Confirm { number, slots }) = mesh.inject_frame(owner, one, read).pop()
+    let Some(PeerFrame::LeaseRequest { number, slots }) = mesh.inject_frame(owner, one, read).pop()
     else {
         panic!("the owner requested no lease")
     };
-    let responses = [one, one, other].map(|witness| {
+    let responses = [one, one, other].map(|grantor| {
         let sent = mesh.inject_frame(
             owner,
-            witness,
-            PeerFrame::Confirmed { number, slots: slots.clone() },
+            grantor,
+            PeerFrame::LeaseGrant { number, slots: slots.clone() },
         );
         sent.iter().any(|frame| matches!(frame, PeerFrame::Response { .. }))
     });
@@ -110,17 +110,17 @@ fn a_lease_needs_as_many_nodes_as_a_claim() {
 fn a_node_that_may_have_missed_a_claim_grants_no_lease() {
     for is_partitioned in [false, true] {
         let mut mesh = Mesh::new();
-        let ([owner, _, witness], slot) = (mesh.roles(), alice().slot(SLOTS));
-        let ownership = mesh.machines[&witness].ownership();
+        let ([owner, _, grantor], slot) = (mesh.roles(), alice().slot(SLOTS));
+        let ownership = mesh.machines[&grantor].ownership();
         let slots = vec![SlotTerm { slot, term: ownership.promised(slot).term }];
         if is_partitioned {
             let cluster_state = ClusterState::clone(ownership.cluster_state());
             let cluster_state =
-                ClusterState { view: view(&[witness]), serving: Serving::No, ..cluster_state };
-            mesh.inject(witness, Event::ClusterState(Arc::new(cluster_state)));
+                ClusterState { view: view(&[grantor]), serving: Serving::No, ..cluster_state };
+            mesh.inject(grantor, Event::ClusterState(Arc::new(cluster_state)));
         }
-        let sent = mesh.inject_frame(witness, owner, PeerFrame::Confirm { number: 1, slots });
-        let confirms = sent.iter().any(|frame| matches!(frame, PeerFrame::Confirmed { .. }));
+        let sent = mesh.inject_frame(grantor, owner, PeerFrame::LeaseRequest { number: 1, slots });
+        let confirms = sent.iter().any(|frame| matches!(frame, PeerFrame::LeaseGrant { .. }));
         assert_eq!(confirms, !is_partitioned);
     }
 }

@@ -21,7 +21,7 @@ impl Disks {
                 slots: SLOTS,
                 node: name,
                 cluster_time_ms: 0,
-                run: 1,
+                first_file_of_run: 1,
             };
             let mut bytes = Vec::new();
             append(&mut bytes, &Record::Header(head)).expect("records are serializable");
@@ -237,7 +237,7 @@ fn a_large_snapshot_is_written_to_disk_in_chunks() {
     disks.check(&mesh);
     for (node, file) in &disks.0 {
         let sizes = SegmentReader::open(file).expect("a valid header").map(|record| match record {
-            Ok(Record::Merged { snapshot, .. }) => {
+            Ok(Record::MergedSnapshot { snapshot, .. }) => {
                 let entries = snapshot.streams.iter().flat_map(|stream| &stream.entries);
                 entries.map(|entry| entry.publication.message.data.len()).sum()
             }

@@ -311,7 +311,8 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     let operation = OperationId { gateway: third, number: 3 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let (channel, options) = (alice(), OPTIONS);
-    let change = Change::Publish { channel, options, follows: None, entry, key: None, event: None };
+    let change =
+        Change::Publish { channel, options, previous: None, entry, key: None, event: None };
     let changes = vec![Arc::new(change)];
     let tail =
         SlotTail { slot, term, from: 0, after: 0, changes, committed: 0, commit_on_receipt: false };
@@ -571,7 +572,10 @@ fn an_owner_requests_no_lease_for_a_slot_that_it_loses_in_the_same_batch() {
         let machine = mesh.machines.get_mut(&owner).expect("a node");
         machine.handle(Event::Frames { from: claimant, frames }, Millis(mesh.now), &mut actions);
         let requests_lease = |action: &Action| {
-            matches!(action, Action::Send(OutgoingFrame { frame: PeerFrame::Confirm { .. }, .. }))
+            matches!(
+                action,
+                Action::Send(OutgoingFrame { frame: PeerFrame::LeaseRequest { .. }, .. })
+            )
         };
         // The lease request would present the claimant's term as the former owner's.
         assert_eq!(actions.iter().any(requests_lease), !loses);

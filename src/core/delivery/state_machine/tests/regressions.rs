@@ -127,8 +127,8 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     let publication = Publication { epoch, offset: 4, message: Arc::default() };
     let operation = OperationId { gateway: replica, number: 9 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
-    let follows = Position { epoch, offset: 3 };
-    let publication = DetachedPublication { options: OPTIONS, follows, entry };
+    let previous = Position { epoch, offset: 3 };
+    let publication = DetachedPublication { options: OPTIONS, previous, entry };
     snapshots[0].detached.push(DetachedSnapshot { channel: channel.clone(), publication });
     let pull = pull.expect("the owner pulls a snapshot");
     let pulled = PeerFrame::Pulled { claim: 0, pull, number: 1, snapshots, last: true };

@@ -223,8 +223,8 @@ fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_ch
 
 #[test]
 fn an_owner_in_the_minority_gets_no_lease_from_a_non_replica() {
-    let (mut mesh, [owner, _, witness, ..]) = five_nodes_with_lock();
-    mesh.partitioned = vec![owner, witness];
+    let (mut mesh, [owner, _, grantor, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![owner, grantor];
     assert_eq!(reply_within(&mut mesh, owner, read(), 1_000), None);
 }
 

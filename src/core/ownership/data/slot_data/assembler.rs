@@ -41,32 +41,33 @@ impl SnapshotAssembler {
     }
 
     fn assemble_records(&mut self, part: &mut SlotSnapshot) -> Option<()> {
-        let Some(extras) =
-            part.extras.as_deref_mut().filter(|extras| extras.records_part.is_some())
+        let Some(extensions) =
+            part.extensions.as_deref_mut().filter(|extensions| extensions.records_part.is_some())
         else {
             return self.users.is_empty().then_some(());
         };
         self.users.append(&mut part.users);
-        if extras.records_part.take_if(|part| *part == RecordsPart::More).is_none() {
+        if extensions.records_part.take_if(|part| *part == RecordsPart::More).is_none() {
             part.users = std::mem::take(&mut self.users);
         }
         Some(())
     }
 
     fn assemble_values(&mut self, part: &mut SlotSnapshot) -> Option<()> {
-        let Some(extras) = part.extras.as_deref_mut().filter(|extras| extras.table_part.is_some())
+        let Some(extensions) =
+            part.extensions.as_deref_mut().filter(|extensions| extensions.table_part.is_some())
         else {
             return self.values.is_none().then_some(());
         };
-        let mut values = extras.values.take()?;
+        let mut values = extensions.values.take()?;
         if let Some(mut pending) = self.values.take() {
             pending.values.append(&mut values.values);
             pending.replies.append(&mut values.replies);
             values = pending;
         }
-        match extras.table_part.take_if(|part| *part == TablePart::More) {
+        match extensions.table_part.take_if(|part| *part == TablePart::More) {
             Some(_) => self.values = Some(values),
-            None => extras.values = Some(values),
+            None => extensions.values = Some(values),
         }
         Some(())
     }

@@ -3,7 +3,7 @@ use super::SlotData;
 use super::detached::{Appended, DetachedEntry};
 use crate::data::stream::Entry;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::time::Millis;
 
@@ -12,9 +12,9 @@ impl SlotData {
     pub fn apply(&mut self, change: &Change, now: Millis) {
         self.invalidate_digest();
         match change {
-            Change::Publish { channel, options, follows: previous, entry, key, event } => {
+            Change::Publish { channel, options, previous, entry, key, event } => {
                 if let Some(stamp) =
-                    event.as_deref().filter(|_| !without(Rule::FollowersKeepEvents))
+                    event.as_deref().filter(|_| !is_disabled(Rule::FollowersKeepEvents))
                 {
                     self.record_publication_event(channel, *stamp, &entry.publication, now);
                 }

@@ -14,7 +14,7 @@ use crate::data::memory_size::ALLOC_OVERHEAD;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::version::{epoch_prefix, is_version, max_equivalent_key};
 
@@ -239,7 +239,8 @@ impl IdempotencyKeys {
         positions: &HashMap<OperationId, Position>,
         now: Millis,
     ) -> bool {
-        let Some(key) = self.find(operation).filter(|_| !without(Rule::OneMessagePerKey)) else {
+        let Some(key) = self.find(operation).filter(|_| !is_disabled(Rule::OneMessagePerKey))
+        else {
             return false;
         };
         let mut others = self.operations_for(channel, key, now).filter(|other| *other != operation);

@@ -7,7 +7,7 @@ use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
 use crate::data::values::STALE_VALUES_MS;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, RecordsPart, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, StampedChange};
@@ -69,7 +69,7 @@ impl SlotData {
             Some(RecordsPart::Last(ranges)) => ranges,
             Some(RecordsPart::More) | None => Vec::new(),
         };
-        let detect_deletions = !without(Rule::RangesImplyDeletions);
+        let detect_deletions = !is_disabled(Rule::RangesImplyDeletions);
         if !theirs.is_empty() && detect_deletions {
             self.drop_deleted(&users, &theirs);
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::SlotData;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::memory_size::ALLOC_OVERHEAD;
-use crate::data::stream::{FORKS_MAX, LINEAGE_LEN_MAX};
+use crate::data::stream::{EPOCH_HISTORY_LEN_MAX, FORKS_MAX};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
@@ -13,7 +13,7 @@ use orbweb_protocol::peer::{Removal, RemovalSnapshot};
 use orbweb_protocol::time::Millis;
 
 /// Maximum number of positions per channel: one for each epoch that its stream can know.
-pub const REMOVED_POSITIONS_MAX: usize = LINEAGE_LEN_MAX + FORKS_MAX;
+pub const REMOVED_POSITIONS_MAX: usize = EPOCH_HISTORY_LEN_MAX + FORKS_MAX;
 /// Size of one position entry. B-tree nodes are one third empty.
 const POSITION_BYTES: usize = size_of::<(StreamEpoch, u64)>() / 2 * 3;
 /// Size of a channel entry, excluding its name and its epochs.

@@ -9,10 +9,10 @@ use crate::data::stream::{Entry, MergeOutcome, Stream};
 use crate::data::values::ValueTable;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     ChangeRange, DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
-    LastPosition, RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot,
+    LastPosition, RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
     TablePart, ValuesSnapshot,
 };
 use orbweb_protocol::time::Millis;
@@ -38,7 +38,7 @@ impl SlotData {
         let mut builder = SnapshotBuilder::new(slot);
         // Events go before the records that would make them look delivered.
         for snapshot in self.events.snapshot_chunks(SNAPSHOT_PART_BYTES, now) {
-            builder.part_for(snapshot.size_bytes()).extras_mut().add_events(snapshot);
+            builder.part_for(snapshot.size_bytes()).extensions_mut().add_events(snapshot);
         }
         // Records go before anything that marks an operation as applied: a node that knows an operation's number must
         // have its effect on the record.
@@ -63,7 +63,7 @@ impl SlotData {
         for snapshot in self.removed.snapshots(now) {
             builder
                 .part_for(snapshot.removal.last_positions.len() * ENTRY_OVERHEAD_BYTES)
-                .extras_mut()
+                .extensions_mut()
                 .removed
                 .push(snapshot);
         }
@@ -87,7 +87,7 @@ impl SlotData {
             for DetachedEntry { options, previous, entry } in detached {
                 let (options, previous, entry) = (*options, *previous, entry.to_snapshot(now));
                 let size = entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES;
-                let publication = DetachedPublication { options, follows: previous, entry };
+                let publication = DetachedPublication { options, previous, entry };
                 let snapshot = DetachedSnapshot { channel: channel.clone(), publication };
                 builder.part_for(size).detached.push(snapshot);
             }
@@ -103,8 +103,8 @@ impl SlotData {
     pub fn merge_from(&mut self, snapshot: SlotSnapshot, from_owner: bool, now: Millis) -> bool {
         self.invalidate_digest();
         let mut is_complete = true;
-        let SnapshotExtras { removed, events, values, table_part, records_part } =
-            snapshot.extras.map(|extras| *extras).unwrap_or_default();
+        let SnapshotExtensions { removed, events, values, table_part, records_part } =
+            snapshot.extensions.map(|extensions| *extensions).unwrap_or_default();
         let events = events.filter(|events| *events != EventsSnapshot::default());
         events.into_iter().for_each(|events| self.merge_events(events, now));
         self.merge_records(snapshot.users, records_part, now);
@@ -115,7 +115,7 @@ impl SlotData {
                 KeyUse { operation, position, expires_at: now + ttl_ms },
             );
         }
-        if !without(Rule::RemovedStaysRemoved) {
+        if !is_disabled(Rule::RemovedStaysRemoved) {
             removed.iter().for_each(|it| self.record_removal(&it.channel, &it.removal, now));
         }
         for stream in snapshot.streams {
@@ -128,7 +128,7 @@ impl SlotData {
         }
         let mut detached_channels = BTreeSet::new();
         for DetachedSnapshot { channel, publication } in snapshot.detached {
-            let DetachedPublication { options, follows: previous, entry } = publication;
+            let DetachedPublication { options, previous, entry } = publication;
             let entry = Entry::from_snapshot(entry, now);
             self.applied.record(entry.operation);
             self.add_detached(&channel, DetachedEntry { options, previous, entry }, now);
@@ -202,7 +202,7 @@ impl SnapshotBuilder {
 
     fn empty(slot: Slot) -> SlotSnapshot {
         let (applied, streams, detached, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
-        SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }
+        SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None }
     }
 
     /// Marks the parts so far as containing all records and keys of a replica with these change ranges.
@@ -210,8 +210,8 @@ impl SnapshotBuilder {
         if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
             earlier
                 .iter_mut()
-                .for_each(|it| it.extras_mut().records_part = Some(RecordsPart::More));
-            last.extras_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
+                .for_each(|it| it.extensions_mut().records_part = Some(RecordsPart::More));
+            last.extensions_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
         }
     }
 
@@ -228,7 +228,7 @@ impl SnapshotBuilder {
                 .map(|snapshot| ReplySnapshot { reply: None, ..snapshot })
             {
                 self.part_for(snapshot.size_bytes())
-                    .extras_mut()
+                    .extensions_mut()
                     .values_mut(epoch)
                     .replies
                     .push(snapshot);
@@ -236,24 +236,24 @@ impl SnapshotBuilder {
         }
         for snapshot in table.snapshot_entries(now) {
             self.part_for(snapshot.size_bytes())
-                .extras_mut()
+                .extensions_mut()
                 .values_mut(epoch)
                 .values
                 .push(snapshot);
         }
         for snapshot in table.replies().snapshot_entries(now) {
             self.part_for(snapshot.size_bytes())
-                .extras_mut()
+                .extensions_mut()
                 .values_mut(epoch)
                 .replies
                 .push(snapshot);
         }
         let Some(version) = version else { return };
         for part in &mut self.parts[first..] {
-            part.extras_mut().values_mut(epoch);
-            part.extras_mut().table_part = Some(TablePart::More);
+            part.extensions_mut().values_mut(epoch);
+            part.extensions_mut().table_part = Some(TablePart::More);
         }
-        self.part_for(0).extras_mut().table_part = Some(TablePart::Last(version));
+        self.part_for(0).extensions_mut().table_part = Some(TablePart::Last(version));
     }
 
     /// Returns a part with capacity for `bytes` more bytes.
@@ -270,8 +270,8 @@ impl SnapshotBuilder {
 
 /// Approximate size of a snapshot part in bytes.
 pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
-    let SlotSnapshot { applied, streams, detached, keys, users, extras, .. } = snapshot;
-    let values = extras.as_ref().and_then(|extras| extras.values.as_ref());
+    let SlotSnapshot { applied, streams, detached, keys, users, extensions, .. } = snapshot;
+    let values = extensions.as_ref().and_then(|extensions| extensions.values.as_ref());
     let fields = users.iter().flat_map(|user| &user.fields);
     let records =
         fields.map(|field| field.stamped.change.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
@@ -287,9 +287,9 @@ pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
 fn stream_snapshot_bytes(snapshot: &StreamSnapshot) -> usize {
     let entries =
         snapshot.entries.iter().map(|e| e.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES);
-    let ForksSnapshot { epochs, aliases: positions, truncated: gaps, merged } = &snapshot.forks;
+    let ForksSnapshot { epochs, positions, gaps, merged } = &snapshot.forks;
     let metadata_entries =
-        snapshot.lineage.len() + epochs.len() + positions.len() + gaps.len() + merged.len();
+        snapshot.epoch_history.len() + epochs.len() + positions.len() + gaps.len() + merged.len();
     entries.sum::<usize>()
         + snapshot.channel.as_str().len()
         + metadata_entries * ENTRY_OVERHEAD_BYTES

@@ -197,8 +197,10 @@ fn a_key_with_two_operations_maps_to_the_stored_one() {
     let keys = vec![snapshot];
     let (applied, streams, detached, users) = (vec![], vec![], vec![], vec![]);
     let slot = Slot(1);
-    slot_data
-        .merge(SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }, NOW);
+    slot_data.merge(
+        SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None },
+        NOW,
+    );
     assert_eq!(slot_data.operation_of_key(&channel, &key, NOW), Some(stored));
     assert_eq!(slot_data.idempotency_keys().find(dropped), Some(&key));
 }
@@ -297,14 +299,14 @@ fn an_evicted_publication_is_not_appended_again() {
         slot_data.commit(&channel, publication.position());
         if number == 2 {
             let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
-            second = Some(DetachedPublication { options, follows: previous, entry });
+            second = Some(DetachedPublication { options, previous, entry });
         }
     }
     // A node that never had the predecessor kept this publication detached.
     let detached = vec![DetachedSnapshot { channel, publication: second.expect("the second") }];
     let (applied, streams, keys, users) = (vec![], vec![], vec![], vec![]);
     slot_data.merge(
-        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extras: None },
+        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extensions: None },
         NOW,
     );
     assert_eq!(slot_data.detached_count(), 0);
@@ -327,7 +329,15 @@ fn merged_keys_are_bounded_and_those_that_expire_last_stay() {
         let keys = numbers.map(key).collect();
         let (applied, streams, detached, users) = (vec![], vec![], vec![], vec![]);
         slot_data.merge(
-            SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extras: None },
+            SlotSnapshot {
+                slot: Slot(1),
+                applied,
+                streams,
+                detached,
+                keys,
+                users,
+                extensions: None,
+            },
             NOW,
         );
         let known = |number| slot_data.operation_of_key(&channel, &key_name(number), NOW).is_some();
@@ -370,14 +380,14 @@ fn the_latest_detached_publications_stay() {
         let operation = OperationId { gateway: Incarnation(2), number: offset };
         let previous = Position { epoch, offset: offset - 1 };
         let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
-        let publication = DetachedPublication { options, follows: previous, entry };
+        let publication = DetachedPublication { options, previous, entry };
         DetachedSnapshot { channel: channel.clone(), publication }
     });
     let (applied, streams, keys, users) = (vec![], vec![], vec![], vec![]);
     let detached = snapshots.collect();
     let mut slot_data = SlotData::default();
     slot_data.merge(
-        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extras: None },
+        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extensions: None },
         NOW,
     );
     assert_eq!(slot_data.detached_count(), DETACHED_LIMIT_MIN);
@@ -397,11 +407,11 @@ fn a_reappended_publication_starts_a_new_epoch() {
     let operation = OperationId { gateway: Incarnation(2), number: 1 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let previous = Position { epoch, offset: 0 };
-    let publication = DetachedPublication { options: OPTIONS, follows: previous, entry };
+    let publication = DetachedPublication { options: OPTIONS, previous, entry };
     let detached = vec![DetachedSnapshot { channel: channel.clone(), publication }];
     let (applied, streams, keys, users) = (vec![], vec![], vec![], vec![]);
     slot_data.merge(
-        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extras: None },
+        SlotSnapshot { slot: Slot(1), applied, streams, detached, keys, users, extensions: None },
         NOW,
     );
     assert_eq!(slot_data.take_detached(NOW).len(), 1);

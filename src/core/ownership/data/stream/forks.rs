@@ -9,9 +9,9 @@ use super::{Entry, Stream, position_in};
 use crate::data::lazy_box::{HasEmpty, LazyBox};
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
-    EpochStart, ForkAlias, ForkEpoch, ForkStart, ForksSnapshot, MergedEpoch, TruncatedFork,
+    EpochStart, ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, MergedEpoch,
 };
 
 /// Maximum number of fork epochs that a stream tracks. The oldest are evicted first.
@@ -84,11 +84,11 @@ impl Forks {
                 .map(|fork_epoch| (fork_epoch.epoch, fork_epoch.start))
                 .collect(),
             positions: snapshot
-                .aliases
+                .positions
                 .into_iter()
                 .map(|position| (position.position, position.operation))
                 .collect(),
-            gaps: snapshot.truncated.into_iter().map(|gaps| (gaps.last, gaps.gap_offset)).collect(),
+            gaps: snapshot.gaps.into_iter().map(|gap| (gap.last, gap.gap_offset)).collect(),
             merged: snapshot
                 .merged
                 .into_iter()
@@ -103,13 +103,13 @@ impl Forks {
         let ForkTable { epochs, positions, gaps, merged } = &**self;
         let epochs = epochs.iter().map(|(&epoch, &fork)| ForkEpoch { epoch, start: fork });
         let positions =
-            positions.iter().map(|(&position, &operation)| ForkAlias { position, operation });
-        let gaps = gaps.iter().map(|(&last, &gap_end)| TruncatedFork { last, gap_offset: gap_end });
+            positions.iter().map(|(&position, &operation)| ForkPosition { position, operation });
+        let gaps = gaps.iter().map(|(&last, &gap_end)| ForkGap { last, gap_offset: gap_end });
         let merged = merged.iter().map(|(&epoch, &upto)| MergedEpoch { epoch, up_to: upto });
         ForksSnapshot {
             epochs: epochs.collect(),
-            aliases: positions.collect(),
-            truncated: gaps.collect(),
+            positions: positions.collect(),
+            gaps: gaps.collect(),
             merged: merged.collect(),
         }
     }
@@ -221,10 +221,10 @@ impl Forks {
                 }
                 path.push(position.epoch);
                 match self.epochs.get(&position.epoch) {
-                    Some(ForkStart { follows: Some(previous), .. }) if path.len() <= FORKS_MAX => {
+                    Some(ForkStart { previous: Some(previous), .. }) if path.len() <= FORKS_MAX => {
                         position = *previous;
                     }
-                    Some(ForkStart { follows: None, .. }) => break Some(0),
+                    Some(ForkStart { previous: None, .. }) => break Some(0),
                     _ => break None,
                 }
             };
@@ -271,7 +271,7 @@ impl Stream {
         mut position: Position,
         mut visit: impl FnMut(StreamEpoch, RangeInclusive<u64>),
     ) -> Option<u64> {
-        if without(Rule::EpochInPosition) {
+        if is_disabled(Rule::EpochInPosition) {
             return Some(position.offset.min(self.last_offset));
         }
         // A branch never passes through an epoch twice. The bound protects against faulty peers.
@@ -286,7 +286,7 @@ impl Stream {
             }
             let fork = self.forks.epochs.get(&epoch)?;
             visit(epoch, fork.first..=offset);
-            match fork.follows {
+            match fork.previous {
                 Some(previous) => {
                     position = Position { offset: previous.offset.min(offset), ..previous };
                 }
@@ -301,17 +301,17 @@ impl Stream {
     /// receive them. That is a gap if `within_ttl` is set. Otherwise they would have expired by now anyway.
     pub(super) fn record_fork(
         &mut self,
-        lineage: &[EpochStart],
+        epoch_history: &[EpochStart],
         entries: &VecDeque<Entry>,
         (dropped, within_ttl): (u64, bool),
     ) {
-        if without(Rule::RememberForks) {
+        if is_disabled(Rule::RememberForks) {
             return;
         }
         let mut fork = Forks::default();
         let upto = entries.back().map_or(dropped, |last| last.publication.offset);
-        for (index, start) in lineage.iter().enumerate() {
-            let end = lineage.get(index + 1).map_or(upto, |next| upto.min(next.first - 1));
+        for (index, start) in epoch_history.iter().enumerate() {
+            let end = epoch_history.get(index + 1).map_or(upto, |next| upto.min(next.first - 1));
             if end >= start.first
                 && !self.is_on_branch(Position { epoch: start.epoch, offset: end })
             {
@@ -319,13 +319,12 @@ impl Stream {
             }
             let previous = match (start.first.checked_sub(1), index) {
                 (Some(0), 0) => None,
-                // The earlier epochs were evicted from the lineage.
+                // The earlier epochs were evicted from the epoch history.
                 (None, _) | (_, 0) => continue,
-                (Some(previous_offset), _) => position_in(lineage, previous_offset),
+                (Some(previous_offset), _) => position_in(epoch_history, previous_offset),
             };
             if self.index_of(start.epoch).is_none() {
-                fork.epochs
-                    .insert(start.epoch, ForkStart { first: start.first, follows: previous });
+                fork.epochs.insert(start.epoch, ForkStart { first: start.first, previous });
             }
         }
         for entry in entries.iter().rev().take(FORK_POSITIONS_MAX) {
@@ -334,7 +333,7 @@ impl Stream {
                 fork.positions.insert(position, entry.operation);
             }
         }
-        let last = position_in(lineage, dropped)
+        let last = position_in(epoch_history, dropped)
             .filter(|last| within_ttl && !self.forks.has_merged(*last));
         self.forks.union(fork);
         // The last dropped position is enough: a client that is past it has seen the earlier ones, or was notified of
@@ -409,7 +408,7 @@ impl Stream {
     }
 
     fn announce_gap(&mut self, last: Position) {
-        if without(Rule::ReportGap) {
+        if is_disabled(Rule::ReportGap) {
             return;
         }
         self.forks.gaps.insert(last, self.last_offset + 1);
@@ -458,7 +457,7 @@ impl Stream {
             return false;
         }
         let ends = self
-            .lineage
+            .epoch_history
             .iter()
             .enumerate()
             .map(|(index, start)| (start.epoch, self.epoch_end(index)));

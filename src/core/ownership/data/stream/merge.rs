@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use super::forks::Forks;
-use super::{Entry, LINEAGE_LEN_MAX, Stream, position_in};
+use super::{EPOCH_HISTORY_LEN_MAX, Entry, Stream, position_in};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::StreamSnapshot;
 use orbweb_protocol::time::Millis;
 
@@ -32,7 +32,7 @@ impl Stream {
         StreamSnapshot {
             channel: channel.clone(),
             options: self.options,
-            lineage: self.lineage.clone(),
+            epoch_history: self.epoch_history.clone(),
             last_offset: self.last_offset,
             low: self.dropped_upto,
             committed: self.committed,
@@ -48,8 +48,12 @@ impl Stream {
     /// Returns a snapshot for a node that already has all publications: only the last position, the committed offset,
     /// and the forks.
     pub fn metadata_snapshot(&self, channel: &Channel, now: Millis) -> StreamSnapshot {
-        let lineage = self.lineage.last().copied().into_iter().collect();
-        StreamSnapshot { lineage, entries: vec![], ..self.snapshot(channel, self.last_offset, now) }
+        let epoch_history = self.epoch_history.last().copied().into_iter().collect();
+        StreamSnapshot {
+            epoch_history,
+            entries: vec![],
+            ..self.snapshot(channel, self.last_offset, now)
+        }
     }
 
     /// Builds a stream from a snapshot. Returns `None` if the snapshot starts in the middle of the stream or is
@@ -64,18 +68,18 @@ impl Stream {
             .last()
             .is_none_or(|last| last.publication.offset == snapshot.last_offset);
         // If the snapshot starts after the last dropped offset, it omits publications that the sender has.
-        if snapshot.lineage.is_empty()
+        if snapshot.epoch_history.is_empty()
             || !contiguous
             || !ends_at_last_offset
             || snapshot.after > snapshot.low
         {
             return None;
         }
-        let mut lineage = snapshot.lineage;
-        lineage.drain(..lineage.len().saturating_sub(LINEAGE_LEN_MAX));
+        let mut epoch_history = snapshot.epoch_history;
+        epoch_history.drain(..epoch_history.len().saturating_sub(EPOCH_HISTORY_LEN_MAX));
         let mut stream = Self {
             options: snapshot.options,
-            lineage,
+            epoch_history,
             entries: VecDeque::new(),
             payload_bytes: 0,
             last_offset: snapshot.last_offset,
@@ -108,7 +112,7 @@ impl Stream {
         let mut theirs = Forks::from_snapshot(std::mem::take(&mut snapshot.forks));
         let (our_state, their_state) = (self.forks.take_branch_state(), theirs.take_branch_state());
         let (min_resume_offset, last) =
-            (snapshot.gap, snapshot.lineage.last().map(|start| start.epoch));
+            (snapshot.gap, snapshot.epoch_history.last().map(|start| start.epoch));
         let (last_offset, theirs_wins) = match (self.last_offset, snapshot.last_offset) {
             (0, 1..) => (0, true),
             (last_offset @ 1.., 0) => (last_offset, false),
@@ -141,37 +145,43 @@ impl Stream {
     }
 
     fn merge_branch(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
-        let common = self.lineage.iter().rposition(|start| snapshot.lineage.contains(start));
-        // An empty branch loses, and its epochs become a fork. In the lineage, they would start at different offsets on
-        // different nodes, depending on which snapshots arrived first.
+        let common =
+            self.epoch_history.iter().rposition(|start| snapshot.epoch_history.contains(start));
+        // An empty branch loses, and its epochs become a fork. In the epoch history, they would start at different
+        // offsets on different nodes, depending on which snapshots arrived first.
         if common.is_none() && snapshot.last_offset == 0 && self.last_offset > 0 {
-            self.record_fork(&snapshot.lineage, &VecDeque::new(), (0, false));
+            self.record_fork(&snapshot.epoch_history, &VecDeque::new(), (0, false));
             return MergeOutcome::Unchanged;
         }
         if common.is_none() && self.last_offset == 0 && snapshot.last_offset > 0 {
             let Some(non_empty) = Self::from_snapshot(snapshot, now) else {
                 return MergeOutcome::Incomplete;
             };
-            let Self { lineage, .. } = std::mem::replace(self, non_empty);
-            self.record_fork(&lineage, &VecDeque::new(), (0, false));
+            let Self { epoch_history, .. } = std::mem::replace(self, non_empty);
+            self.record_fork(&epoch_history, &VecDeque::new(), (0, false));
             return MergeOutcome::Extended;
         }
         let theirs = common.map(|index| {
-            let shared = self.lineage[index];
-            let index = snapshot.lineage.iter().position(|start| *start == shared).unwrap_or(0);
+            let shared = self.epoch_history[index];
+            let index =
+                snapshot.epoch_history.iter().position(|start| *start == shared).unwrap_or(0);
             (
                 index,
-                snapshot.lineage.get(index + 1).map_or(snapshot.last_offset, |next| next.first - 1),
+                snapshot
+                    .epoch_history
+                    .get(index + 1)
+                    .map_or(snapshot.last_offset, |next| next.first - 1),
             )
         });
         let ours = common.map(|index| {
-            let end = self.lineage.get(index + 1).map_or(self.last_offset, |next| next.first - 1);
-            (index, end, index + 1 == self.lineage.len())
+            let end =
+                self.epoch_history.get(index + 1).map_or(self.last_offset, |next| next.first - 1);
+            (index, end, index + 1 == self.epoch_history.len())
         });
         match (ours, theirs) {
             // Their branch extends ours, or both end in the same epoch.
             (Some((_, our_end, true)), Some((index, their_end)))
-                if our_end <= their_end || index + 1 == snapshot.lineage.len() =>
+                if our_end <= their_end || index + 1 == snapshot.epoch_history.len() =>
             {
                 let (committed, idle_ms) = (snapshot.committed, snapshot.idle_ms);
                 let outcome = self.extend(snapshot, index, now);
@@ -181,7 +191,7 @@ impl Stream {
             }
             // Our branch extends theirs.
             (Some((_, our_end, _)), Some((index, their_end)))
-                if index + 1 == snapshot.lineage.len() && their_end <= our_end =>
+                if index + 1 == snapshot.epoch_history.len() && their_end <= our_end =>
             {
                 self.commit(snapshot.committed);
                 MergeOutcome::Unchanged
@@ -191,14 +201,14 @@ impl Stream {
     }
 
     fn extend(&mut self, snapshot: StreamSnapshot, shared: usize, now: Millis) -> MergeOutcome {
-        if snapshot.last_offset <= self.last_offset && snapshot.lineage.len() == shared + 1 {
+        if snapshot.last_offset <= self.last_offset && snapshot.epoch_history.len() == shared + 1 {
             return MergeOutcome::Unchanged;
         }
         if snapshot.after > self.last_offset {
             return MergeOutcome::Incomplete;
         }
         self.needs_new_epoch = true;
-        for start in &snapshot.lineage[shared + 1..] {
+        for start in &snapshot.epoch_history[shared + 1..] {
             self.add_epoch(*start);
         }
         self.options = snapshot.options;
@@ -228,28 +238,29 @@ impl Stream {
     /// branch has.
     fn resolve_divergence(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
         let mut idle_ms = snapshot.idle_ms;
-        let theirs_wins = snapshot.lineage.last().is_some_and(|start| start.epoch > self.epoch());
+        let theirs_wins =
+            snapshot.epoch_history.last().is_some_and(|start| start.epoch > self.epoch());
         let (theirs, dropped_upto, entries) = if theirs_wins {
             let Some(branch) = Self::from_snapshot(snapshot, now) else {
                 return MergeOutcome::Incomplete;
             };
-            let Self { lineage, dropped_upto, entries, forks, touched_at: touched, .. } =
+            let Self { epoch_history, dropped_upto, entries, forks, touched_at: touched, .. } =
                 std::mem::replace(self, branch);
             self.forks = forks;
             idle_ms = now.since(touched);
-            (lineage, dropped_upto, entries)
+            (epoch_history, dropped_upto, entries)
         } else {
-            let (lineage, dropped_upto) = (snapshot.lineage, snapshot.low);
+            let (epoch_history, dropped_upto) = (snapshot.epoch_history, snapshot.low);
             let entries =
                 snapshot.entries.into_iter().map(|entry| Entry::from_snapshot(entry, now));
-            (lineage, dropped_upto, entries.collect::<VecDeque<_>>())
+            (epoch_history, dropped_upto, entries.collect::<VecDeque<_>>())
         };
         // After the TTL, the publications that the other branch dropped would have expired anyway, so they are no gap.
         let within_ttl = idle_ms < self.options.history_ttl_ms;
         self.record_fork(&theirs, &entries, (dropped_upto, within_ttl));
         let positions = self.positions_by_operation();
         let missing = entries.into_iter().filter(|entry| {
-            !positions.contains_key(&entry.operation) && !without(Rule::MergeBothBranches)
+            !positions.contains_key(&entry.operation) && !is_disabled(Rule::MergeBothBranches)
         });
         let with_previous = missing.filter_map(|entry| {
             let before = entry.publication.offset.checked_sub(1)?;

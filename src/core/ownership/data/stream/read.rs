@@ -8,7 +8,7 @@ use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{
     DATA_BYTES_MAX, HistoryQuery, PUBLICATION_OVERHEAD_BYTES, Publication, TAG_BYTES_MAX,
 };
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::FRAME_BYTES_MAX;
 
 /// Maximum number of publications in one response. Centrifuge servers have the same limit.
@@ -105,7 +105,7 @@ impl Stream {
     pub fn is_on_branch(&self, position: Position) -> bool {
         let index = self.index_of(position.epoch);
         index.is_some_and(|index| {
-            (self.lineage[index].first - 1..=self.epoch_end(index)).contains(&position.offset)
+            (self.epoch_history[index].first - 1..=self.epoch_end(index)).contains(&position.offset)
         })
     }
 
@@ -114,7 +114,7 @@ impl Stream {
     pub fn has_evicted(&self, position: Position) -> bool {
         position.offset <= self.dropped_upto
             && self.is_on_branch(position)
-            && !without(Rule::EvictedStaysEvicted)
+            && !is_disabled(Rule::EvictedStaysEvicted)
     }
 
     /// Reads the requested part of the stream, limited to the size of one response.

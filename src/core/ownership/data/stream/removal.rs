@@ -2,15 +2,15 @@
 //! can continue.
 use super::Stream;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl Stream {
     /// The last position of each epoch of the branch, and the last merged position of each fork epoch.
     pub fn last_positions_by_epoch(&self) -> Vec<Position> {
         let last_offset =
-            if without(Rule::RemovalCoversLog) { self.committed } else { self.last_offset };
+            if is_disabled(Rule::RemovalCoversLog) { self.committed } else { self.last_offset };
         let epochs =
-            self.lineage.iter().enumerate().filter(|(_, start)| start.first <= last_offset);
+            self.epoch_history.iter().enumerate().filter(|(_, start)| start.first <= last_offset);
         let branch = epochs.map(|(index, start)| {
             let offset = self.epoch_end(index).min(last_offset);
             Position { epoch: start.epoch, offset }

@@ -59,7 +59,7 @@ impl ValueTable {
     /// The link for the change that the owner logs at `index`, or `None` if the table has no history.
     pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
         let history = self.history.as_ref()?;
-        Some(ChangeLink { follows: history.last(self.epoch), index, merge_id: history.merge_id })
+        Some(ChangeLink { previous: history.last(self.epoch), index, merge_id: history.merge_id })
     }
 
     /// Applies a change. The gateways of its operations have no pending operation below `lowest_pending`. A change has no
@@ -76,7 +76,7 @@ impl ValueTable {
             return self.merge_by_stamps(change, lowest_pending, now);
         };
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
-        let continues = last.is_some_and(|last| (link.follows..link.index).contains(&last));
+        let continues = last.is_some_and(|last| (link.previous..link.index).contains(&last));
         match &mut self.history {
             Some(history)
                 if (change.epoch, link.merge_id) == (self.epoch, history.merge_id) && continues =>

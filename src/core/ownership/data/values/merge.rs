@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{LastChange, ValueTable};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValueHistory, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
@@ -43,7 +43,7 @@ impl ValueTable {
             self.replace_with(owners);
         } else if self.supersedes(&owners) {
             self.adopt_commits(&owners);
-        } else if self.history.is_none() && has_same_keys || without(Rule::OnlyOwnersMerge) {
+        } else if self.history.is_none() && has_same_keys || is_disabled(Rule::OnlyOwnersMerge) {
             self.merge_by_key(owners, now);
         } else {
             // With a history, the owner's table will show when it includes this one.
@@ -92,7 +92,7 @@ impl ValueTable {
         let Some(history) = &self.history else { return false };
         let Some(theirs) = &other.history else { return other.is_empty() };
         // The owner of a later epoch has continued without the changes that it didn't find.
-        let is_later = self.epoch > other.epoch && !without(Rule::LaterHistoryWins);
+        let is_later = self.epoch > other.epoch && !is_disabled(Rule::LaterHistoryWins);
         self.epoch >= other.epoch && history.covers(theirs)
             || is_later && history.covers_committed(theirs, other.committed)
     }
@@ -148,7 +148,7 @@ impl ValueTable {
         let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
             other.last(key).is_none_or(|theirs| theirs.stamp < last.stamp)
                 && is_known(last)
-                && !without(Rule::HistoryImpliesDeletions)
+                && !is_disabled(Rule::HistoryImpliesDeletions)
         };
         self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
     }
@@ -172,7 +172,7 @@ impl ValueTable {
         }
         let has_lost = |key: &&ValueKey| {
             latest.get(key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
-                && !without(Rule::AtomicRollback)
+                && !is_disabled(Rule::AtomicRollback)
         };
         concurrent().map(|(key, _)| key).filter(has_lost).cloned().collect()
     }

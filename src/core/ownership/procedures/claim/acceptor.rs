@@ -6,9 +6,9 @@ use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::subscribers::{self, Subscribers, split_interest};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
-    ChannelInterest, ClaimResponse, CompactResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
+    ChannelInterest, ClaimOmissions, ClaimResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
     SlotEpoch, SlotInterest,
 };
 use orbweb_protocol::time::Millis;
@@ -26,7 +26,7 @@ pub struct IncomingPrepare<'a> {
     pub attempt: u32,
     /// The claimed slots, with their terms.
     pub ranges: &'a [RangeTerm],
-    /// The hash of the claimant's live nodes, if it accepts compact responses.
+    /// The hash of the claimant's live nodes, if it accepts responses with omissions.
     pub live_hash: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ impl Ownership {
         out: &mut Output,
     ) {
         let same_live_nodes = live_hash.is_some_and(|hash| {
-            hash == self.node.cluster.live_hash() || without(Rule::ListLiveNodes)
+            hash == self.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes)
         });
         let mut rejected = Vec::new();
         let mut digests = Vec::new();
@@ -85,7 +85,7 @@ impl Ownership {
             }
         }
         let cluster = &self.node.cluster;
-        let compact = live_hash.map(|_| CompactResponse {
+        let omissions = live_hash.map(|_| ClaimOmissions {
             same_live_nodes,
             is_unaffected: !has_waiters
                 && rejected.is_empty()
@@ -100,9 +100,9 @@ impl Ownership {
         if let Some(last_part) = parts.last_mut() {
             (last_part.live, last_part.failed) =
                 (live.into_iter().collect(), self.node.departures.recent_failures(now));
-            (last_part.last, last_part.compact) = (true, compact);
+            (last_part.last, last_part.omissions) = (true, omissions);
             last_part.replica_sets =
-                compact.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
+                omissions.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
         }
         for part in parts {
             out.send(from, Lane::Data, PeerFrame::Promise(part));
@@ -129,7 +129,7 @@ fn split_response(
             live: vec![],
             failed: vec![],
             last: false,
-            compact: None,
+            omissions: None,
             replica_sets: vec![],
         });
     };

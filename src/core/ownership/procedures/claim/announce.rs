@@ -7,7 +7,7 @@ use crate::owner::Ownership;
 use crate::procedures::pull::NO_CLAIM;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, RangeTerm};
 use orbweb_protocol::time::Millis;
 
@@ -43,7 +43,7 @@ impl Ownership {
                         self.node.replies.fence(from, slot, higher);
                     }
                 }
-                let may_reclaim = is_preferred_owner && !without(Rule::ClaimAgain);
+                let may_reclaim = is_preferred_owner && !is_disabled(Rule::ClaimAgain);
                 if may_reclaim && self.claims.backoffs.remove(&slot).is_some() {
                     // The owner agrees that this node is the preferred owner, so ownership won't flap.
                     self.claims.schedule(now);

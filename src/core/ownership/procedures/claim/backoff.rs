@@ -4,7 +4,7 @@ use rand::Rng;
 
 use super::Claims;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// The initial and the maximum backoff. Each step is twice as long as the previous one, minus a jitter of up to half.
@@ -34,7 +34,7 @@ impl Claims {
         let last = self.backoffs.get(&slot);
         let step = last.map_or(STEP_MS, |last| (last.step_ms * 2).min(STEP_MS_MAX));
         let jitter = self.rng.random_range(0..=step / 2);
-        let delay = if without(Rule::ClaimAgain) { u64::MAX } else { step / 2 + jitter };
+        let delay = if is_disabled(Rule::ClaimAgain) { u64::MAX } else { step / 2 + jitter };
         let until = now + delay.max(min_ms);
         self.backoffs.insert(slot, Backoff { until, step_ms: step });
         self.schedule(until);

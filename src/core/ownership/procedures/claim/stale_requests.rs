@@ -7,7 +7,7 @@ use super::Claim;
 use crate::slot::parked::OwnerRequest;
 use crate::slot::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{PeerFrame, Query};
 
 /// Decides which requests are older than the responses to a claim.
@@ -33,7 +33,7 @@ impl StaleRequests {
         request: &OwnerRequest,
         subscribers: Option<&Subscribers>,
     ) -> bool {
-        if without(Rule::LatestInterest) {
+        if is_disabled(Rule::LatestInterest) {
             return false;
         }
         if request.sequence > self.requests_received || !self.promised.contains(&request.from) {

@@ -5,7 +5,7 @@ use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// A node counts as missing if neither its response nor a part of its snapshots has arrived for this long. The claim
@@ -23,7 +23,7 @@ impl Claims {
     /// Records that a part of a snapshot has arrived from a node. The node then counts as responsive: it may have to
     /// send other snapshots before those that claims wait for.
     pub(crate) fn record_transfer(&mut self, from: Incarnation, now: Millis) {
-        if without(Rule::TransferCountsAsResponse) {
+        if is_disabled(Rule::TransferCountsAsResponse) {
             return;
         }
         let acceptor = self.open.values_mut().filter_map(|claim| claim.acceptors.get_mut(&from));

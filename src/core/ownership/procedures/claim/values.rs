@@ -17,7 +17,7 @@ use crate::slot::registry::{ReplicaSetRegistry, are_still_missing};
 use crate::slot::state::SlotState;
 use crate::slot::values::{OwnedValues, ValueSource};
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};
 use orbweb_protocol::time::Millis;
 
@@ -84,7 +84,7 @@ impl ValueRecovery {
             // The slot is new, or all nodes that have responded have lost its set.
             return cluster.memberships.is_none()
                 || cluster.is_unanimous(is_responder)
-                || without(Rule::UnknownSetWaits);
+                || is_disabled(Rule::UnknownSetWaits);
         };
         let all_responded =
             || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
@@ -93,7 +93,7 @@ impl ValueRecovery {
             set.replicas.iter().any(|it| is_responder(it.incarnation)) || all_responded();
         let is_informed = |node: Incarnation| {
             self.informed.get(&slot).is_some_and(|informed| informed.contains(&node))
-                || without(Rule::MajorityKnowsSet)
+                || is_disabled(Rule::MajorityKnowsSet)
         };
         let is_latest = || {
             cluster.memberships.is_none()
@@ -110,7 +110,7 @@ impl ValueRecovery {
         let leased = self
             .lease_deadlines
             .get(&owner)
-            .filter(|_| !lease_is_over && !without(Rule::WaitOutLease));
+            .filter(|_| !lease_is_over && !is_disabled(Rule::WaitOutLease));
         leased.copied().unwrap_or_default()
     }
 
@@ -155,7 +155,7 @@ impl Ownership {
         let has_majority_rule = cluster.memberships.is_some();
         let is_overdue = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
         let must_continue =
-            force || without(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
+            force || is_disabled(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
             let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)

@@ -5,7 +5,7 @@ use crate::owner::Ownership;
 use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;
 
@@ -38,7 +38,7 @@ impl Ownership {
         let skips_announcement = |node: &Incarnation| {
             complete
                 && claim.acceptors.get(node).is_some_and(|acceptor| acceptor.skips_announcement)
-                && !without(Rule::TargetedOwnerAnnouncement)
+                && !is_disabled(Rule::TargetedOwnerAnnouncement)
         };
         let recipients: Vec<Incarnation> =
             cluster.live.iter().copied().filter(|it| !skips_announcement(it)).collect();

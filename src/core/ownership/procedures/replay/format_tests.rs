@@ -15,7 +15,7 @@ fn header() -> Record {
         slots: 64,
         node,
         cluster_time_ms: 7,
-        run: 1,
+        first_file_of_run: 1,
     })
 }
 
@@ -23,8 +23,15 @@ fn header() -> Record {
 fn part(slot: u16, part: u32, number: u64) -> Record {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
-    let snapshot =
-        SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extras: None };
+    let snapshot = SlotSnapshot {
+        slot: Slot(slot),
+        applied,
+        streams,
+        detached,
+        keys,
+        users,
+        extensions: None,
+    };
     let promised = Epoch { term: number, owner: Incarnation(1) };
     Record::Slot { promised, part, parts: 2, snapshot }
 }
@@ -77,7 +84,7 @@ fn changes_after_corruption_are_ignored_until_a_full_snapshot() {
         let Record::Slot { snapshot, .. } = part(3, 0, number) else {
             unreachable!("it is a part")
         };
-        Record::Merged { snapshot, from_owner: false }
+        Record::MergedSnapshot { snapshot, from_owner: false }
     };
     let mut on_disk = RecoveredState::default();
     let mut last = |records: &[Record], corrupt_file: Option<u64>| {
@@ -93,7 +100,7 @@ fn changes_after_corruption_are_ignored_until_a_full_snapshot() {
 #[test]
 fn earlier_versions_and_this_one_read_the_same_recent_members() {
     let names = |names: &[&str]| names.iter().map(|name| name.parse().expect("a name")).collect();
-    let members = Members { recent: names(&["n1"]), stable: names(&["n1", "n2"]) };
+    let members = Members { last_known: names(&["n1"]), stable: names(&["n1", "n2"]) };
     let read = |records: &[Record]| {
         let mut on_disk = RecoveredState::default();
         records.iter().for_each(|record| on_disk.add(record.clone()));
@@ -108,7 +115,7 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
     let both = [&[header()][..], &members.records()[..], &[Record::ClusterTime { ms: 1 }]].concat();
     assert_eq!(read(&both), members);
     let earlier = [both, vec![Record::Members { names: names(&["n3"]) }]].concat();
-    assert_eq!(read(&earlier), Members { recent: names(&["n3"]), stable: vec![] });
+    assert_eq!(read(&earlier), Members { last_known: names(&["n3"]), stable: vec![] });
 }
 
 #[test]
@@ -146,7 +153,8 @@ proptest! {
 #[test]
 fn a_renamed_node_does_not_list_its_old_name() {
     let names = |list: &[&str]| list.iter().map(|name| name.parse().expect("a name")).collect();
-    let members = |recent: &[&str]| Members { recent: names(recent), stable: names(recent) };
+    let members =
+        |last_known: &[&str]| Members { last_known: names(last_known), stable: names(last_known) };
     let renamed = |from: &str, to: &str| {
         let mut all = members(&["n1", "n2"]);
         all.rename(&from.parse().expect("a name"), &to.parse().expect("a name"));

@@ -73,7 +73,7 @@ fn publish(bytes: usize) -> Change {
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let (options, channel) = (ChannelOptions::default(), Channel::parse("news"));
     let channel = channel.expect("a name");
-    Change::Publish { channel, options, follows: None, entry, key: None, event: None }
+    Change::Publish { channel, options, previous: None, entry, key: None, event: None }
 }
 
 #[test]

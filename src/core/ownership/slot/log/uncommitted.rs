@@ -10,7 +10,7 @@ use crate::slot::parked::OwnerRequest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{PeerFrame, Query, SlotSnapshot};
 use orbweb_protocol::user::{RecordField, StampedChange};
 
@@ -93,7 +93,7 @@ impl Log {
         let from = request.from;
         let follows_operations = !matches!(&request.frame, PeerFrame::Interest { .. });
         let maybe_delivered =
-            if without(Rule::ReadAfterDelivered) { 0 } else { self.maybe_delivered };
+            if is_disabled(Rule::ReadAfterDelivered) { 0 } else { self.maybe_delivered };
         let queried_channel = match &request.frame {
             PeerFrame::Query { channel, .. } => Some(channel),
             _ => None,

@@ -97,15 +97,15 @@ impl OwnedSlot<'_> {
         }
         let Some(data) = self.data() else { return };
         let Some(stream) = data.stream(channel) else { return };
-        let Some((follows, entry)) = stream.entry(position.offset) else { return };
+        let Some((previous, entry)) = stream.entry(position.offset) else { return };
         let key = data.idempotency_keys().find(entry.operation).cloned();
         let event = data.events().publication_stamp(channel, position).map(Box::new);
-        let (options, follows, entry) =
-            (stream.options(), Some(follows), entry.to_snapshot(cx.now));
+        let (options, previous, entry) =
+            (stream.options(), Some(previous), entry.to_snapshot(cx.now));
         let (_, index) = self.next_index();
         let target = Some(ChangeTarget::Stream(channel.clone(), position));
         let channel = channel.clone();
-        let change = Change::Publish { channel, options, follows, entry, key, event };
+        let change = Change::Publish { channel, options, previous, entry, key, event };
         self.log_change(index, change, target, cx);
     }
 

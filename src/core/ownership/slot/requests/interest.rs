@@ -105,16 +105,16 @@ impl OwnedSlot<'_> {
                     must_query = true;
                 }
                 Resume::Recovered(publications) => {
-                    let mut follows = position;
+                    let mut previous = position;
                     for publication in publications {
                         let next = publication.position();
-                        let frame = delivery_frame(slot, channel, follows, publication);
+                        let frame = delivery_frame(slot, channel, previous, publication);
                         cx.out.send(gateway, Lane::Data, frame);
-                        follows = next;
+                        previous = next;
                     }
                 }
                 Resume::AwaitingCommit(_) => must_query = true,
-                // The gateway has seen everything that is committed. If its position is an alias, it must query the
+                // The gateway has seen everything that is committed. If its position is on a fork, it must query the
                 // current one.
                 Resume::Ahead(seen) => must_query |= seen != position,
                 Resume::Unrecoverable | Resume::UnknownEpoch => {

@@ -11,7 +11,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     Change, EntrySnapshot, Lane, Operation, OperationBody, Outcome, PeerFrame,
 };
@@ -249,7 +249,7 @@ impl OwnedSlot<'_> {
         let is_uncommitted =
             position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
         match position {
-            _ if without(Rule::DedupAfterReplication) => {
+            _ if is_disabled(Rule::DedupAfterReplication) => {
                 DedupResult::Done(Outcome::Published { position, replicas })
             }
             Some(position)
@@ -296,7 +296,7 @@ impl OwnedSlot<'_> {
         let (at, idempotency_key, now) = ((epoch, index), key.clone(), cx.now);
         let creates_event = is_new && cx.node.webhook_filter.includes_publications(channel);
         let event = creates_event.then_some(Stamp { epoch, index });
-        let (follows, publication) = self.update_data(cx.node, |data| {
+        let (previous, publication) = self.update_data(cx.node, |data| {
             let appended =
                 data.append(channel, options, at, operation, message, idempotency_key, now);
             if let Some(stamp) = event {
@@ -309,13 +309,13 @@ impl OwnedSlot<'_> {
         }
         let position = publication.position();
         let is_consecutive =
-            follows.epoch == position.epoch && follows.offset + 1 == position.offset;
-        let follows = (!is_consecutive).then_some(follows);
+            previous.epoch == position.epoch && previous.offset + 1 == position.offset;
+        let previous = (!is_consecutive).then_some(previous);
         let entry = EntrySnapshot { publication, operation, ttl_ms: options.history_ttl_ms };
         let channel = channel.clone();
         let target = Some(ChangeTarget::Stream(channel.clone(), position));
         let event = event.map(Box::new);
-        let change = Change::Publish { channel, options, follows, entry, key, event };
+        let change = Change::Publish { channel, options, previous, entry, key, event };
         self.log_change(index, change, target, cx);
         position
     }

@@ -12,7 +12,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, Recover};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, Subscribed};
 
 /// Larger responses to reads use the bulk lane, so that they don't block deliveries.
@@ -156,7 +156,7 @@ impl OwnedSlot<'_> {
         };
         let resume = match recover {
             Recover::From(position) => existing
-                .filter(|stream| !stream.is_missing(position) || without(Rule::ReportLoss))
+                .filter(|stream| !stream.is_missing(position) || is_disabled(Rule::ReportLoss))
                 .map_or(Resume::UnknownEpoch, |stream| stream.resume(position, limit)),
             // An offset without an epoch gets here only if there is no stream, or if the stream was recreated since.
             Recover::Offset(0) => Resume::Recovered(vec![]),

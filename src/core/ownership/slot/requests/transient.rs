@@ -12,7 +12,7 @@ use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome};
 
 impl OwnerState {
@@ -69,7 +69,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = self.check_key_capacity(cx.node) {
             return Some(Outcome::Failed(code));
         }
-        let range = self.next_range(cx.node).filter(|_| !without(Rule::KeysAreCompared));
+        let range = self.next_range(cx.node).filter(|_| !is_disabled(Rule::KeysAreCompared));
         let change = Change::IdempotencyKey { channel: channel.clone(), key, operation: id, range };
         let index = self.apply_change(change, Some(ChangeTarget::KeyOnly(channel, message)), cx);
         self.add_waiter_to_last(id);

@@ -2,7 +2,7 @@
 use smallvec::SmallVec;
 
 use crate::data::values::ValueTable;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ValueSnapshot;
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
@@ -42,7 +42,7 @@ impl<'a> Execution<'a> {
             ValueRequest::Run(Transaction { guards, steps }) => {
                 let is_satisfied =
                     |it: &ValueGuard| self.table.state(&it.key, self.now).version == it.version;
-                match guards.iter().all(is_satisfied) || without(Rule::CheckGuards) {
+                match guards.iter().all(is_satisfied) || is_disabled(Rule::CheckGuards) {
                     true => ValueReply::Executed(
                         steps.iter().map(|step| self.execute_step(step)).collect(),
                     ),
@@ -87,7 +87,8 @@ impl<'a> Execution<'a> {
         let key = self.table.next_job(queue, self.now)?.clone();
         let bytes = self.table.state(&key, self.now).value?.bytes;
         let leased = StoredValue { bytes: bytes.clone(), ttl_ms: Some(JOB_LEASE_MS) };
-        self.written.insert(key.clone(), Some(leased).filter(|_| !without(Rule::JobsAreLeased)));
+        self.written
+            .insert(key.clone(), Some(leased).filter(|_| !is_disabled(Rule::JobsAreLeased)));
         Some(LeasedJob { key, bytes })
     }
 

@@ -8,7 +8,7 @@ use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -89,7 +89,8 @@ impl OwnedValues<'_, '_> {
             }
         };
         let response = DeferredResponse { to, number, response };
-        let log = self.0.log_mut().filter(|_| !is_committed && !without(Rule::ValuesReadCommitted));
+        let log =
+            self.0.log_mut().filter(|_| !is_committed && !is_disabled(Rule::ValuesReadCommitted));
         let last =
             log.into_iter().flat_map(|log| log.uncommitted.iter_mut().rev()).find_map(|it| {
                 if let Some(ChangeTarget::Values(waiting)) = &mut it.target {

@@ -13,7 +13,7 @@ use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
 use orbweb_protocol::ids::{Incarnation, NodeId};
-use orbweb_protocol::mutant::{Rule, without};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, ReplicaSet, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -48,7 +48,7 @@ impl OwnerState {
         match self.values.source {
             ValueSource::Missing => true,
             ValueSource::Unregistered => {
-                self.may_miss_data(now) && !without(Rule::NoValuesWhileIncomplete)
+                self.may_miss_data(now) && !is_disabled(Rule::NoValuesWhileIncomplete)
             }
             ValueSource::Replica { .. } => false,
         }
@@ -73,7 +73,7 @@ impl OwnerState {
     pub(crate) fn replicated_index(&self, node: &NodeState) -> Option<u64> {
         let set = self.values.set.as_deref()?;
         let is_registered =
-            set.number <= node.registry.last_registered || without(Rule::RegisterFirst);
+            set.number <= node.registry.last_registered || is_disabled(Rule::RegisterFirst);
         if !is_registered || set.replicas.len() < node.cluster.required_replicas() {
             return None;
         }
@@ -88,7 +88,7 @@ impl OwnerState {
 
     fn has_values(&self, follower: &FollowerProgress) -> bool {
         follower.is_full_replica() && follower.acked >= self.values.takeover_index
-            || without(Rule::TakeOverFirst)
+            || is_disabled(Rule::TakeOverFirst)
     }
 }
 

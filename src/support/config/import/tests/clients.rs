@@ -33,7 +33,7 @@ fn client_limits_are_imported() {
         "connection_limit": 5000,
         "connection_rate_limit": 70,
     }, "shutdown": {"timeout": "20s"}}));
-    let ClientLimits { history_max, recovery_max, unread_max, .. } = config.bounds;
+    let ClientLimits { history_max, recovery_max, unread_max, .. } = config.client_limits;
     assert_eq!((history_max, recovery_max, unread_max.0), (100, 50, 500_000));
     assert_eq!((config.client.connections_max, config.client.connects_per_second), (5000, 70));
     let ClientConfig { expired_close_delay, expired_sub_close_delay, .. } = config.client;

@@ -15,7 +15,7 @@ fn taken_over(table: &ValueTable, term: u64) -> ValueTable {
 fn write(table: &mut ValueTable, keys: &[(usize, bool)], commits: bool) {
     for (n, exists) in keys {
         let (term, index) =
-            (table.epoch().term, table.next_link(0).expect("a history").follows + 1);
+            (table.epoch().term, table.next_link(0).expect("a history").previous + 1);
         let update = change(key(*n), term, index, value(None).filter(|_| *exists));
         table.apply(&update.into(), 0, table.next_link(index), NOW);
         if commits {
@@ -141,7 +141,7 @@ fn transact(table: &mut ValueTable, names: &[&str]) {
 
 /// The same, and replicates the transaction to followers.
 fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names: &[&str]) {
-    let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
+    let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").previous + 1);
     let stamp = Stamp { epoch, index };
     let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
     let written = names.iter().map(|name| ValueSnapshot {

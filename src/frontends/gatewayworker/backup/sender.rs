@@ -1,25 +1,25 @@
-//! The reporting side: keeps a node's backup node up to date about its clients.
+//! The sending side: keeps a node's backup node up to date about its clients.
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
-use super::{BackupReport, ClientBackup, Cluster};
+use super::{BackupUpdate, ClientBackup, Cluster};
 use orbweb_protocol::ids::Incarnation;
 
-/// Approximate size of the clients in one report.
-pub(super) const REPORT_BYTES: usize = 256 * 1024;
+/// Approximate size of the clients in one update.
+pub(super) const UPDATE_BYTES: usize = 256 * 1024;
 
-/// Produces the reports that a node sends to its backup node.
+/// Produces the updates that a node sends to its backup node.
 #[derive(Debug, Default)]
-pub struct BackupReporter {
+pub struct BackupSender {
     backup_node: Option<Incarnation>,
     /// Former backup nodes that still store this node's clients.
     former_backups: BTreeSet<Incarnation>,
     changes: Changes,
-    /// Whether the backup node has yet to respond to the last report.
+    /// Whether the backup node has yet to respond to the last update.
     awaiting_response: bool,
 }
 
-impl BackupReporter {
+impl BackupSender {
     /// Selects the backup node for the current membership. `clients` are the local clients.
     pub fn set_cluster(
         &mut self,
@@ -40,30 +40,30 @@ impl BackupReporter {
             .retain(|node| cluster.nodes.contains_key(node) && Some(*node) != backup_node);
     }
 
-    /// Records that a client has connected, changed its session, or disconnected. Returns whether that makes a report
+    /// Records that a client has connected, changed its session, or disconnected. Returns whether that makes an update
     /// necessary.
     pub fn mark_dirty(&mut self, client: u32) -> bool {
         self.backup_node.is_some() && self.changes.clients.insert(client)
     }
 
-    /// The next report and its destination; `None` if there is nothing to report. `address` is where workers reach this
+    /// The next update and its destination; `None` if there is nothing to send. `address` is where workers reach this
     /// node.
-    pub fn next_report(
+    pub fn next_update(
         &mut self,
         address: SocketAddrV4,
         lookup: impl Fn(u32) -> Option<ClientBackup>,
-    ) -> Option<(Incarnation, BackupReport)> {
+    ) -> Option<(Incarnation, BackupUpdate)> {
         let backup_node = self.backup_node?;
-        if let Some(report) = self.changes.next_report(address, lookup) {
+        if let Some(update) = self.changes.next_update(address, lookup) {
             self.awaiting_response = true;
-            return Some((backup_node, report));
+            return Some((backup_node, update));
         }
         // Former backup nodes are reset only after that, so that some node has a complete backup at all times.
         let former = *self.former_backups.first()?;
         let (generation, removed, updated) = (self.changes.generation, Vec::new(), Vec::new());
         Some((
             former,
-            BackupReport {
+            BackupUpdate {
                 node_address: address,
                 generation,
                 reset: true,
@@ -81,7 +81,7 @@ impl BackupReporter {
         up_to_date || self.backup_node.is_none()
     }
 
-    /// Records whether a node has accepted its report.
+    /// Records whether a node has accepted its update.
     pub fn handle_response(
         &mut self,
         node: Incarnation,
@@ -97,7 +97,7 @@ impl BackupReporter {
     }
 }
 
-/// The clients whose current state hasn't been reported.
+/// The clients whose current state hasn't been sent.
 #[derive(Debug, Default)]
 struct Changes {
     /// How many full syncs have been started.
@@ -107,23 +107,23 @@ struct Changes {
 }
 
 impl Changes {
-    /// Starts over for a new backup node, or for one that has missed a report.
+    /// Starts over for a new backup node, or for one that has missed an update.
     fn start_full_sync(&mut self, clients: impl Iterator<Item = u32>) {
         *self = Self { generation: self.generation + 1, reset: true, clients: clients.collect() };
     }
 
-    /// The next report; `None` if everything has been reported.
-    fn next_report(
+    /// The next update; `None` if everything has been sent.
+    fn next_update(
         &mut self,
         node: SocketAddrV4,
         lookup: impl Fn(u32) -> Option<ClientBackup>,
-    ) -> Option<BackupReport> {
+    ) -> Option<BackupUpdate> {
         if !self.reset && self.clients.is_empty() {
             return None;
         }
         let reset = std::mem::take(&mut self.reset);
         let (mut removed, mut updated, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < REPORT_BYTES
+        while bytes < UPDATE_BYTES
             && let Some(client) = self.clients.pop_first()
         {
             match lookup(client) {
@@ -137,7 +137,7 @@ impl Changes {
                 }
             }
         }
-        Some(BackupReport {
+        Some(BackupUpdate {
             node_address: node,
             generation: self.generation,
             reset,
