@@ -87,6 +87,7 @@ impl Request {
     }
 
     /// Follows redirects with `GET` requests. By default, a redirect is returned like any other response.
+    /// Added headers may hold credentials, so a redirect to another scheme, host or port drops them.
     pub fn follow_redirects(self) -> Self {
         Self { follows_redirects: true, ..self }
     }
@@ -118,7 +119,12 @@ impl Request {
             }
             let location = response.headers().get(header::LOCATION);
             let location = location.context("a redirect has no location")?.to_str()?;
-            (self.url, self.body) = (Url::parse(&self.url)?.join(location)?.into(), None);
+            let current = Url::parse(&self.url)?;
+            let next = current.join(location)?;
+            if next.origin() != current.origin() {
+                self.headers.clear();
+            }
+            (self.url, self.body) = (next.into(), None);
         }
         bail!("too many redirects")
     }

@@ -36,6 +36,19 @@ fn a_followed_redirect_keeps_the_credentials_of_the_url() {
 }
 
 #[test]
+fn a_redirect_to_another_origin_drops_all_credentials() {
+    let (other, other_requests) = server([OK]);
+    let to_other: &str = REDIRECT.replace("/next", &format!("http://{other}/next")).leak();
+    let (address, requests) = server([REDIRECT, to_other]);
+    let request = Request::get(format!("http://ann:secret@{address}")).header("x-api-key", "key");
+    assert_eq!(request.follow_redirects().send(TIMEOUT).expect("a response").status, 200);
+    let [_, same_origin] = requests.join().expect("no panic");
+    assert!(same_origin.contains("x-api-key: key"), "{same_origin}");
+    let [last] = other_requests.join().expect("no panic");
+    assert!(!last.contains("x-api-key") && !last.contains("authorization"), "{last}");
+}
+
+#[test]
 fn a_body_must_be_complete_and_within_the_limit() {
     let (address, _) = server([OK, OK, &OK[..OK.len() - 1]]);
     let response = || Request::get(format!("http://{address}")).send(TIMEOUT).expect("a response");
