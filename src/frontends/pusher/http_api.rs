@@ -335,7 +335,7 @@ async fn batch(
     let mut queries = Vec::new();
     for (event, (params, fields)) in batch.iter().zip(prepared) {
         caller.publish(&params).await?;
-        queries.push(ChannelQuery { name: event.channel.as_deref().unwrap_or_default(), fields });
+        queries.push(ChannelQuery { name: event.info_channel(), fields });
     }
     if queries.iter().all(|it| it.fields == InfoFields::default()) {
         return json_response(&json!({}));

@@ -20,6 +20,13 @@ pub(super) struct EventBody {
     pub(super) info: Option<String>,
 }
 
+impl EventBody {
+    /// The channel whose attributes a batch response reports. The response has one set of attributes per event.
+    pub(super) fn info_channel(&self) -> &str {
+        self.channel.as_ref().or(self.channels.first()).map_or("", String::as_str)
+    }
+}
+
 /// A batch of events.
 #[derive(Deserialize)]
 pub(super) struct BatchBody {
@@ -93,4 +100,18 @@ pub(super) struct HistoryResult {
 #[derive(Deserialize)]
 pub(super) struct HistoryEntry {
     pub(super) data: Box<RawValue>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_reports_the_attributes_of_the_channel_or_of_the_first_of_the_channels() {
+        for channels in [r#""channel":"a""#, r#""channels":["a"]"#, r#""channels":["a","b"]"#] {
+            let body = format!(r#"{{"name":"n","data":"",{channels}}}"#);
+            let event: EventBody = serde_json::from_str(&body).expect("an event");
+            assert_eq!(event.info_channel(), "a", "{channels}");
+        }
+    }
 }
