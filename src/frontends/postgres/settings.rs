@@ -152,9 +152,12 @@ fn take_parameter(database: &mut String, name: &str) -> Option<String> {
         |start: &usize| *start == 0 || database[..*start].ends_with(['?', '&', ' ']);
     let start = database.match_indices(&prefix).map(|(start, _)| start).find(is_parameter_start)?;
     let value_start = start + prefix.len();
-    let end = database[value_start..]
+    // A value in quotes may contain separators.
+    let quoted_len = database[value_start..].strip_prefix('\'').and_then(|rest| rest.find('\''));
+    let search_start = value_start + quoted_len.map_or(0, |length| length + 2);
+    let end = database[search_start..]
         .find(['&', ' '])
-        .map_or(database.len(), |length| value_start + length);
+        .map_or(database.len(), |length| search_start + length);
     let value = percent_decode_str(&database[value_start..end]).decode_utf8_lossy();
     let value = value.trim_matches('\'').to_owned();
     // Also remove the separator after the parameter, or the one before it if it is the last parameter.

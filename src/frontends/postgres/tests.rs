@@ -146,3 +146,14 @@ fn settings_report_what_is_invalid_and_hide_the_password() {
         assert!(error.starts_with("`outbox.database`: "), "{error}");
     }
 }
+
+#[test]
+fn a_quoted_parameter_may_contain_separators() {
+    for database in [
+        "host=db sslrootcert='/no such/a&b.pem' user=orbweb",
+        "host=db sslrootcert='/no such/a&b.pem'",
+    ] {
+        let error = OutboxSettings::new(database, "outbox", None).expect_err("no such file");
+        assert!(error.to_string().starts_with("`outbox.ca`: /no such/a&b.pem: "), "{error}");
+    }
+}
