@@ -91,6 +91,18 @@ fn each_problem_is_reported_with_the_affected_node() {
 }
 
 #[test]
+fn one_slot_is_reported_in_the_singular() {
+    for (field, problem) in [
+        ("slots_under_replicated", "replication: 1 slot of n2 has too few replicas"),
+        ("slots_astray", "replication: n2 may have the only replica of data in 1 slot"),
+    ] {
+        let mut nodes = healthy_cluster();
+        nodes[1][field] = 1.into();
+        assert_eq!(doctor_problems(&nodes), [problem]);
+    }
+}
+
+#[test]
 fn different_replication_factors_are_reported() {
     let mut nodes = healthy_cluster();
     (nodes[0]["copies_set"], nodes[1]["copies_set"]) = (3.into(), 2.into());

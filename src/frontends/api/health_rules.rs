@@ -155,11 +155,11 @@ fn not_serving(NodeReport { name, state, serving, .. }: &NodeReport) -> Option<P
 }
 
 fn orphaned_replicas(node: &NodeReport) -> Option<Problem> {
-    let (count, slots) = (node.slots_astray, format_slots(node.slots_astray)?);
+    let slots = format_slots(node.slots_astray)?;
     let subject = format!("{} may have the only replica of data", node.name);
     let remedy = "don't stop this node until that data is replicated";
     let warning = format!("{subject} in {slots}: don't stop it yet");
-    Some(Problem::diagnosis(format!("{subject} in {count} slots"), remedy).with_warning(warning))
+    Some(Problem::diagnosis(format!("{subject} in {slots}"), remedy).with_warning(warning))
 }
 
 fn disk_lag(node: &NodeReport) -> Option<Problem> {
@@ -194,7 +194,8 @@ fn under_replicated(node: &NodeReport) -> Option<Problem> {
             "wait: they are being repaired. If it takes minutes, check the load of the nodes",
         ),
     };
-    let description = format!("{count} slots of {name} have too few replicas");
+    let verb = if count == 1 { "has" } else { "have" };
+    let description = format!("{slots} of {name} {verb} too few replicas");
     let warning = format!("{name} has too few replicas of {slots}: {next}");
     Some(Problem::diagnosis(description, remedy).with_warning(warning))
 }
