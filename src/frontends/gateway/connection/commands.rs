@@ -100,6 +100,14 @@ impl<S> Connection<S> {
                 Ok(command) if bytes > limits.message_bytes() => {
                     self.session.handle_oversized(command.id, bytes, context, effects);
                 }
+                // A Protobuf RPC whose payload isn't JSON fails to parse, but may still be forwarded to a backend.
+                Err(error)
+                    if bytes > bounds.message_bytes()
+                        && format == Format::Protobuf
+                        && error.id != 0 =>
+                {
+                    self.session.handle_oversized(error.id, bytes, context, effects);
+                }
                 Ok(command) => self.session.handle(command, context, effects),
                 Err(parse_error) => self.session.handle_malformed(parse_error, context, effects),
             }

@@ -3,6 +3,7 @@ use serde_json::json;
 
 use super::harness::{Client, Harness, Received, config, run, token};
 use orbweb_centrifuge::message_len;
+use orbweb_config::size::ByteSize;
 
 /// Encodes a length-delimited Protobuf field.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
@@ -73,6 +74,23 @@ async fn protobuf_over_websocket_works_alongside_json() {
         client.send_frame(0x82, &[0]).await;
         client.send_text("{}").await;
         assert_eq!(client.closed().await, 3506);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_size_limit_applies_to_an_rpc_with_a_binary_payload() {
+    let mut config = config();
+    config.bounds.message_max = ByteSize(1 << 10);
+    run(config, async |harness| {
+        let protocol = "Sec-WebSocket-Protocol: centrifuge-protobuf\r\n";
+        let (_, mut client) = harness.handshake("", protocol).await;
+        client.send_frame(0x82, &connect()).await;
+        binary(&mut client).await;
+        let rpc = [field(1, &[0xff; 2_000]), field(2, b"price")].concat();
+        client.send_frame(0x82, &command(2, 13, &rpc)).await;
+        let reply = binary(&mut client).await;
+        assert!(reply.windows(2).any(|code| code == [8, 106]), "{reply:?}");
     })
     .await;
 }
