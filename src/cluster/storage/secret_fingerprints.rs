@@ -29,18 +29,19 @@ impl SecretFingerprints {
         Self(secrets.into_iter().map(fingerprint).collect())
     }
 
-    /// Fails if a directory has the data of a cluster with another secret.
+    /// Fails if a directory has the data of a cluster with another secret, or data whose fingerprints can't be read.
     pub fn check(&self, dir: &Path) -> Result<(), DataDirError> {
-        let fingerprints = read(&dir.join(FILE)).unwrap_or_default();
-        let is_known = |fingerprint: &str| self.0.iter().any(|own| own == fingerprint);
         let has_data = || DataDir::read_only(dir).list().is_ok_and(|files| !files.is_empty());
-        match self.0.is_empty()
-            || fingerprints.is_empty()
-            || fingerprints.lines().any(is_known)
-            || !has_data()
-        {
-            true => Ok(()),
-            false => Err(DataDirError::OtherSecret(dir.to_owned())),
+        if self.0.is_empty() || !has_data() {
+            return Ok(());
+        }
+        let path = dir.join(FILE);
+        let is_known = |fingerprint: &str| self.0.iter().any(|own| own == fingerprint);
+        match read(&path) {
+            Ok(stored) if stored.is_empty() || stored.lines().any(is_known) => Ok(()),
+            Ok(_) => Err(DataDirError::OtherSecret(dir.to_owned())),
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(cause) => Err(DataDirError::Io { path, cause }),
         }
     }
 

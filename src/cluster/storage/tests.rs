@@ -184,6 +184,19 @@ fn a_directory_opens_with_the_secrets_that_its_cluster_accepted() {
 }
 
 #[test]
+fn data_with_unreadable_fingerprints_is_refused() {
+    let temp_dir = tempdir().expect("a temporary directory");
+    let path = temp_dir.path();
+    let fingerprints = SecretFingerprints::new(["secret".to_owned()]);
+    fs::write(path.join("cluster"), [0xff]).expect("enough free space");
+    fingerprints.check(path).expect("it has no data");
+    fs::write(segment_path(path, 1), "data").expect("enough free space");
+    assert!(matches!(fingerprints.check(path), Err(DataDirError::Io { .. })));
+    fs::remove_file(path.join("cluster")).expect("it is there");
+    fingerprints.check(path).expect("an earlier version wrote no fingerprints");
+}
+
+#[test]
 fn a_version_1_directory_can_be_inspected() {
     let golden =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/fixtures/golden/data-1");
