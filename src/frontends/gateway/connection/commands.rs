@@ -102,7 +102,7 @@ impl<S> Connection<S> {
                 }
                 // A Protobuf RPC whose payload isn't JSON fails to parse, but may still be forwarded to a backend.
                 Err(error)
-                    if bytes > bounds.message_bytes()
+                    if bytes > limits.message_bytes()
                         && format == Format::Protobuf
                         && error.id != 0 =>
                 {

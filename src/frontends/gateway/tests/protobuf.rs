@@ -81,7 +81,7 @@ async fn protobuf_over_websocket_works_alongside_json() {
 #[tokio::test(start_paused = true)]
 async fn the_size_limit_applies_to_an_rpc_with_a_binary_payload() {
     let mut config = config();
-    config.bounds.message_max = ByteSize(1 << 10);
+    config.client_limits.message_max = ByteSize(1 << 10);
     run(config, async |harness| {
         let protocol = "Sec-WebSocket-Protocol: centrifuge-protobuf\r\n";
         let (_, mut client) = harness.handshake("", protocol).await;
