@@ -70,7 +70,7 @@ impl World {
         self.start_with(number, first, recovered)
     }
 
-    /// The same for a node with a disk, from which `kept` was read.
+    /// The same for a node with a disk, from which `recovered` was read.
     pub(super) fn start_with(
         &mut self,
         number: usize,
