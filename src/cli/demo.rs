@@ -42,7 +42,7 @@ pub(super) struct DemoFlags {
 pub(super) fn demo(flags: &DemoFlags, out: &mut dyn Write) -> CommandResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let code = runtime.block_on(run(flags, out));
-    // The thread that reads keys may block in its read forever.
+    // The thread that reads key presses may block in its read forever.
     runtime.shutdown_background();
     code
 }
@@ -111,6 +111,7 @@ async fn wait_until(deadline: Option<Instant>) {
     }
 }
 
+/// The running demo cluster.
 struct Demo {
     nodes: Vec<DemoNode>,
     setup: DemoSetup,

@@ -23,7 +23,7 @@ pub(super) struct DoctorFlags {
     target: TargetFlags,
 }
 
-/// The checks of the cluster, the most severe first: the topic, the message if it has no problem, and its health rules.
+/// The checks of the cluster, the most severe first: the name, the message if it has no problem, and its health rules.
 const TOPICS: &[(&str, &str, &[&str])] = &[
     ("nodes", "all respond and are serving", &["unresponsive", "not_serving"]),
     ("values", "no slot is missing its replicas", &["missing_values"]),
@@ -53,23 +53,28 @@ impl Reporter<'_> {
     /// Prints the problems, or `ok_message` if there are none.
     fn report(
         &mut self,
-        topic: &str,
+        check_name: &str,
         ok_message: &str,
         problems: &[Diagnosis],
     ) -> std::io::Result<()> {
         self.problems += problems.len();
         if problems.is_empty() {
-            writeln!(self.out, "ok     {topic}: {ok_message}")?;
+            writeln!(self.out, "ok     {check_name}: {ok_message}")?;
         }
         for Diagnosis { description, remedy } in problems {
-            writeln!(self.out, "FAIL   {topic}: {}", indent_lines(description))?;
+            writeln!(self.out, "FAIL   {check_name}: {}", indent_lines(description))?;
             writeln!(self.out, "       -> {}", indent_lines(remedy))?;
         }
         Ok(())
     }
 
-    fn skip(&mut self, topic: &str, reason: &str) -> std::io::Result<()> {
-        writeln!(self.out, "-      {}: not checked, {}", single_line(topic), single_line(reason))
+    fn skip(&mut self, check_name: &str, reason: &str) -> std::io::Result<()> {
+        writeln!(
+            self.out,
+            "-      {}: not checked, {}",
+            single_line(check_name),
+            single_line(reason)
+        )
     }
 }
 
@@ -145,15 +150,15 @@ fn check_cluster(
             )?);
         }
     };
-    for (topic, ok_message, rules) in TOPICS {
+    for (check_name, ok_message, rules) in TOPICS {
         let problems: Vec<_> = rules.iter().flat_map(|rule| diagnoses(&nodes, rule)).collect();
-        reporter.report(topic, ok_message, &problems)?;
+        reporter.report(check_name, ok_message, &problems)?;
     }
     match client.call::<ClosedPorts>("closed_ports", &json!({})) {
         Ok(ports) => {
             if !ports.missing.is_empty() {
-                let topic = format!("ports from {}", ports.missing.join(", "));
-                reporter.skip(&topic, "because there was no response")?;
+                let check_name = format!("ports from {}", ports.missing.join(", "));
+                reporter.skip(&check_name, "because there was no response")?;
             }
             let problems: Vec<_> = ports.closed.iter().map(blocked_path).collect();
             reporter.report("ports", "new UDP connections work in both directions", &problems)?

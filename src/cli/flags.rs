@@ -1,4 +1,5 @@
-//! The flags that set configuration values. `config` validates them, as it does for all layers.
+//! The flags that set configuration values. `config` validates them, as it does for all configuration layers (file,
+//! environment, flags).
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 

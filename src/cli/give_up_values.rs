@@ -25,6 +25,7 @@ pub(super) fn give_up_values(
 ) -> CommandResult {
     let given_up: GiveUpValuesResult =
         flags.target.api_client(env)?.call("give_up_values", &json!({}))?;
+    // `abandoned` slots have already resumed without their latest values (an unclean failover).
     let (waiting, abandoned) =
         (format_slots(given_up.slots.waiting), format_slots(given_up.slots.abandoned));
     let names = given_up.slots.node_names();

@@ -61,8 +61,8 @@ pub(super) fn banner(config: &Config) -> String {
         line("clients", "a free port, shown in the log".to_owned());
     } else {
         let url = config.client_url(config.listen);
-        let socket = url.replacen("http", "ws", 1);
-        line("clients", format!("{socket}/connection/websocket"));
+        let websocket_base_url = url.replacen("http", "ws", 1);
+        line("clients", format!("{websocket_base_url}/connection/websocket"));
         let admin = config.admin_listen.map_or(url.clone(), |address| format!("http://{address}"));
         line(
             "API",

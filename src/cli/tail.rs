@@ -47,7 +47,7 @@ struct HistoryReply {
 
 pub(super) fn tail(flags: &TailFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let client = flags.target.api_client(env)?;
-    // The stream starts before the history is read, so no publication is missed in between.
+    // The streaming response starts before the history is read, so no publication is missed in between.
     let lines = BufReader::new(client.stream("tail", &[("channel", &flags.channel)])?).lines();
     let seen_offset = if flags.last > 0 { print_last(flags, &client, out)? } else { 0 };
     for line in lines {

@@ -21,6 +21,7 @@ mod manual;
 mod missing_values;
 mod token;
 
+/// The secret that signs test tokens.
 const HMAC: &str = "0123456789abcdef0123456789abcdef";
 
 /// Runs a command, and returns its exit code and output, or its error.
@@ -79,6 +80,7 @@ fn fake_node(responses: &[(&str, u16, Value)]) -> SocketAddr {
     address
 }
 
+/// Returns the JSON status report of a node. `view` is the hash of its view.
 fn report(name: &str, state: &str, view: &str) -> Value {
     json!({
         "name": name, "incarnation": "1a2b3c4d000000000000000000000001", "state": state,
@@ -89,6 +91,7 @@ fn report(name: &str, state: &str, view: &str) -> Value {
     })
 }
 
+/// Returns the fake node's response to a successful readiness check.
 fn ready() -> (&'static str, u16, Value) {
     ("/readyz", 200, json!({"ready": true, "reasons": []}))
 }

@@ -13,7 +13,7 @@ pub(in crate::cli) fn check(
     env: &ProcessEnv,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let (config, subject) = match file {
+    let (config, config_name) = match file {
         Some(file) => (load_without_env(file, flags, env)?, file.display().to_string()),
         None => (flags.load(env)?, "the configuration".to_owned()),
     };
@@ -25,14 +25,15 @@ pub(in crate::cli) fn check(
         writeln!(out, "warning: {warning}")?;
     }
     let has_known_secrets = !config.example_secret_warnings().is_empty();
-    dry_run(config)
-        .map_err(|error| config_error(format!("a node doesn't start with {subject}: {error:#}")))?;
+    dry_run(config).map_err(|error| {
+        config_error(format!("a node doesn't start with {config_name}: {error:#}"))
+    })?;
     if has_known_secrets {
         return Err(config_error(format!(
-            "{subject} has publicly known secrets: replace them before others can reach the node"
+            "{config_name} has publicly known secrets: replace them before others can reach the node"
         )));
     }
-    writeln!(out, "{subject} is valid")?;
+    writeln!(out, "{config_name} is valid")?;
     Ok(())
 }
 

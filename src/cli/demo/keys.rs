@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
-/// The maximum number of queued keys: more than a user can press before the first one is handled.
+/// The maximum number of queued key presses: more than a user can press before the first one is handled.
 const KEYS_LEN: usize = 16;
 
 /// The key presses on standard input, until EOF. Restores the terminal on drop.

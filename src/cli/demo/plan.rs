@@ -13,7 +13,7 @@ pub(super) struct NodePlan {
     pub(super) name: String,
     /// The address for clients.
     pub(super) listen: SocketAddr,
-    /// The address for peers.
+    /// The UDP address for links to peers (`mesh_listen`).
     pub(super) mesh: SocketAddr,
 }
 

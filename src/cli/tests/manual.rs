@@ -357,8 +357,8 @@ fn limits_table() -> String {
         ),
     ];
     let mut table = String::from("| limit | maximum | when exceeded |\n| --- | --- | --- |\n");
-    for (subject, limit, when_exceeded) in rows {
-        writeln!(table, "| {subject} | {limit} | {when_exceeded} |").expect("a string");
+    for (limit_name, limit, when_exceeded) in rows {
+        writeln!(table, "| {limit_name} | {limit} | {when_exceeded} |").expect("a string");
     }
     table
 }

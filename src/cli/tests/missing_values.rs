@@ -1,4 +1,4 @@
-//! Tests of `status`, `doctor` and `give-up-values` for slots whose latest values are on missing nodes.
+//! Tests of `status`, `doctor` and `give-up-values` for slots whose latest values are on unreachable nodes.
 use super::*;
 
 #[test]

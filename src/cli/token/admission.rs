@@ -1,4 +1,4 @@
-//! Checks whether a node admits a client with a token. A temporary node is started with the client rules of the
+//! Checks whether a node admits a client with a token. A temporary node is started with the client settings of the
 //! configuration, and runs the same code as `orbweb serve`. It listens on a free loopback port and has no peers.
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -50,7 +50,7 @@ struct NodeRefusal {
     code: u32,
     #[serde(alias = "reason")]
     message: String,
-    /// Whether the client may retry. If so, the token has passed the rules.
+    /// Whether the client may retry. If so, the token itself was accepted.
     #[serde(default)]
     temporary: bool,
 }
@@ -117,7 +117,7 @@ impl AdmissionCheck {
     }
 }
 
-/// Returns a configuration with the same client rules and a single token key.
+/// Returns a configuration with the same client and channel settings, and a single token key.
 fn isolated_config(config: &Config, secret: &str) -> Config {
     let mut isolated = Config {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

@@ -97,7 +97,7 @@ fn summary(nodes: &[NodeReport]) -> String {
     }
 }
 
-/// Returns the lists in pairs, the most useful first.
+/// Returns the top-N lists in pairs, the most useful first.
 fn lists(top: &Top, list_size: (usize, usize)) -> [(Vec<String>, Vec<String>); 3] {
     let busiest = top.busiest.iter().map(|it| [it.channel.clone(), it.per_minute.to_string()]);
     let largest = top.rooms.iter().map(|it| [it.channel.clone(), it.clients.to_string()]);

@@ -81,9 +81,9 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     );
     assert!(lines.len() <= 23 && lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     (overview.nodes[0].serving, overview.nodes[1].slots_astray) = (ServingState::No, 3);
-    let decision = render_small(&overview)[0].clone();
+    let summary = render_small(&overview)[0].clone();
     assert_eq!(
-        decision,
+        summary,
         "n2 refuses clients, because it sees too few nodes (and 1 more: `orbweb status`)"
     );
     overview.nodes.extend((0..60).map(|n| node(&format!("m{n}"), 0, 0)));

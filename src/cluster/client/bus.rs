@@ -1,5 +1,5 @@
-//! The bus: cluster-wide pub/sub between application processes. It is protocol-agnostic: a frontend supplies names and
-//! payloads as bytes, and a matcher for its patterns. Decision 26 gives the reasons.
+//! The bus: cluster-wide pub/sub between application processes. It is protocol-agnostic: a frontend (Redis or
+//! Workerman) supplies names and payloads as bytes, and a matcher for its patterns. Decision 26 gives the reasons.
 //!
 //! A node sends a message once to each node that has a subscriber in the message's topic space, and the receiving node
 //! matches the name. The messages of one sender stay in order, even across names.
@@ -59,7 +59,7 @@ struct Inner {
 struct BusState {
     router: Router,
     queues: SubscriberQueues,
-    /// `None` unless a namespace is shared.
+    /// `None` unless a channel namespace is shared with SDK clients; see `bridge.rs`.
     bridge: Option<BridgeQueue>,
 }
 
@@ -70,7 +70,7 @@ impl BusState {
 }
 
 impl Bus {
-    /// Creates the bus of a node without a mesh.
+    /// Creates the bus of a standalone node, which has no peers.
     pub fn standalone(memory: MemoryBudget) -> Self {
         Self::with_router(Router::standalone(memory.clone(), Instant::now()), memory)
     }

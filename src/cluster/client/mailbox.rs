@@ -20,7 +20,7 @@ pub use shared_delivery::{FrameCache, SharedDelivery};
 /// The capacity of the engine's mailbox: the maximum number of pending requests.
 pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
 /// The capacity of a shard's mailbox, sized for the largest burst that one event can cause. When a claim finishes, all
-/// parked requests resume, and each produces a reply and a delivery.
+/// parked requests (those buffered during the claim) resume, and each produces a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
 /// The state machine behind a mutex. Only the engine modifies it or blocks on the lock. Others may read while it is
@@ -60,7 +60,7 @@ impl EngineSender {
     }
 }
 
-/// A message to a shard.
+/// A message to a shard: an event loop of the gateway, or another requester with its own mailbox, such as the store.
 #[derive(Debug)]
 pub enum ShardMessage {
     /// The reply to a request.
@@ -72,7 +72,8 @@ pub enum ShardMessage {
     },
     /// A delivery for all subscribers of its channel on the shard.
     Deliver(SharedDelivery),
-    /// A barrier. The shard must respond with [`RequestKind::Barrier`](orbweb_delivery::event::RequestKind::Barrier) for this channel.
+    /// An ordering barrier. After all earlier messages, the shard must respond with
+    /// [`RequestKind::Barrier`](orbweb_delivery::event::RequestKind::Barrier) for this channel.
     Barrier {
         /// The channel.
         channel: Channel,

@@ -1,6 +1,6 @@
-//! A reliable, ordered channel to a peer. Packets may be lost or duplicated; each message is delivered once and in
-//! order, as long as both nodes know each other. It does no I/O: the caller supplies the messages and the time, and
-//! sends the packets.
+//! A reliable, ordered channel to a peer, unrelated to pub/sub channels. Packets may be lost or duplicated; each
+//! message is delivered once and in order, as long as both nodes know each other. It does no I/O: the caller supplies
+//! the messages and the time, and sends the packets.
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -93,7 +93,7 @@ impl StoreError {
     }
 }
 
-/// The outcome of each step of a transaction; `None` if a guard failed, so that no step ran.
+/// The outcome of each step of a transaction; `None` if a guard (a precondition) failed, so that no step ran.
 pub type StepOutcomes = Option<SmallVec<[StepOutcome; 1]>>;
 
 /// A handle to the cluster's values and job queues. Clones share the same state.

@@ -103,9 +103,9 @@ pub struct Engine {
     pub mailbox: mpsc::Receiver<Event>,
     /// Closures to run on the state machine.
     pub calls: mpsc::Receiver<EngineCall>,
-    /// Links, if there is a mesh.
+    /// The links to peers; `None` on a standalone node.
     pub peers: Option<Peers>,
-    /// Events from the links; closed if there is no mesh.
+    /// Events from the links; closed on a standalone node.
     pub peer_events: mpsc::Receiver<PeerEvent>,
     /// The gateway's shards and, last, the API's, in the order of their ids.
     pub shards: Vec<ShardSender>,
@@ -256,15 +256,15 @@ impl Engine {
         for queue in [&mut queues.frames, &mut queues.requests] {
             let mut started_at = None;
             while let Some(mut event) = queue.pop_front() {
-                self.divert_frontend_frames(&mut event, &mut actions);
+                self.divert_io_layer_frames(&mut event, &mut actions);
                 // A new view changes which slots this node owns, and the status must show that at once.
                 summary.view_changed |= matches!(event, Event::ClusterState(_));
                 // The process can stall between two events, and the state machine must notice that.
                 let now = (self.clock)();
-                let is_last = now.since(*started_at.get_or_insert(now)) >= TIME_SLICE_MS;
+                let is_slice_over = now.since(*started_at.get_or_insert(now)) >= TIME_SLICE_MS;
                 let spans = self.tracer.start_event_spans(&event, &machine);
                 match (event, queue.front()) {
-                    (Event::Request(request), Some(Event::Request(_))) if !is_last => {
+                    (Event::Request(request), Some(Event::Request(_))) if !is_slice_over => {
                         machine.handle_batched(request, now, &mut actions);
                     }
                     (event, _) => machine.handle(event, now, &mut actions),
@@ -273,7 +273,7 @@ impl Engine {
                 summary.events += 1;
                 summary.time_span =
                     summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
-                if is_last {
+                if is_slice_over {
                     break;
                 }
             }
@@ -313,7 +313,7 @@ impl Engine {
     }
 
     /// Passes the frames that aren't for the state machine to the node, after executing the actions of earlier frames.
-    fn divert_frontend_frames(&self, event: &mut Event, actions: &mut Vec<Action>) {
+    fn divert_io_layer_frames(&self, event: &mut Event, actions: &mut Vec<Action>) {
         let Event::Frames { from, frames } = event else { return };
         for frame in frames.extract_if(.., |frame| frame.is_for_io_layer()) {
             actions.drain(..).for_each(|action| self.execute(action));
@@ -335,7 +335,7 @@ impl Engine {
     fn update_status(&self, number: u64) {
         let (machine, previous) = (lock(&self.state_machine), self.status.load());
         let (slots_with_data, _) = machine.ownership().sizes();
-        // The roles are recomputed after each promise.
+        // This node's roles in the slots are recomputed after each promise.
         let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);
         let is_stable = same_roles
             && previous.replication.is_fully_replicated()
@@ -479,9 +479,9 @@ mod tests {
     #[test]
     fn frames_that_bypass_the_state_machine_overtake_no_others() {
         let for_machine = |number| query_frame(number, Query::User);
-        let for_frontend = |number| PeerFrame::Inspect { number };
+        let for_io_layer = |number| PeerFrame::Inspect { number };
         let frames =
-            vec![for_frontend(0), for_machine(1), for_frontend(2), for_frontend(3), for_machine(4)];
+            vec![for_io_layer(0), for_machine(1), for_io_layer(2), for_io_layer(3), for_machine(4)];
         let batches = split_frames(frames.clone());
         assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [2, 3]);
         assert_eq!(batches.concat(), frames);

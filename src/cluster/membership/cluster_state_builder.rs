@@ -20,7 +20,8 @@ pub const DISCOVERY_TIMEOUT_MS: u64 = 2_000;
 /// The minimum of that wait in gossip rounds: a member counts as live only after two of its heartbeats have arrived.
 const DISCOVERY_ROUNDS_MIN: u64 = 4;
 
-/// Caches the most recent placements, because those of the view and of the planned view are needed repeatedly.
+/// Caches the most recent placements, because those of the view and of the planned view are needed repeatedly. A
+/// placement assigns slots to nodes. The planned view is the view plus the joining members.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementCache {
     recent: Vec<(u64, u16, Arc<Placement>)>,
@@ -62,7 +63,7 @@ fn build_cluster_state(
     cache: &mut PlacementCache,
 ) -> ClusterState {
     let view = &snapshot.view;
-    // A node whose disk has failed gets no snapshots, so it doesn't join. It still reports which data it has.
+    // A node whose disk has failed gets no slot snapshots, so it doesn't join. It still reports which data it has.
     let writable =
         snapshot.joining().filter(|member| member.metadata.headroom != Headroom::DiskFailed);
     let joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
@@ -102,9 +103,11 @@ fn build_cluster_state(
 #[derive(Debug)]
 pub struct ClusterStateBuilder {
     slots: u16,
+    /// Decides whether this node may serve.
     gate: ServingGate,
     cache: PlacementCache,
     last: Option<Arc<ClusterState>>,
+    /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
     older_nodes: OlderNodes,
     /// Members from before a full cluster outage that this node hasn't seen since.

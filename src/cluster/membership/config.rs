@@ -127,7 +127,7 @@ impl MembershipConfig {
         address == self.link_address || self.own_addresses.iter().any(is_own)
     }
 
-    /// The facts that this node gossips first.
+    /// The metadata that this node gossips at startup.
     pub(super) fn initial_metadata(
         &self,
         state: metadata::MemberState,

@@ -1,7 +1,7 @@
-//! Confirms that a member's process is dead. Pure; the member tracker calls it. When a connection to a member closes,
-//! this node probes the member's port. The member is dead if no process or a different one listens there *and* its link
-//! is silent. Gossip reports a dead node as live for a while; the confirmation overrides that. A new link to the
-//! member, or a probe in which it authenticates, revokes the confirmation.
+//! Confirms that a member's process is dead. It does no I/O; the member tracker calls it. When a connection to a member
+//! closes, this node probes the member's port. The member is dead if no process or a different one listens there *and*
+//! its link is silent. Gossip reports a dead node as live for a while; the confirmation overrides that. A new link to
+//! the member, or a probe in which it authenticates, revokes the confirmation.
 use std::collections::BTreeMap;
 
 use super::config::FailureDetector;
@@ -44,9 +44,9 @@ impl ConfirmedDeaths {
         if result.port == PortStatus::Opened(node.incarnation) {
             self.dead.remove(&node.incarnation);
         } else if confirms_death(result) && !stalled {
-            let decision =
+            let confirmation =
                 ConfirmedDeath { node: node.clone(), confirmed_at: now, link_was_down: false };
-            self.dead.entry(node.incarnation).or_insert(decision);
+            self.dead.entry(node.incarnation).or_insert(confirmation);
             self.evict_oldest();
         }
     }
@@ -55,11 +55,11 @@ impl ConfirmedDeaths {
     /// drops expired ones.
     pub fn observe(&mut self, now: Millis, linked: &[NodeId]) {
         let ttl_ms = self.ttl_ms;
-        self.dead.retain(|_, decision| {
-            let is_linked = linked.contains(&decision.node);
-            let has_new_link = is_linked && decision.link_was_down;
-            decision.link_was_down |= !is_linked;
-            !has_new_link && now.since(decision.confirmed_at) < ttl_ms
+        self.dead.retain(|_, confirmation| {
+            let is_linked = linked.contains(&confirmation.node);
+            let has_new_link = is_linked && confirmation.link_was_down;
+            confirmation.link_was_down |= !is_linked;
+            !has_new_link && now.since(confirmation.confirmed_at) < ttl_ms
         });
     }
 
@@ -70,12 +70,12 @@ impl ConfirmedDeaths {
 
     /// The nodes that are confirmed dead.
     pub fn dead(&self) -> Vec<NodeId> {
-        self.dead.values().map(|decision| decision.node.clone()).collect()
+        self.dead.values().map(|confirmation| confirmation.node.clone()).collect()
     }
 
     fn evict_oldest(&mut self) {
         while self.dead.len() > MEMBERS_MAX {
-            let oldest = self.dead.iter().min_by_key(|(_, decision)| decision.confirmed_at);
+            let oldest = self.dead.iter().min_by_key(|(_, confirmation)| confirmation.confirmed_at);
             let Some((&oldest, _)) = oldest else { return };
             self.dead.remove(&oldest);
         }

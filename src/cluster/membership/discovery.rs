@@ -1,5 +1,5 @@
-//! Peer discovery: chooses which addresses to gossip with that chitchat doesn't know, namely those of seeds and lost
-//! members.
+//! Peer discovery: chooses which addresses to gossip with that the gossip library doesn't know, namely those of seeds
+//! and lost members. A member is *lost* if it was declared dead without having left gracefully.
 use std::net::SocketAddr;
 use std::time::Duration;
 

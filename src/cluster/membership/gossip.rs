@@ -290,7 +290,7 @@ impl GossipTask {
         *announced = metadata.clone();
     }
 
-    /// Gossips this node's headroom if it has changed.
+    /// Gossips this node's headroom (its capacity for more data) if it has changed.
     async fn announce_headroom(&mut self, handle: &ChitchatHandle, announced: &mut Headroom) {
         let headroom = *self.context.headroom.borrow_and_update();
         if std::mem::replace(announced, headroom) != headroom {

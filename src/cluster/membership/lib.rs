@@ -1,6 +1,6 @@
 //! Gossip-based cluster membership: which nodes are live, which of them are in the view, and which ones this node
-//! should link with. It runs chitchat over two channels, which the node connects to its links. Membership never opens a
-//! socket, never decides ownership, and gossips nothing that grows with load.
+//! should link with. It runs chitchat (a gossip library) over two tokio channels, which the node connects to its links.
+//! Membership never opens a socket, never decides ownership, and gossips nothing that grows with load.
 //!
 //! In reading order:
 //!

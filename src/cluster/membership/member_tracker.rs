@@ -24,7 +24,8 @@ use orbweb_protocol::time::Millis;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of lost members whose addresses are retried, so that a long partition heals without seeds.
+/// Maximum number of lost members (declared dead without having left) whose addresses are retried, so that a long
+/// partition heals without seeds.
 pub const LOST_MEMBERS_MAX: usize = 64;
 /// In a cluster of up to this many nodes, each node gossips the full list of its links. That list is more reliable than
 /// the list of missing links, because a newly discovered node has no links yet. In larger clusters, the full lists
@@ -144,12 +145,11 @@ impl MemberTracker {
     /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`super::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.last_snapshot_at = now;
-        let was_late = self.stall_detector.observe(now);
-        let stalled = was_late && now < self.stall_detector.outage_grace_until();
-        inputs
-            .probe_results
-            .iter()
-            .for_each(|result| self.confirmed_deaths.handle_probe_result(now, was_late, result));
+        let had_late_tick = self.stall_detector.observe(now);
+        let stalled = had_late_tick && now < self.stall_detector.outage_grace_until();
+        inputs.probe_results.iter().for_each(|result| {
+            self.confirmed_deaths.handle_probe_result(now, had_late_tick, result)
+        });
         self.confirmed_deaths.observe(now, inputs.linked);
         let members = self.members(now, stalled, inputs);
         let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
@@ -222,7 +222,7 @@ impl MemberTracker {
         }
     }
 
-    /// The seeds that aren't in the view, if `partition` counts them.
+    /// The seeds that aren't in the view, if the setting `partition` is `majority`.
     fn missing_seeds(
         &self,
         view: &View,
@@ -241,7 +241,7 @@ impl MemberTracker {
         })
     }
 
-    /// Whether `partition` lets this node serve with this view.
+    /// Whether the setting `partition` lets this node serve with this view.
     fn has_majority(
         &mut self,
         now: Millis,
@@ -301,6 +301,7 @@ impl MemberTracker {
         members
     }
 
+    /// Returns the live process that has this node's name and started later, if any.
     fn replaced_by(&self, observations: &[MemberObservation]) -> Option<Arc<LiveMember>> {
         let (id, generation) = (&self.me.id, self.generation);
         let replacement = observations.iter().find(|s| {

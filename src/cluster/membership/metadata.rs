@@ -73,9 +73,10 @@ pub struct MemberMetadata {
     pub unlinked: Option<Vec<NameHash>>,
     /// A digest of the members that it knows, excluding joining ones. Older versions don't gossip this.
     pub member_digest: Option<MemberDigest>,
-    /// The nodes that it saw leave the view and doesn't trust again yet, sorted. Empty if it doesn't gossip this list.
+    /// The nodes that it saw leave the view and whose re-entry delay (flap damping) hasn't passed, sorted. Empty if it
+    /// doesn't gossip this list.
     pub distrusted: Vec<IncarnationHash>,
-    /// The stable memberships that it counts. Empty unless its `partition` is `majority`.
+    /// The stable memberships on which it bases its quorum. Empty unless its `partition` is `majority`.
     pub stable_memberships: BTreeSet<Names>,
     /// The newest peer protocol version that it supports.
     pub protocol: u32,
@@ -91,7 +92,7 @@ pub struct MemberMetadata {
     pub gatewayworker: Option<SocketAddrV4>,
     /// The `HOST:PORT` at which Redis clients reach it, if it serves them.
     pub redis: Option<String>,
-    /// The PHP gateways that are registered with it.
+    /// The PHP gateways (GatewayWorker's own Gateway processes) that are registered with it.
     pub gateways: Vec<SocketAddrV4>,
 }
 

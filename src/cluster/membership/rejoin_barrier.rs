@@ -41,7 +41,7 @@ impl RejoinBarrier {
         let mut rejoining = members.iter().filter(|member| is_rejoining(member)).peekable();
         let more_expected = rejoining.peek().is_some() && {
             let known = KnownMembers::new(members);
-            rejoining.any(|member| known.is_exceeded_by(member))
+            rejoining.any(|member| known.lacks_member_known_to(member))
         };
         if more_expected && now.since(*self.waiting_since.get_or_insert(now)) < self.timeout_ms {
             let admitted: BTreeSet<_> = self.admitted.iter().collect();

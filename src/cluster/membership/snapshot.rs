@@ -61,8 +61,8 @@ impl KnownMembers {
         Self { names, member_digest: member_digest(members) }
     }
 
-    /// Whether `member` counts, or is linked with, a member that isn't in this set.
-    pub(super) fn is_exceeded_by(&self, member: &LiveMember) -> bool {
+    /// Whether `member` has in its digest, or is linked with, a member that isn't in this set.
+    pub(super) fn lacks_member_known_to(&self, member: &LiveMember) -> bool {
         member.metadata.member_digest.is_some_and(|theirs| theirs.exceeds(self.member_digest))
             || member.metadata.links.iter().any(|link| !self.names.contains(link))
     }
@@ -75,11 +75,11 @@ pub struct Snapshot {
     pub me: NodeId,
     /// All live members, including this node, sorted by name. There is one incarnation per name.
     pub members: Vec<Arc<LiveMember>>,
-    /// The members that count for the placement.
+    /// The members to which the ring assigns slots.
     pub view: View,
-    /// Whether `partition` lets this node serve. It is false on the minority side of a network partition.
+    /// Whether the setting `partition` lets this node serve. It is false on the minority side of a network partition.
     pub has_majority: bool,
-    /// With `partition = "majority"`, the stable memberships that this node counts.
+    /// With `partition = "majority"`, the stable memberships on which this node bases its quorum.
     pub stable_memberships: Option<BTreeSet<Names>>,
     /// With `partition = "majority"`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
@@ -134,14 +134,14 @@ impl Snapshot {
         self.in_state(MemberState::Leaving)
     }
 
-    /// Whether this node is joining and doesn't know all members yet: a known member counts, or is linked with, an
-    /// unknown one. A joining node discovers the members one at a time.
+    /// Whether this node is joining and doesn't know all members yet: a known member has in its digest, or is linked
+    /// with, an unknown one. A joining node discovers the members one at a time.
     pub fn is_incomplete(&self) -> bool {
         if self.me().is_none_or(|me| me.metadata.state != MemberState::Joining) {
             return false;
         }
         let known = KnownMembers::new(&self.members);
-        self.members.iter().any(|member| known.is_exceeded_by(member))
+        self.members.iter().any(|member| known.lacks_member_known_to(member))
     }
 
     /// The effective replication factor: the smallest value configured on a live member. Joining members count only if

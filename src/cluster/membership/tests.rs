@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mesh::{Mesh, address_of, members, view};
+use mesh::{TestCluster, address_of, members, view};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixtures::live_member;
@@ -21,7 +21,7 @@ pub(super) fn no_probe_results() -> mpsc::Receiver<ProbeResult> {
 
 #[tokio::test(start_paused = true)]
 async fn php_gateways_are_gossiped_until_they_unregister_or_their_node_dies() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     let gateways = |text: &[&str]| text.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>();
@@ -50,7 +50,7 @@ async fn php_gateways_are_gossiped_until_they_unregister_or_their_node_dies() {
 #[tokio::test(start_paused = true)]
 async fn nodes_find_each_other_from_one_seed_in_any_order() {
     for order in ["abc", "cba", "bac"] {
-        let mut mesh = Mesh::default();
+        let mut mesh = TestCluster::default();
         for name in order.chars() {
             mesh.start(name, if name == 'a' { "" } else { "a" });
             sleep(Duration::from_secs(3)).await;
@@ -63,7 +63,7 @@ async fn nodes_find_each_other_from_one_seed_in_any_order() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_started_together_are_one_cluster_in_a_second() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abcde");
     let elapsed = mesh.wait_for_view("abcde").await;
     assert!(elapsed < Duration::from_secs(1), "took {elapsed:?}");
@@ -71,7 +71,7 @@ async fn nodes_started_together_are_one_cluster_in_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn two_nodes_that_seed_each_other_form_one_cluster() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start('a', "b");
     assert!(mesh.snapshot('a').view.is_empty(), "it has a seed, so it waits");
     mesh.start('b', "a");
@@ -81,7 +81,7 @@ async fn two_nodes_that_seed_each_other_form_one_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_without_seeds_is_up_immediately() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start('a', "a");
     let alone = mesh.snapshot('a');
     assert_eq!((view(&alone).as_str(), alone.has_seeds), ("a", false), "its only seed is itself");
@@ -89,7 +89,7 @@ async fn a_node_without_seeds_is_up_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_node_is_out_of_every_view_in_time() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abcde");
     mesh.wait_for_view("abcde").await;
     sleep(Duration::from_secs(20)).await;
@@ -107,7 +107,7 @@ async fn a_killed_node_is_out_of_every_view_in_time() {
 /// Starts four nodes with this gossip interval and checks their views for 25 rounds. Then kills one node and checks
 /// that its death is detected.
 async fn check_failure_detection(gossip_interval: Duration) {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     for name in "abcd".chars() {
         mesh.start_with(name, address_of(name), |config| {
             config.seeds = vec![address_of('a').to_string(), address_of('b').to_string()];
@@ -142,7 +142,7 @@ async fn live_nodes_stay_in_the_view_at_any_gossip_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_node_whose_port_is_closed_is_removed_immediately_and_stays_out() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     sleep(Duration::from_secs(20)).await;
@@ -162,7 +162,7 @@ async fn a_killed_node_whose_port_is_closed_is_removed_immediately_and_stays_out
 
 #[tokio::test(start_paused = true)]
 async fn a_leaving_node_drops_out_of_the_view_immediately_but_stays_a_member() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     sleep(Duration::from_secs(5)).await;
@@ -179,7 +179,7 @@ async fn a_leaving_node_drops_out_of_the_view_immediately_but_stays_a_member() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leave_is_announced_even_if_the_node_exits_before_the_next_round() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abcdefgh");
     mesh.wait_for_view("abcdefgh").await;
     sleep(Duration::from_millis(5_010)).await;
@@ -192,7 +192,7 @@ async fn a_leave_is_announced_even_if_the_node_exits_before_the_next_round() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_replaces_its_older_incarnation() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     for address in [address_of('b'), address_of('z')] {
@@ -214,7 +214,7 @@ async fn a_restarted_node_replaces_its_older_incarnation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_unlinked_from_most_peers_drops_out_is_relayed_and_returns_later() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abcde");
     mesh.wait_for_view("abcde").await;
     sleep(Duration::from_secs(3)).await;
@@ -235,7 +235,7 @@ async fn a_node_unlinked_from_most_peers_drops_out_is_relayed_and_returns_later(
 
 #[tokio::test(start_paused = true)]
 async fn one_broken_link_changes_no_view() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     mesh.cut_link('b', 'c');
@@ -250,7 +250,7 @@ async fn one_broken_link_changes_no_view() {
 
 #[tokio::test(start_paused = true)]
 async fn a_partition_heals() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abcd");
     mesh.wait_for_view("abcd").await;
     sleep(Duration::from_secs(3)).await;
@@ -270,7 +270,7 @@ async fn an_isolated_node_rediscovers_all_peers_at_the_same_moment() {
     // The order in which gossip discovers the nodes depends on when they start and when the partition heals. The clock
     // is paused.
     for offset_ms in (5..100).step_by(4) {
-        let mut mesh = Mesh::default();
+        let mut mesh = TestCluster::default();
         for name in "abc".chars() {
             mesh.start(name, "abc");
             sleep(Duration::from_millis(offset_ms)).await;
@@ -288,8 +288,8 @@ async fn an_isolated_node_rediscovers_all_peers_at_the_same_moment() {
 
 #[tokio::test(start_paused = true)]
 async fn with_majority_only_the_larger_side_may_serve() {
-    let mut mesh = Mesh::default();
-    let start = |mesh: &mut Mesh, name: char| {
+    let mut mesh = TestCluster::default();
+    let start = |mesh: &mut TestCluster, name: char| {
         mesh.start_with(name, address_of(name), |config| {
             config.seeds = "abcde".chars().map(|seed| address_of(seed).to_string()).collect();
             config.partition = Partition::Majority;
@@ -298,7 +298,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
     "abcde".chars().for_each(|name| start(&mut mesh, name));
     mesh.wait_for_view("abcde").await;
     sleep(Duration::from_secs(1)).await;
-    let serving = |mesh: &Mesh| -> String {
+    let serving = |mesh: &TestCluster| -> String {
         let snapshots = mesh.snapshots();
         let serving = snapshots.iter().filter(|snapshot| snapshot.has_majority);
         serving.map(|snapshot| snapshot.me.name.as_str().to_owned()).collect()
@@ -328,7 +328,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
 
 #[tokio::test(start_paused = true)]
 async fn seed_names_are_looked_up_until_they_resolve() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     let lookups = Arc::new(AtomicUsize::new(0));
     let count = lookups.clone();
     let resolver: config::Resolver = Arc::new(move |name| {
@@ -355,7 +355,7 @@ async fn seed_names_are_looked_up_until_they_resolve() {
 
 #[tokio::test(start_paused = true)]
 async fn a_changed_dns_record_is_picked_up() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     let lookups = Arc::new(AtomicUsize::new(0));
     let (moved, current_address) = watch::channel(address_of('x'));
     let count = lookups.clone();
@@ -390,7 +390,11 @@ async fn a_changed_dns_record_is_picked_up() {
 
 /// Starts a node whose only seed is a name that resolves to all nodes started so far (`records`), like a Kubernetes
 /// headless service.
-fn start_with_shared_name(mesh: &mut Mesh, node: char, records: &watch::Sender<Vec<SocketAddr>>) {
+fn start_with_shared_name(
+    mesh: &mut TestCluster,
+    node: char,
+    records: &watch::Sender<Vec<SocketAddr>>,
+) {
     records.send_modify(|records| records.push(address_of(node)));
     let records = records.subscribe();
     mesh.start_with(node, address_of(node), |config| {
@@ -404,7 +408,7 @@ fn start_with_shared_name(mesh: &mut Mesh, node: char, records: &watch::Sender<V
 
 #[tokio::test(start_paused = true)]
 async fn the_first_node_behind_a_shared_name_bootstraps_a_cluster_that_later_ones_join() {
-    let (mut mesh, records) = (Mesh::default(), watch::Sender::default());
+    let (mut mesh, records) = (TestCluster::default(), watch::Sender::default());
     start_with_shared_name(&mut mesh, 'a', &records);
     mesh.wait_for('a', |s| view(s) == "a" && !s.has_seeds).await;
     for node in ['b', 'c'] {
@@ -415,7 +419,7 @@ async fn the_first_node_behind_a_shared_name_bootstraps_a_cluster_that_later_one
 
 #[tokio::test(start_paused = true)]
 async fn nodes_behind_a_shared_name_that_start_together_form_one_cluster() {
-    let (mut mesh, records) = (Mesh::default(), watch::Sender::default());
+    let (mut mesh, records) = (TestCluster::default(), watch::Sender::default());
     start_with_shared_name(&mut mesh, 'a', &records);
     sleep(seeds::BOOTSTRAP_DELAY / 2).await;
     assert!(mesh.snapshot('a').view.is_empty(), "other nodes may be about to start");
@@ -442,7 +446,7 @@ fn a_wildcard_address_covers_loopback() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_of_another_cluster_is_not_a_member() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start('a', "");
     mesh.start('b', "a");
     mesh.start_with('x', address_of('x'), |config| {
@@ -499,7 +503,7 @@ fn malformed_message(name: char, generation: u64) -> Bytes {
 
 #[tokio::test(start_paused = true)]
 async fn crashed_gossip_restarts_before_any_view_changes() {
-    let mut mesh = Mesh::default();
+    let mut mesh = TestCluster::default();
     mesh.start_all("abc");
     mesh.wait_for_view("abc").await;
     sleep(Duration::from_secs(5)).await;

@@ -1,7 +1,8 @@
-//! Decides which eligible nodes are in the view, with flap damping. New nodes enter immediately, and ineligible ones
-//! leave immediately. A node that left must stay eligible for a while before it re-enters, so that the slots of a
-//! flapping node don't keep moving. Each node measures this delay by its own clock and gossips which nodes it still
-//! distrusts. The majority decides, so that all nodes have the same view. Pure.
+//! Decides which eligible nodes are in the view, with flap damping. A node is *qualified* if it is linked with at least
+//! half of the others. The *eligible* nodes are the qualified ones, or all candidates if none qualifies. New nodes
+//! enter immediately, and ineligible ones leave immediately. A node that left must stay eligible for a while before it
+//! re-enters, so that the slots of a flapping node don't keep moving. Each node measures this delay by its own clock
+//! and gossips which nodes it still distrusts. The majority decides, so that all nodes have the same view. Pure.
 use std::collections::BTreeMap;
 
 use orbweb_ownership::view::{Candidate, IncarnationHash, View};
@@ -45,6 +46,7 @@ pub struct ViewTracker {
     last: Option<Eligibility>,
 }
 
+/// The qualified and the eligible nodes among these candidates.
 #[derive(Clone, Debug)]
 struct Eligibility {
     candidates: Vec<Candidate>,

@@ -34,7 +34,7 @@ pub(super) struct SegmentIndex {
     live_bytes: u64,
     /// The volume's free space at the last check. Only a write updates it, because the check may block.
     pub(super) free_bytes: u64,
-    /// The last file at the time when slots were last moved out of a file in which too many start.
+    /// The newest file when slots were last *spread*: moved out of a file in which too many start.
     last_spread_segment: u64,
     /// [`SEGMENT_BYTES`], or less in tests.
     pub(super) segment_bytes: u64,
@@ -145,11 +145,11 @@ impl SegmentIndex {
     /// the live data, the volume is low on space, the oldest file is old, or too many slots start in it.
     pub(super) fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
         let Some((_, segment)) = self.segments.first_key_value() else { return vec![] };
-        let headroom = 2 * self.segment_bytes;
+        let margin_bytes = 2 * self.segment_bytes;
         let too_old = cluster_time_ms.saturating_sub(segment.created_at_ms) >= SEGMENT_AGE_MAX_MS;
-        let too_large = self.bytes() > 2 * self.live_bytes + headroom;
+        let too_large = self.bytes() > 2 * self.live_bytes + margin_bytes;
         let low_on_space =
-            self.is_worth_compacting() && self.free_bytes < self.compaction_cost() + headroom;
+            self.is_worth_compacting() && self.free_bytes < self.compaction_cost() + margin_bytes;
         match too_old || too_large || low_on_space {
             true => self.oldest_slots(),
             false => self.slots_to_spread(),

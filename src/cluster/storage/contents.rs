@@ -1,4 +1,5 @@
-//! Reads the files of an earlier run. Corruption loses the rest of the affected file, but never prevents a start.
+//! Reads the files of an earlier run (incarnation) of the node. Corruption loses the rest of the affected file, but
+//! never prevents a start.
 use std::io::{self, ErrorKind};
 use std::path::Path;
 

@@ -11,7 +11,7 @@ use super::{DataDir, DataDirError, LogFiles};
 
 /// The files of one node.
 pub type BoxedLogFiles = Box<dyn LogFiles + Send>;
-/// A job that may block on the disk.
+/// A closure that does blocking disk I/O.
 pub type DiskJob = Box<dyn FnOnce() + Send>;
 /// Resolves when the job has finished, or never will.
 pub type DiskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -20,7 +20,8 @@ pub type DiskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub trait Storage: fmt::Debug + Send + Sync {
     /// Opens the files in a directory for one node.
     fn open(&self, dir: &Path) -> Result<BoxedLogFiles, DataDirError>;
-    /// Fails if the data in a directory belongs to a cluster with another secret. Otherwise marks it as this cluster's.
+    /// Fails if the data in a directory belongs to a cluster with another secret. Otherwise stores the fingerprints
+    /// there.
     fn check_and_mark(
         &self,
         _dir: &Path,

@@ -34,7 +34,7 @@ impl BacklogLimits {
     pub(super) const CONTROL: Self = Self { frames: 16 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
     /// Operations and deliveries: a quarter of a second of a state machine's maximum output.
     pub(super) const DATA: Self = Self { frames: 64 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
-    /// Stream snapshots. Their senders enforce their own, much lower, budget.
+    /// Snapshots of channel histories. Their senders enforce their own, much lower, budget.
     pub(super) const BULK: Self = Self { frames: 4 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
 }
 

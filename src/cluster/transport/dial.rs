@@ -237,7 +237,7 @@ async fn run_gossip_dial(mesh: Arc<Mesh>, address: SocketAddr) {
     let message = target.pending_message.take();
     match outcome {
         Ok(link) => {
-            let sent = message.map(|message| link.push_control(&LinkFrame::Gossip(message)));
+            let sent = message.map(|message| link.push_link_frame(&LinkFrame::Gossip(message)));
             if matches!(sent, Some(Err(_))) {
                 mesh.counters.gossip_dropped.add(1);
             }

@@ -244,7 +244,7 @@ fn cause_of(failure: &HandshakeFailure, config: &PeersConfig) -> Option<DialFail
             DialFailureCause::Refused(refusal.clone().mirrored().to_string())
         }
         HandshakeError::RefusedByPeer(refusal) => DialFailureCause::Refused(refusal.to_string()),
-        // Without operator certificates, an unknown CA means a different secret.
+        // Without the operator's own certificates (`tls.ca`), an unknown CA means a different secret.
         HandshakeError::BadCertificate { by_us, cert_error }
             if *cert_error != CertError::UnknownCa || config.credentials.operator.is_some() =>
         {

@@ -1,7 +1,7 @@
 //! Accepts and dials QUIC connections, nearly always on the node's main endpoint, and reports failed handshakes.
 //!
-//! Every source must first answer a QUIC Retry, which costs one round trip for each link. This validates the source
-//! address, so spoofed addresses can't evade the per-source limits.
+//! Every source address must first answer a QUIC Retry, which costs one round trip for each link. This validates the
+//! source address, so spoofed addresses can't evade the per-source limits.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

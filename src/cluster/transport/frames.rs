@@ -1,4 +1,4 @@
-//! Wire framing. A frame is a four-byte little-endian length, followed by a control frame (on the link stream), or by a
+//! Wire framing. A frame is a four-byte little-endian length, followed by a `LinkFrame` (on the link stream), or by a
 //! kind byte and a peer frame (on a lane). A frame is encoded once for all its recipients.
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream};
@@ -42,7 +42,7 @@ pub enum FrameError {
     /// A peer frame can't be encoded.
     #[error("can't encode a peer frame: {0}")]
     Encode(#[from] rmp_serde::encode::Error),
-    /// A control frame is invalid.
+    /// A frame of the link stream is invalid.
     #[error(transparent)]
     Link(#[from] LinkFrameError),
     /// The peer closed a stream that must stay open as long as the link.
@@ -65,7 +65,7 @@ impl WireFrame {
         self.head.len() + self.body.len()
     }
 
-    /// A control frame for the link's own stream.
+    /// A frame for the link stream (hello, accept, ping, pong or gossip), not for the control lane.
     pub(super) fn control(frame: &LinkFrame) -> Result<Self, LinkFrameError> {
         let body = Bytes::from(frame.encode()?);
         let head = Bytes::copy_from_slice(&(body.len() as u32).to_le_bytes());

@@ -1,6 +1,6 @@
-//! The gossip transport, which uses the link stream of each link. Messages go to the addresses that nodes advertise or
-//! have responded at, and come only from authenticated links. It never blocks: a message is dropped if its queue is
-//! full, and the next gossip round makes up for it.
+//! The gossip transport, which uses the link stream of each link: the QUIC stream next to its three lanes. Messages go
+//! to the addresses that nodes advertise or have responded at, and come only from authenticated links. It never blocks:
+//! a message is dropped if its queue is full, and the next gossip round makes up for it.
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Mesh {
             return false;
         }
         match self.link_at(address) {
-            Some(link) => link.push_control(&LinkFrame::Gossip(message)).is_ok(),
+            Some(link) => link.push_link_frame(&LinkFrame::Gossip(message)).is_ok(),
             None => self.dial_for_gossip(address, message),
         }
     }

@@ -1,5 +1,5 @@
-//! The link handshake, for both outgoing and incoming QUIC connections. It exchanges and validates the hellos, and
-//! decides which of several links to one node name is kept.
+//! The link handshake, for both outgoing and incoming QUIC connections. It exchanges and validates the hellos (each
+//! node's first frame, with its identity and settings), and decides which of several links to one node name is kept.
 //!
 //! The node with the smaller id is the *arbiter*. It alone decides which of two connections is kept, after the other
 //! node has accepted. So both nodes keep the same one, and the link doesn't flap.
@@ -64,7 +64,7 @@ impl Handshake<'_> {
         // There is no await between `register` and the spawn, so a registered link always runs.
         let previous = if self.mesh.config.node < hello.node {
             self.read_accept(&mut link_stream, version).await?;
-            link.push_control(&accept)
+            link.push_link_frame(&accept)
                 .map_err(|_| other_error("the backlog is too full for the accept frame"))?;
             self.register(&link, hello, true).await?
         } else {
@@ -252,7 +252,7 @@ fn duplicate_name(old: &Link, hello: &Hello) -> HandshakeError {
         holder: old.id.clone(),
         yours: hello.advertise,
         theirs: old.address,
-        age_ms: old.peer_age_ms(),
+        age_ms: old.peer_uptime_ms(),
         links: 1,
     })
 }

@@ -87,8 +87,8 @@ impl ProofKeys {
         Self(keys.map(|key| hmac::Key::new(hmac::HMAC_SHA256, &key)).collect())
     }
 
-    /// Computes this node's proofs, one for each secret. `session` must be known to both nodes and impossible to
-    /// replay.
+    /// Computes this node's proofs, one for each secret. `session` is data that identifies the connection. It must be
+    /// known to both nodes and impossible to replay.
     pub(super) fn prove(&self, session: &[u8], node: &NodeId) -> Vec<bytes::Bytes> {
         let message = Self::message(session, node);
         let tag = |key| bytes::Bytes::copy_from_slice(hmac::sign(key, &message).as_ref());

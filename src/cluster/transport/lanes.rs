@@ -74,6 +74,7 @@ pub(super) async fn run(
     link.finished.cancel();
 }
 
+/// Emits the `Up` event after the previous link's last event. Returns whether it was sent.
 async fn announce(mesh: &Mesh, previous: Option<&Link>, up: PeerEvent) -> bool {
     wait_until_finished(previous).await;
     mesh.emit(up).await
@@ -219,7 +220,7 @@ async fn read_link_stream(
             match LinkFrame::decode(&payload) {
                 Ok(LinkFrame::Ping { number }) => {
                     // If the backlog is too full for a pong, the link is stuck anyway.
-                    let _ = link.push_control(&LinkFrame::Pong { number });
+                    let _ = link.push_link_frame(&LinkFrame::Pong { number });
                 }
                 Ok(LinkFrame::Pong { number }) => {
                     link.pongs.send_modify(|pong| *pong = number.max(*pong));

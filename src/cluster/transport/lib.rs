@@ -1,6 +1,6 @@
 //! Peer links over QUIC: one authenticated link for each pair of nodes. All links of a node share one UDP socket, which
 //! the caller supplies and which both dials and accepts. This layer carries frames, gossip and link events; it makes no
-//! decisions about slots or views. The composition root drives it.
+//! decisions about slots or views. The node's startup code (`src/node`) drives it.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 mod address_cache;
@@ -152,7 +152,7 @@ pub struct Peers {
     _close: Arc<CloseOnDrop>,
 }
 
-/// The state that all tasks of this layer share.
+/// This node's end of the mesh of links: the state that all tasks of this layer share.
 struct Mesh {
     config: PeersConfig,
     proof_keys: identity::ProofKeys,
@@ -166,7 +166,7 @@ struct Mesh {
     dials: dial::Dials,
     address_cache: address_cache::AddressCache,
     limiter: Arc<limiter::HandshakeLimiter>,
-    refusal_log: limiter::RefusalLog,
+    refusal_log: limiter::LoggedRefusals,
     counters: stats::PeersStats,
     events: mpsc::Sender<PeerEvent>,
     gossip_in: mpsc::Sender<(SocketAddr, bytes::Bytes)>,
@@ -210,7 +210,7 @@ impl Peers {
             dials: dial::Dials::default(),
             address_cache: address_cache::AddressCache::default(),
             limiter: Arc::default(),
-            refusal_log: limiter::RefusalLog::default(),
+            refusal_log: limiter::LoggedRefusals::default(),
             counters: stats::PeersStats::default(),
             events,
             gossip_in: channels.incoming,
@@ -342,6 +342,7 @@ impl Mesh {
         self.config.node.incarnation
     }
 
+    /// The uptime of this node.
     fn age_ms(&self) -> u64 {
         self.started_at.elapsed().as_millis() as u64
     }
@@ -354,7 +355,8 @@ impl Mesh {
         self.was_linked.store(true, Ordering::Relaxed);
     }
 
-    /// Builds this node's hello, with proofs over the keying material that it exported from the TLS session.
+    /// Builds this node's hello, the first frame of a handshake. Its proofs are HMACs of the keying material that it
+    /// exported from the TLS session.
     fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
         Hello {

@@ -95,9 +95,9 @@ pub(super) type RefusalKind = (Discriminant<Refusal>, Option<Discriminant<CertEr
 
 /// The refusals that were logged, so that a source that keeps retrying causes one log line a day.
 #[derive(Default)]
-pub(super) struct RefusalLog(Mutex<VecDeque<(SocketAddr, RefusalKind, Instant)>>);
+pub(super) struct LoggedRefusals(Mutex<VecDeque<(SocketAddr, RefusalKind, Instant)>>);
 
-impl RefusalLog {
+impl LoggedRefusals {
     /// Whether this kind of refusal hasn't been logged recently for this address. Records it if so.
     pub(super) fn is_new(&self, address: SocketAddr, kind: RefusalKind) -> bool {
         let now = Instant::now();
@@ -161,7 +161,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_is_logged_once_a_day() {
-        let (log, address) = (RefusalLog::default(), SocketAddr::from(([10, 0, 0, 1], 0)));
+        let (log, address) = (LoggedRefusals::default(), SocketAddr::from(([10, 0, 0, 1], 0)));
         let is_new = |refusal, cert_error: Option<CertError>| {
             log.is_new(address, (discriminant(&refusal), cert_error.as_ref().map(discriminant)))
         };

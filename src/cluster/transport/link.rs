@@ -103,14 +103,18 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     pub(super) url: Option<String>,
     /// The uptime of the peer's process when the link was established.
-    peer_age_ms: u64,
+    peer_uptime_ms: u64,
     /// The negotiated peer protocol version.
     pub(super) version: u16,
+    /// Whether this node dialled, rather than accepted, the connection.
     pub(super) dialled: bool,
     pub(super) connection: Connection,
+    /// The send queue of the link stream, which carries pings and gossip.
     pub(super) link_backlog: LinkBacklog,
     pub(super) lanes: [LinkBacklog; LANES.len()],
+    /// The number of the last ping sent.
     pings: AtomicU64,
+    /// The highest ping number that the peer has answered.
     pub(super) pongs: watch::Sender<u64>,
     pub(super) counters: LinkCounters,
     established_at: Instant,
@@ -132,7 +136,7 @@ impl Link {
             id: hello.node.clone(),
             address: hello.advertise,
             url: hello.url.clone(),
-            peer_age_ms: hello.age_ms,
+            peer_uptime_ms: hello.age_ms,
             version,
             dialled,
             connection,
@@ -163,7 +167,7 @@ impl Link {
     }
 
     /// Queues a frame on the link stream.
-    pub(super) fn push_control(&self, frame: &LinkFrame) -> Result<(), BacklogFull> {
+    pub(super) fn push_link_frame(&self, frame: &LinkFrame) -> Result<(), BacklogFull> {
         self.count_drop(
             WireFrame::control(frame)
                 .map_err(|_| BacklogFull)
@@ -184,7 +188,7 @@ impl Link {
     pub(super) async fn ping_with_timeout(&self, max_wait: Duration) -> bool {
         let number = self.pings.fetch_add(1, Ordering::Relaxed) + 1;
         let mut pongs = self.pongs.subscribe();
-        if self.push_control(&LinkFrame::Ping { number }).is_err() {
+        if self.push_link_frame(&LinkFrame::Ping { number }).is_err() {
             return false;
         }
         tokio::select! {
@@ -224,8 +228,8 @@ impl Link {
     }
 
     /// The current uptime of the peer's process.
-    pub(super) fn peer_age_ms(&self) -> u64 {
-        self.peer_age_ms.saturating_add(self.age().as_millis() as u64)
+    pub(super) fn peer_uptime_ms(&self) -> u64 {
+        self.peer_uptime_ms.saturating_add(self.age().as_millis() as u64)
     }
 
     pub(super) fn status(&self) -> LinkStatus {

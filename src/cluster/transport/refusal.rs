@@ -181,8 +181,9 @@ impl Mesh {
         }
     }
 
-    /// Whether this node must yield its name to `holder`. If only one of the two has links, that one wins. Otherwise
-    /// the older one wins. If both started simultaneously, the larger incarnation wins.
+    /// Whether this node must yield its name to `holder`, another process with that name and an uptime of `age_ms`. If
+    /// only one of the two has links, that one wins. Otherwise the older one wins. If both started simultaneously, the
+    /// larger incarnation wins.
     fn yields_name(&self, holder: &NodeId, age_ms: u64, links: u32) -> bool {
         let (has_links, holder_has_links) = (self.registry.count() > 0, links > 0);
         if has_links != holder_has_links {

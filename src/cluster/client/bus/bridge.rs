@@ -33,7 +33,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct BridgedSpace {
     /// The topic space.
     pub space: BusSpace,
-    /// The value of the `via` tag on its publications.
+    /// The value of the `via` tag on its publications, which names the publisher's protocol.
     pub via: &'static str,
     /// Extracts the data for clients from a bus payload, if it has any.
     pub extract_data: fn(payload: &[u8]) -> Option<&[u8]>,
@@ -135,6 +135,7 @@ impl BridgeQueue {
             .inspect(|message| self.bytes -= ENTRY_OVERHEAD_BYTES + message.size_bytes())
     }
 
+    /// Whether the topic is an exact name in the shared namespace, in a bridged topic space.
     fn is_shared(&self, topic: BusTopic<'_>) -> bool {
         topic.kind == TopicKind::Name
             && topic.name.starts_with(self.prefix.as_bytes())

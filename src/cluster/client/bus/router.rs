@@ -53,7 +53,7 @@ pub struct Router {
     table: SubscriptionTable,
     /// Since when each topic space has had local subscribers.
     subscribed_since: [Instant; BusSpace::ALL.len()],
-    /// The other members, including those that went missing recently.
+    /// The other members, including *missing* ones: those that recently dropped out of the membership.
     peers: BTreeMap<Incarnation, BusPeer>,
     former_peers: BTreeMap<Incarnation, FormerPeer>,
     /// Until when this node waits to discover all members; `None` once discovery is over.
@@ -112,7 +112,7 @@ impl Router {
         self.table.matchers[space as usize]
     }
 
-    /// Starts communicating with peers, unless it has already started.
+    /// Starts the first sync round, and with it all traffic to peers, unless it has already started.
     pub fn activate(&mut self) {
         if self.round == 0 {
             self.start_sync();

@@ -16,7 +16,7 @@ impl Store {
     }
 
     /// Waits in the cluster-wide queue of idle workers until a job is available for this caller, which then calls
-    /// [`Store::take_job`]. If the caller disappears instead, the next worker gets the job within two seconds.
+    /// [`Store::take_job`]. If the caller never does, the next worker gets the job within two seconds.
     ///
     /// A leaving node waits a few seconds for pending queries, so stop calling this when the node starts to drain.
     pub async fn wait_for_job(&self, queue: &QueueName) -> Result<(), StoreError> {

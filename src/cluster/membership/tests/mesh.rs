@@ -33,7 +33,7 @@ pub(super) struct Node {
 
 /// A cluster whose node names are single letters.
 #[derive(Default)]
-pub(super) struct Mesh {
+pub(super) struct TestCluster {
     network: watch::Sender<Network>,
     nodes: BTreeMap<char, Node>,
     starts: u64,
@@ -51,7 +51,7 @@ pub(super) fn members(snapshot: &Snapshot) -> String {
     snapshot.members.iter().map(|m| m.id.name.as_str()).collect()
 }
 
-impl Mesh {
+impl TestCluster {
     /// Starts these nodes at the same moment; each has all the others as seeds.
     pub(super) fn start_all(&mut self, names: &str) {
         for name in names.chars() {

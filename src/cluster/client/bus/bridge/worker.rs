@@ -198,9 +198,9 @@ impl BridgeWorker {
     }
 
     async fn subscribe(&mut self, channel: Channel) {
-        let limits = (self.namespace.channel_options)(&channel)
+        let options_and_limit = (self.namespace.channel_options)(&channel)
             .filter(|_| !self.subscriptions.contains_key(&channel));
-        let Some((options, _)) = limits else { return };
+        let Some((options, _)) = options_and_limit else { return };
         self.last_request_number += 1;
         self.subscriptions.insert(
             channel.clone(),
@@ -286,6 +286,7 @@ impl BridgeWorker {
         RequestId { shard: self.namespace.shard, number }
     }
 
+    /// Counts and logs bus messages that could not be published to their channel.
     fn record_unshared(&mut self, messages: u64, reason: &str) {
         self.with_queue(|bridge| bridge.unshared += messages);
         if self.log_throttle.record(&()).is_some() {

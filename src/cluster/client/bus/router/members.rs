@@ -1,4 +1,5 @@
-//! Peer lifecycle in the router: adds new peers, buffers messages for missing ones, and expires them.
+//! Peer lifecycle in the router: adds new peers, buffers messages for missing ones, and expires them. A peer is
+//! *missing* while the membership does not list it as live.
 use std::collections::BTreeSet;
 use std::time::Duration;
 

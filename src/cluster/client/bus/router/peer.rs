@@ -62,8 +62,9 @@ pub(super) struct BusPeer {
     /// Since when the peer has acknowledged nothing despite a backlog, and its number of acknowledged messages at that
     /// time.
     last_progress: Option<(Instant, u64)>,
+    /// Whether the peer has acknowledged nothing of its backlog for `RESPONSE_TIMEOUT`.
     is_stalled: bool,
-    /// The number of retransmissions since then, capped at `BACKOFF_EXPONENT_MAX`.
+    /// The number of retransmissions since `last_progress`, capped at `BACKOFF_EXPONENT_MAX`.
     backoff_exponent: u32,
 }
 
@@ -88,7 +89,7 @@ impl BusPeer {
         }
     }
 
-    /// Opens the channel, unless it is already open.
+    /// Opens the reliable channel by sending a subscription snapshot, unless it is already open.
     pub(super) fn open(&mut self, table: &SubscriptionTable) {
         if !std::mem::replace(&mut self.is_open, true) {
             self.send_snapshot(self.loss_report, table);
@@ -115,14 +116,14 @@ impl BusPeer {
         if acked > 0 {
             self.loss_report = LossReport::default();
         }
-        let drops_messages = acked < self.messages_end_seq;
-        self.loss_report.dropped_messages |= drops_messages;
+        let drops_payloads = acked < self.messages_end_seq;
+        self.loss_report.dropped_messages |= drops_payloads;
         // The new channel repeats the sync request. That must not extend the timeout of a stalled peer.
         self.is_unresponsive |= self.is_stalled && self.sync_requested_at.is_some();
         self.channel.reset(generation);
         (self.is_open, self.messages_end_seq, self.snapshot_bytes) = (false, 0, 0);
         self.last_progress = self.last_progress.map(|(since, _)| (since, 0));
-        drops_messages
+        drops_payloads
     }
 
     /// Records for the next snapshot that messages weren't sent.
@@ -223,6 +224,7 @@ impl BusPeer {
         std::iter::from_fn(move || self.channel.next_packet(now).map(BusPacket))
     }
 
+    /// Whether the peer is a member and its backlog is not stalled.
     fn is_healthy(&self) -> bool {
         self.missing_since.is_none() && !self.is_stalled
     }

@@ -44,6 +44,7 @@ pub(super) struct LossReport {
 }
 
 impl PeerMessage {
+    /// Returns the published message that this carries, if any.
     pub(super) fn message(&self) -> Option<&BusMessage> {
         match self {
             Self::Broadcast(message)
