@@ -121,6 +121,7 @@ fn certified_key(
     Ok(Arc::new(CertifiedKey::from_der(chain, private_key, &provider())?))
 }
 
+/// Truncates a derived key, for use as a 64-bit id or hash key.
 pub(super) fn first_eight_bytes(key: &[u8; 32]) -> [u8; 8] {
     std::array::from_fn(|i| key[i])
 }

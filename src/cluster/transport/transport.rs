@@ -1,5 +1,5 @@
-//! The mesh's QUIC configuration, and the UDP endpoint that dials and accepts. Called at start-up; it knows nothing
-//! about links.
+//! The QUIC configuration of links between nodes, and the UDP endpoint that dials and accepts. Called at start-up; it
+//! knows nothing about links.
 use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
@@ -26,15 +26,15 @@ const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 /// this delay makes up the whole tail latency at 1 % loss. An even shorter delay costs packets and wake-ups on a link
 /// that carries a few hundred messages a second.
 const ACK_DELAY: Duration = Duration::from_millis(5);
-/// The receive window of one stream.
+/// The receive window of one QUIC stream.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The window for all four streams of a link together, so that an unread stream never blocks another.
+/// The window for all four QUIC streams of a link together, so that an unread stream never blocks another.
 const LINK_WINDOW: u32 = 4 * STREAM_WINDOW;
 /// Maximum open streams of a peer: four, plus headroom for kinds that later versions add.
 const STREAMS_MAX: u32 = 16;
 /// The requested size of the socket's kernel buffers; the kernel may grant less.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Maximum pending incoming connections. Each gets a Retry or a quick refusal.
+/// Maximum pending incoming connections. Each gets a QUIC Retry packet or a quick refusal.
 const INCOMING_MAX: usize = 1024;
 /// Bytes of early packets buffered for one pending connection.
 const INCOMING_BYTES: u64 = 64 << 10;

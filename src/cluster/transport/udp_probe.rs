@@ -23,7 +23,8 @@ const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
 const CONNECTION_ID_BYTES: usize = 8;
 
 impl Peers {
-    /// Returns the addresses at which no node responds. A node that may not open its own sockets returns none.
+    /// Returns the addresses at which no node responds. Returns none if liveness connections are disabled: the node
+    /// then may not open its own sockets.
     pub async fn probe_unreachable(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,

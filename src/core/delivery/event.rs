@@ -27,7 +27,8 @@ use orbweb_protocol::peer::{
 use orbweb_protocol::user::TokenRevocation;
 use orbweb_protocol::value::{ValueReply, ValueResponse};
 
-/// Identifies a gateway shard. The server API has a shard id of its own.
+/// Identifies a gateway shard: a thread that serves a subset of the connections. The server API has a shard id of its
+/// own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ShardId(pub u16);
 
@@ -63,7 +64,8 @@ pub enum Event {
     LinkDown(Incarnation),
     /// Membership changed.
     ClusterState(Arc<ClusterState>),
-    /// The nodes that have little or no headroom for more data. All other nodes have enough.
+    /// The nodes that have little or no headroom (free memory or a working disk) for more data. All other nodes have
+    /// enough.
     Headroom(BTreeMap<Incarnation, Headroom>),
     /// The backend has acknowledged a batch of webhook events; see [`Action::DispatchWebhooks`].
     WebhooksAcked {
@@ -77,7 +79,8 @@ pub enum Event {
     JournalSynced(u64),
     /// This node is leaving the cluster and must hand over its slots.
     Leave,
-    /// An operator abandons the values that only missing nodes have. The slots resume with the data that is available.
+    /// An operator forces an unclean failover: values that only unreachable nodes have are given up. The slots resume
+    /// with the data that is available.
     AbandonValues,
     /// A timer tick, which runs the work that is due. Sent every [`TICK_MS`].
     Tick,
@@ -106,7 +109,7 @@ pub enum RequestKind {
     Subscribe {
         /// The connection. It has at most one subscription to a channel.
         client: ClientId,
-        /// Set if the owner must list the client in presence or announce it.
+        /// Set if the owner must list the client in presence or send join and leave messages for it.
         info: Option<ClientInfo>,
         /// The position from which to recover missed publications.
         recover: Recover,
@@ -209,7 +212,7 @@ pub enum DeliveryBody {
     Publication {
         /// The message.
         message: Arc<Message>,
-        /// Its position; `None` for ephemeral channels.
+        /// Its position; `None` for channels without history.
         position: Option<Position>,
         /// Set if the publication is the first of a new epoch: the previous position of all local subscribers. Each
         /// client must learn the new epoch before or with this publication, in a way that its SDK supports.
@@ -309,13 +312,13 @@ pub struct StateMachineStatus {
     pub streams: u64,
     /// The number of pending requests from local clients.
     pub pending: u64,
-    /// The number of frames parked until a claim finishes.
+    /// The number of frames that are parked (queued) until a claim finishes.
     pub parked: u64,
     /// The number of channels with local subscribers.
     pub channels: u64,
     /// How well the owned slots are replicated.
     pub replication: ReplicationReport,
-    /// The slots whose latest values are on missing nodes.
+    /// The slots whose latest values are on unreachable nodes.
     pub missing_values: MissingValues,
     /// The memory used by stored data, by kind.
     pub stored_bytes: MemoryBreakdown,

@@ -50,16 +50,18 @@ pub struct Interest {
     pub subscribers: SmallMap<ClientId, Subscriber>,
     /// The clients whose subscriptions the owner hasn't confirmed yet.
     pub pending: SmallMap<ClientId, PendingSubscriber>,
-    /// How far the stream has been delivered; `None` for ephemeral channels and before the owner's first response.
+    /// How far the stream has been delivered; `None` for channels without history and before the owner's first
+    /// response.
     pub position: Option<Position>,
-    /// For an ephemeral channel: the position of the last publication with an idempotency key. After an owner fails,
-    /// its successor may resend that publication.
-    pub last_keyed_position: Option<Box<Position>>,
+    /// For a channel without history: the position of the last publication with an idempotency key. After an owner
+    /// fails, its successor may resend that publication.
+    pub last_idempotent_position: Option<Box<Position>>,
     /// Whether clients that learn epochs from publications may not know the position's epoch.
     pub epoch_unannounced: bool,
     /// The pending query for missed publications, if any.
     pub catch_up_query: Option<u64>,
-    /// For an inbox or a status channel: the fingerprint of the user state that local subscribers last received.
+    /// For an inbox or a status channel (which carries a user's online status): the fingerprint of the user state that
+    /// local subscribers last received.
     pub user_digest: Option<u64>,
     /// The pending query for the user state, if any.
     pub user_query: Option<u64>,

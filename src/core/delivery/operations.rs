@@ -20,7 +20,7 @@ pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
 /// The delay before the first retry of an unanswered operation. It doubles with each retry.
 pub const INITIAL_BACKOFF_MS: u64 = 250;
 
-/// The minimum interval between two rewinds to the same number.
+/// The minimum interval between two rewinds to the same number. A rewind resends from a missing number (go-back-N).
 const REWIND_INTERVAL_MS: u64 = 100;
 
 /// The channel that a request addresses at its owner.
@@ -243,8 +243,8 @@ impl Operations {
         self.pending_slots.iter().copied().collect()
     }
 
-    /// The slots whose retry timer has fired, and which operations to resend: first the first and the last, then all if
-    /// the owner has answered those but not the others.
+    /// The slots whose retry timer has fired, and which operations to resend: initially the first and the last, then
+    /// all if the owner has answered those but not the others.
     pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut retries = Vec::new();
         for slot in &self.pending_slots {

@@ -176,9 +176,9 @@ impl Router {
             PeerFrame::ControlCommand { number, command } => {
                 let (remote_id, interests) = ((from, number), &subscriptions.interests);
                 match &*command {
-                    ControlCommand::Connections { user, selector: selection, action } => {
+                    ControlCommand::Connections { user, selector, action } => {
                         self.control
-                            .handle_command(remote_id, user, selection, action, interests, context);
+                            .handle_command(remote_id, user, selector, action, interests, context);
                     }
                     ControlCommand::Channels { pattern } => {
                         self.searches.find_channels(remote_id, pattern, interests, context);

@@ -31,11 +31,13 @@ pub struct StateMachine {
     ownership: Ownership,
     router: Router,
     leaving: bool,
+    /// Whether [`Action::Drained`] was emitted.
     drained: bool,
     /// Counts publications while channel statistics are being collected.
     publication_counter: Option<Box<PublicationCounter>>,
     /// `out` and `loopback` are empty between events. They are kept to reuse their allocations.
     out: Output,
+    /// Frames from this node to itself.
     loopback: VecDeque<PeerFrame>,
 }
 
@@ -165,13 +167,13 @@ impl StateMachine {
             counter.record(&frame);
         }
         let frame = match frame {
-            PeerFrame::Prepare { claim, attempt, slots, live_hash: live } => {
+            PeerFrame::Prepare { claim, attempt, slots, live_hash } => {
                 let interests = self.router.interests();
                 let interest = |slot: Slot| interests.for_slot(slot);
                 let local_interest =
                     LocalInterest { interest, has_waiters: self.router.awaits_owner(&slots) };
                 let prepare =
-                    IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash: live };
+                    IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
                 return self.ownership.handle_prepare(prepare, local_interest, now, out);
             }
             PeerFrame::Replicate { tails } => {
@@ -180,8 +182,8 @@ impl StateMachine {
                     |slot: Slot, channel: &Channel| interests.awaits_position(slot, channel);
                 return self.ownership.handle_replicate(from, tails, awaits_position, now, out);
             }
-            PeerFrame::Owned { slots, is_preferred_owner: yours } => {
-                self.ownership.handle_owned(from, (&slots, yours), now, out);
+            PeerFrame::Owned { slots, is_preferred_owner } => {
+                self.ownership.handle_owned(from, (&slots, is_preferred_owner), now, out);
                 let mut context = context(self.slots, &self.ownership, now, out, actions);
                 return self.router.handle_owned(from, &slots, &mut context);
             }
@@ -190,9 +192,9 @@ impl StateMachine {
         let Some(frame) = self.ownership.handle(from, frame, now, out) else { return };
         // All other frames are for the router: each frame has exactly one handler.
         let mut context = context(self.slots, &self.ownership, now, out, actions);
-        let unread = self.router.handle(from, frame, &mut context);
-        let for_frontends = unread.as_ref().is_none_or(PeerFrame::is_for_io_layer);
-        debug_assert!(for_frontends, "no handler for {unread:?}");
+        let unhandled = self.router.handle(from, frame, &mut context);
+        let is_expected = unhandled.as_ref().is_none_or(PeerFrame::is_for_io_layer);
+        debug_assert!(is_expected, "no handler for {unhandled:?}");
     }
 
     /// Turns frames for other nodes into actions, and handles frames for this node in order.
@@ -232,8 +234,8 @@ impl StateMachine {
             return;
         }
         let cluster_state = self.ownership.cluster_state();
-        // With no other member up or joining, there is no node to hand over to. But members that disappeared recently
-        // may only be stalled, or this node was stalled itself.
+        // With no other member up or joining, there is no node to hand over to. But members that became unreachable
+        // recently may only be stalled, or this node was stalled itself.
         let members_may_return = self.ownership.has_missing_members(now);
         let mut members = cluster_state.view.members().iter().chain(&cluster_state.joining);
         let has_peers =

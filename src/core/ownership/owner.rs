@@ -292,13 +292,13 @@ impl Ownership {
         self.slots.data(slot)
     }
 
-    /// Whether an owned slot was won recently while a node was missing.
+    /// Whether an owned slot may be missing data: it was claimed recently, while a node was unreachable.
     pub fn is_incomplete(&self, slot: Slot, now: Millis) -> bool {
         let owned = self.slots.get(slot).and_then(SlotState::owner);
         owned.is_some_and(|owned: &OwnerState| owned.is_incomplete(now))
     }
 
-    /// Whether members disappeared recently without a graceful leave.
+    /// Whether members became unreachable recently without a graceful leave.
     pub fn has_missing_members(&self, now: Millis) -> bool {
         self.node.departures.has_recent_failures(now)
     }
@@ -314,7 +314,8 @@ impl Ownership {
         self.slots.roles(|slot| cluster.placement.preferred_owner(slot) == Some(*me))
     }
 
-    /// The number of slots with data on this node, and the number of parked requests.
+    /// The number of slots with data on this node, and the number of requests that are parked (queued) until a claim
+    /// finishes.
     pub fn sizes(&self) -> (usize, u64) {
         (self.node.slots_with_data.len(), self.node.parked.len() as u64)
     }

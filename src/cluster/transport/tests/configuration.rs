@@ -1,6 +1,7 @@
 //! Nodes with different cluster settings don't link, and the joining node learns what differs.
 use super::*;
 
+/// Dials from a node with a changed configuration. Returns the refusal's text, and whether it is fatal.
 async fn refusal_of(change: impl FnOnce(&mut PeersConfig)) -> (String, bool) {
     let secret = Secret::generate();
     let mut old = node("old", &secret);
@@ -62,7 +63,7 @@ async fn a_link_uses_the_newest_common_version() {
 
 #[tokio::test(start_paused = true)]
 async fn an_accept_that_does_not_name_the_newest_common_version_is_refused() {
-    // The node with the smaller id waits for the other's accept before it sends its own.
+    // The node with the smaller id waits for the other's accept message in the handshake before it sends its own.
     for name in ["a", "z"] {
         for (versions, wrong, newest) in [(1..=1, 2, 1), (1..=1, 0, 1), (1..=2, 1, 2)] {
             let secret = Secret::generate();

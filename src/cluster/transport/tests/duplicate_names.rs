@@ -72,9 +72,9 @@ async fn a_new_node_replaces_an_unresponsive_older_one() {
 #[tokio::test(start_paused = true)]
 async fn a_node_with_a_full_event_queue_keeps_its_name() {
     let secret = Secret::generate();
-    let mut setup = NodeBuilder::new("x", &secret);
-    setup.event_capacity = 1;
-    let (mut older, mut peer) = (setup.start(), node("a", &secret));
+    let mut builder = NodeBuilder::new("x", &secret);
+    builder.event_capacity = 1;
+    let (mut older, mut peer) = (builder.start(), node("a", &secret));
     link(&mut older, &mut peer).await;
     (0..10_000).for_each(|n| {
         assert_eq!(peer.send(&older, Lane::Control, &numbered(n)), SendOutcome::Queued);

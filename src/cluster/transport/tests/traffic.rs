@@ -225,9 +225,9 @@ async fn gossip_dials_an_unknown_address_and_names_its_sender() {
 async fn gossip_flows_while_the_event_queue_is_full() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
-    let mut setup = NodeBuilder::new("b", &secret);
-    setup.event_capacity = 1;
-    let mut b = setup.start();
+    let mut builder = NodeBuilder::new("b", &secret);
+    builder.event_capacity = 1;
+    let mut b = builder.start();
     link(&mut a, &mut b).await;
     (0..10_000)
         .for_each(|n| assert_eq!(a.send(&b, Lane::Control, &numbered(n)), SendOutcome::Queued));
@@ -244,9 +244,9 @@ async fn gossip_flows_while_the_event_queue_is_full() {
 #[tokio::test(start_paused = true)]
 async fn a_node_never_links_with_itself() {
     let secret = Secret::generate();
-    let setup = NodeBuilder::at("a", &secret, "0.0.0.0:0".parse().unwrap());
-    let port = setup.socket.local_addr().unwrap().port();
-    let mut a = setup.with(|c| c.advertise = SocketAddr::from(([127, 0, 0, 1], port))).start();
+    let builder = NodeBuilder::at("a", &secret, "0.0.0.0:0".parse().unwrap());
+    let port = builder.socket.local_addr().unwrap().port();
+    let mut a = builder.with(|c| c.advertise = SocketAddr::from(([127, 0, 0, 1], port))).start();
     let alias = SocketAddr::from(([127, 0, 0, 2], port));
     a.peers.set_targets(vec![
         DialTarget { id: None, address: a.address },
@@ -356,9 +356,9 @@ async fn a_removed_target_is_not_redialled() {
 async fn up_and_down_events_alternate_however_slowly_they_are_read() {
     let secret = Secret::generate();
     let mut b = node("b", &secret);
-    let mut setup = NodeBuilder::new("a", &secret);
-    setup.event_capacity = 1;
-    let mut a = setup.start();
+    let mut builder = NodeBuilder::new("a", &secret);
+    builder.event_capacity = 1;
+    let mut a = builder.start();
     b.dial(&a);
     for _ in 0..4 {
         b.wait_for_up(&a.id).await;

@@ -33,6 +33,7 @@ impl UdpProxy {
     }
 }
 
+/// Forwards each source's datagrams to its upstream address, through one socket per source (a flow).
 async fn forward(port: Arc<UdpSocket>, mut upstreams: watch::Receiver<Vec<SocketAddr>>) {
     let mut flows: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
     let (mut reply_tasks, mut buffer) = (JoinSet::new(), [0; DATAGRAM_BYTES_MAX]);

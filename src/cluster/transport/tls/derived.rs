@@ -29,7 +29,7 @@ pub(super) fn generate<'a>(
 }
 
 /// Generates a certificate for a new key, signed by the CA that is derived from the secret. The cluster name is not an
-/// input: the hello detects a wrong name, and can report both names.
+/// input: the link handshake detects a wrong name, and can report both names.
 fn derived_leaf(
     secret: &Secret,
     node: &NodeId,

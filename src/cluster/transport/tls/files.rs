@@ -18,7 +18,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 const MALFORMED_CERTIFICATE: &str = "a certificate in the file is malformed";
 
 impl OperatorPem {
-    /// Loads the files as the peer layer does at start-up, and fails where it would. Returns the error, if any, with
+    /// Loads the files as the transport does at start-up, and fails where it would. Returns the error, if any, with
     /// which peers that trust the same CAs would reject the certificate. `now` is the time since the Unix epoch.
     pub fn check(&self, name: &NodeName, now: Duration) -> Result<Option<TlsError>, TlsError> {
         let node = NodeId { name: name.clone(), incarnation: Incarnation(0) };

@@ -41,7 +41,7 @@ pub(super) struct KeyringKeys {
     pub(super) validity: Vec<Validity>,
 }
 
-/// One of this node's certificates, and the names by which peers request it.
+/// One of this node's leaf certificates, and the names by which peers request it.
 pub(super) struct Leaf {
     pub(super) key: Arc<CertifiedKey>,
     /// The server name by which a dialler requests it.

@@ -36,6 +36,7 @@ fn clock() -> Duration {
     Duration::from_secs(TODAY.get() * DAY)
 }
 
+/// A running transport on loopback, with its events.
 struct Node {
     id: NodeId,
     address: SocketAddr,

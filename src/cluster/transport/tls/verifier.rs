@@ -1,5 +1,5 @@
-//! Verifies peer certificates against the keyring's CAs. It checks the CA and the dates, but no host name: the hello
-//! then proves, bound to this TLS session, that the peer knows the cluster secret.
+//! Verifies peer certificates against the keyring's CAs. It checks the CA and the dates, but no host name: the link
+//! handshake then proves, bound to this TLS session, that the peer knows the cluster secret.
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

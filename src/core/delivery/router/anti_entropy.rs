@@ -11,7 +11,7 @@ use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 
 /// How long after its response a duplicate of a query may still reach an owner: it may have been in flight, and then
-/// parked.
+/// queued during a claim.
 const STALE_QUERY_WINDOW_MS: u64 = 2 * QUERY_TIMEOUT_MS;
 /// The interval between two rounds of comparisons, in milliseconds.
 const COMPARE_INTERVAL_MS: u64 = 5_000;

@@ -33,7 +33,9 @@ const NO_REQUESTER: RemoteRequestId = (Incarnation(0), 0);
 #[derive(Debug)]
 struct ApiCall {
     request: RequestId,
+    /// The user's inbox.
     user: Channel,
+    /// The channel that the user was subscribed to or unsubscribed from.
     channel: Channel,
     pending_nodes: BTreeSet<Incarnation>,
     started_at: Millis,
@@ -43,6 +45,7 @@ struct ApiCall {
 /// A coordinator that waits until this node's connections of a user have applied the user's record.
 #[derive(Debug)]
 struct Waiter {
+    /// The user's inbox.
     user: Channel,
     channel: Channel,
     step: WaitStep,

@@ -30,12 +30,12 @@ impl Subscriptions {
             return;
         }
         let Some(position) = interest.position else {
-            // On this node the channel is configured as ephemeral, so clients get no position.
+            // On this node the channel is configured without history, so clients get no position.
             let position = publication.position();
-            if interest.last_keyed_position.as_deref().is_some_and(|last| position <= *last) {
+            if interest.last_idempotent_position.as_deref().is_some_and(|last| position <= *last) {
                 return;
             }
-            interest.last_keyed_position = Some(Box::new(position));
+            interest.last_idempotent_position = Some(Box::new(position));
             let body = DeliveryBody::ephemeral(publication.message);
             return self.deliver_to_shards(slot, channel.clone(), body, context);
         };

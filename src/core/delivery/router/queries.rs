@@ -27,8 +27,8 @@ pub const QUERY_TIMEOUT_MS: u64 = crate::operations::OPERATION_TIMEOUT_MS;
 /// when it breaks, and the router is notified of a break. A slow owner is overloaded, and retries would add to its
 /// load.
 const RETRY_INTERVAL_MS: u64 = 2_000;
-/// The interval between retries to a node without a link. It is short because a relay doesn't signal when it starts to
-/// carry frames.
+/// The interval between retries to a node without a link. It is short because a relay (a third node that forwards
+/// frames) doesn't signal when it starts to carry frames.
 const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
 
 /// Why a query was sent, with the state that is needed to handle its response.
@@ -36,12 +36,14 @@ const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
 pub(super) enum Purpose {
     /// All these requests get the same response.
     Read(Vec<RequestId>),
+    /// The response starts a client's subscription.
     Subscribe {
         client: ClientId,
         /// Whether an earlier response arrived that this node couldn't use yet. The subscription starts at the position
         /// in that response, and the query recovers from there.
         started: bool,
     },
+    /// The response has the publications that this node has missed.
     CatchUp,
     /// The response is the user state for subscribers.
     User,
@@ -63,6 +65,7 @@ pub(super) enum Purpose {
     UnsubscribeBarrier(RemoteRequestId),
 }
 
+/// A query that waits for the owner's response.
 #[derive(Debug)]
 pub(super) struct PendingQuery {
     pub(super) to: Destination,

@@ -28,6 +28,7 @@ pub(super) struct Reads {
     channels: BTreeMap<Channel, ChannelReads>,
 }
 
+/// The in-flight and queued read queries of one channel.
 #[derive(Debug, Default)]
 struct ChannelReads {
     by_key: HashMap<ReadKey, CoalescedReads>,

@@ -27,6 +27,7 @@ pub(super) enum SearchTarget {
     Count(u64, u64),
 }
 
+/// One scan in progress.
 #[derive(Debug)]
 struct Search {
     /// The requesting node, and its number for the request.

@@ -33,7 +33,8 @@ impl Operations {
                 context.out.send(owner, Lane::Data, frame);
                 return context.reply(id, Reply::Published { position: None, copies: 0 });
             }
-            // The stream only remembers keys. It drops each publication as soon as enough nodes store the key.
+            // The stream only remembers idempotency keys. It drops each publication as soon as enough nodes store the
+            // key.
             (to.options.history_size, to.options.history_ttl_ms) = (0, IDEMPOTENCY_TTL_MS);
         }
         let current_owner = self.owner(slot);

@@ -129,8 +129,8 @@ impl Subscriptions {
         }
     }
 
-    /// Handles the response to a comparison. Sends the interest if the owner's differs, and queries the owner if it has
-    /// newer data.
+    /// Handles the response to an anti-entropy comparison. Sends the interest if the owner's differs, and queries the
+    /// owner if it has newer data.
     pub(super) fn handle_digest_response(
         &mut self,
         from: Incarnation,

@@ -67,8 +67,10 @@ fn into_response(reply: Reply) -> Result<Response, ErrorCode> {
     }
 }
 
+/// An in-memory test cluster: one state machine per node, a simulated clock, and a log of the machines' actions.
 struct Mesh {
     machines: BTreeMap<Incarnation, StateMachine>,
+    /// The simulated time, in milliseconds.
     now: u64,
     last_request_number: u64,
     /// Selects the frames to drop.
@@ -183,6 +185,7 @@ impl Mesh {
         }
     }
 
+    /// Passes an event to a node, and delivers all resulting frames until none is left.
     fn inject(&mut self, node: Incarnation, event: Event) {
         let mut queue = VecDeque::from([(node, event)]);
         while let Some((node, event)) = queue.pop_front() {
@@ -270,6 +273,7 @@ impl Mesh {
         frames.collect()
     }
 
+    /// Advances the clock by `ms`, and ticks all nodes every 20 ms.
     fn run(&mut self, ms: u64) {
         for _ in 0..ms / 20 {
             self.now += 20;
@@ -308,12 +312,14 @@ impl Mesh {
         }
     }
 
+    /// Disconnects a client of alice.
     fn disconnect(&mut self, node: Incarnation, client: u128) {
         let client = ClientId(client);
         self.start_request(node, alice(), RequestKind::Unsubscribe { client });
         self.run(20);
     }
 
+    /// Reads alice's online status.
     fn status(&mut self, node: Incarnation) -> Status {
         match into_response(self.request_on(
             node,
@@ -367,6 +373,7 @@ impl Mesh {
         }
     }
 
+    /// Connects a client of alice by subscribing it to her inbox. Returns her server-side subscriptions.
     fn connect(&mut self, node: Incarnation, client: u128) -> Vec<Channel> {
         let client = ClientId(client);
         match self
@@ -380,6 +387,7 @@ impl Mesh {
         }
     }
 
+    /// Crashes a node, removes it from all views, and lets the others fail over.
     fn kill(&mut self, node: Incarnation) {
         self.machines.remove(&node);
         let survivors: Vec<Incarnation> = self.machines.keys().copied().collect();
@@ -414,10 +422,12 @@ fn publication(data: &'static str) -> RequestKind {
     RequestKind::Operation(OperationBody::Publish { message, key: None })
 }
 
+/// The inbox of the user alice, which most tests use as their channel.
 fn alice() -> Channel {
     Channel::inbox("alice").expect("a valid name")
 }
 
+/// An ordinary channel.
 fn news() -> Channel {
     Channel::parse("news").expect("a valid name")
 }

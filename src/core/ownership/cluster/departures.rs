@@ -33,18 +33,18 @@ pub(crate) struct Departures {
     previous_factor: Option<(u8, Millis)>,
     /// When the next scan for dead gateways is due.
     next_sweep: Millis,
-    /// For each dead gateway whose operations slots still track, since when it is known to be gone.
+    /// For each dead gateway whose operation numbers are still tracked in a slot, since when it is known to be gone.
     absent_since: BTreeMap<Incarnation, Millis>,
     /// Gateways that weren't alive at the last scan.
     suspected: BTreeSet<Incarnation>,
 }
 
-/// Until when missing nodes may come back with data that a slot's new owner doesn't have.
+/// Until when unreachable nodes may come back with data that a slot's new owner doesn't have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MissingDataWindow {
-    /// Until this time, any missing node may come back with data that is unknown here.
+    /// Until this time, any unreachable node may come back with data that is unknown here.
     pub(crate) incomplete_until: Millis,
-    /// Until this time, as many members are missing as a slot may have replicas. They may have all replicas of an
+    /// Until this time, as many members are unreachable as a slot may have replicas. They may have all replicas of an
     /// acknowledged write.
     pub(crate) committed_missing_until: Millis,
 }
@@ -139,7 +139,7 @@ impl Departures {
         self.observed.get(&from).is_some_and(|departure| since <= departure.at)
     }
 
-    /// Whether members disappeared recently without a graceful leave.
+    /// Whether members became unreachable recently without a graceful leave.
     pub(crate) fn has_recent_failures(&self, now: Millis) -> bool {
         self.observed.values().any(|d| d.was_member && now.since(d.at) < DEPARTURE_TTL_MS)
     }
@@ -150,8 +150,8 @@ impl Departures {
     }
 
     /// Call this when a node reports a position that is unknown here. Returns whether the node may come from another
-    /// side of a partition that continued independently: this node saw it disappear and receives messages from it
-    /// again, but doesn't list it as live yet.
+    /// side of a partition that continued independently: this node saw it become unreachable, and receives messages
+    /// from it again, but doesn't list it as live yet.
     pub(crate) fn may_have_diverged(&mut self, node: Incarnation, now: Millis) -> bool {
         let departure = self.observed.get_mut(&node);
         let first_reported_at =
@@ -204,9 +204,10 @@ impl Departures {
         previous_factor.map_or(copies, |(previous_factor, _)| copies.min(previous_factor.into()))
     }
 
-    /// Until when a slot that is won now may be missing data. If as many members failed as there are replicas, it may
-    /// be missing acknowledged writes. Members that the claim has skipped count as if they had failed just now: other
-    /// nodes see them, so this node may be the one that was partitioned off while they continued.
+    /// Until when a slot whose claim succeeds now may be missing data. If as many members failed as there are replicas,
+    /// it may be missing acknowledged writes. Members that the claim has stopped waiting for (`skipped`) count as if
+    /// they had failed just now: other nodes see them, so this node may be the one that was partitioned off while they
+    /// continued.
     pub(crate) fn missing_data_window(
         &self,
         copies: usize,

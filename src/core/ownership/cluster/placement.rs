@@ -23,6 +23,7 @@ const RING_SEED: u64 = 0x6f72_6220_7765_6231;
 /// Terminates a slot's row if there are too few nodes to fill it.
 const NO_NODE: u16 = u16::MAX;
 
+/// The preference list of one slot, as node indexes.
 type Row = [u16; PREFERENCE_LIST_LEN];
 
 /// The preferred owner of each slot, and its successors on the ring.

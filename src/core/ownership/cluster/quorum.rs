@@ -1,5 +1,5 @@
-//! Decides whether this node is on the side of a network partition that may serve, if `partition` is `majority`.
-//! Membership passes in the node's observations. This module reads no clock and changes only its own state.
+//! Decides whether this node is on the side of a network partition that may serve, if the setting `partition` is
+//! `majority`. Membership passes in the node's observations. This module reads no clock and changes only its own state.
 //!
 //! Each member remembers the *stable membership* and gossips it. A view may serve if it contains a majority of every
 //! stable membership that any of its members remembers. So a node that restarts on the minority side learns from its

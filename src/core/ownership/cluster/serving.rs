@@ -1,5 +1,5 @@
 //! Decides whether this node may claim slots and acknowledge writes with its current view. Membership passes its
-//! observations to the gate. The gate reads no clock and changes only its own state.
+//! observations to the [`ServingGate`]. The gate reads no clock and changes only its own state.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -200,6 +200,7 @@ impl ServingGate {
         Serving::No
     }
 
+    /// Whether the view has enough of the stable membership for the [`DegradedPolicy`].
     fn sees_enough(&self, observation: Observation<'_>) -> bool {
         match self.degraded {
             DegradedPolicy::Refuse => false,

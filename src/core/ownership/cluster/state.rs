@@ -34,7 +34,8 @@ pub struct ClusterState {
     pub copies: u8,
     /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
     pub serving: Serving,
-    /// Whether any member supports only protocol version 4. Values then have neither a history nor a replica set.
+    /// Whether any member supports only protocol version 4. Values then have neither a change history nor a replica
+    /// set.
     pub has_older_nodes: bool,
     /// The names of the live nodes.
     pub names: BTreeMap<Incarnation, NodeName>,
@@ -42,8 +43,9 @@ pub struct ClusterState {
     pub dead: Vec<Incarnation>,
     /// With `partition = "majority"`, the stable memberships that this node takes into account.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
-    /// The members recorded on this node's disk that it hasn't seen since, and with `partition = "majority"` the seeds
-    /// that aren't in the view. They are the only evidence of other nodes once all nodes on this side have restarted.
+    /// Unreachable nodes: the members recorded on this node's disk that it hasn't seen since, and with `partition =
+    /// "majority"` the seeds that aren't in the view. They are the only evidence of other nodes once all nodes on this
+    /// side have restarted.
     pub absent: Vec<String>,
 }
 
@@ -70,7 +72,7 @@ impl ClusterState {
         )
     }
 
-    /// Whether all members satisfy the predicate and no node is absent.
+    /// Whether all members satisfy the predicate and [`Self::absent`] lists no unreachable node.
     pub(crate) fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         self.absent.is_empty() && self.meets_threshold(is_counted, |counted, all| counted == all)
     }
@@ -92,7 +94,7 @@ impl ClusterState {
         })
     }
 
-    /// Whether so many nodes are absent that they may include all replicas of a slot.
+    /// Whether so many nodes are unreachable ([`Self::absent`]) that they may include all replicas of a slot.
     pub(crate) fn may_miss_all_replicas(&self) -> bool {
         self.absent.len() >= self.replication_factor()
     }
@@ -118,7 +120,7 @@ impl ClusterState {
         serving.required_replicas(self.copies, self.view.len())
     }
 
-    /// Whether the placement designates a node as a replica of a slot.
+    /// Whether a node is the preferred owner of a slot or one of its followers on the ring: a *designated replica*.
     pub(crate) fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
         self.placement
             .preference_list(slot)
@@ -126,7 +128,7 @@ impl ClusterState {
             .any(|replica| replica == node)
     }
 
-    /// The nodes that `owner` asks to confirm that it still owns a slot.
+    /// The nodes that `owner` asks for a lease, which confirms that it still owns a slot.
     pub(crate) fn grantors(
         &self,
         owner: Incarnation,

@@ -122,7 +122,7 @@ pub struct Candidate {
     pub member: Member,
     /// Its links.
     pub links: Links,
-    /// The nodes that left the view and that this member doesn't trust again yet, sorted.
+    /// The nodes that left the view and that this member doesn't readmit yet (flap damping), sorted.
     pub distrusted: Vec<IncarnationHash>,
 }
 

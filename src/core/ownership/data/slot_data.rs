@@ -52,11 +52,15 @@ pub struct SlotData {
     streams: SizedMap<Box<Stream>>,
     applied: AppliedOperations,
     detached: BTreeMap<Channel, Vec<DetachedEntry>>,
+    /// The idempotency keys.
     keys: LazyBox<IdempotencyKeys>,
     /// Keyed by inbox.
     users: SizedMap<UserRecord>,
+    /// The change ranges: which changes to records and idempotency keys this replica has applied.
     ranges: LazyBox<ChangeRanges>,
+    /// Tombstones of publications that the server API removed.
     removed: LazyBox<Removals>,
+    /// Webhook events that the backend hasn't acknowledged.
     events: LazyBox<EventQueue>,
     /// Values and jobs. They have their own fingerprint.
     pub values: LazyBox<ValueTable>,

@@ -37,14 +37,17 @@ const CAPACITY_MIN: usize = 4;
 #[derive(Clone, Debug)]
 pub struct Stream {
     options: ChannelOptions,
+    /// The epochs of the branch with their first offsets, oldest first.
     epoch_history: Vec<EpochStart>,
     entries: VecDeque<Entry>,
     /// Total size of the entries' messages.
     payload_bytes: usize,
     last_offset: u64,
+    /// Publications up to this offset are no longer retained.
     dropped_upto: u64,
     /// Publications up to this offset are committed.
     committed: u64,
+    /// When the stream last had a publication or interest.
     touched_at: Millis,
     /// Whether replicated data arrived since the last local append. The next publication then starts a new epoch.
     /// Otherwise, after an older replica has come back, it could get a position that was already assigned.

@@ -1,6 +1,7 @@
 //! The values of a slot: a replicated key-value table. Each key stores its last change, and the table's history records
-//! which changes it has applied. A deleted or expired value leaves a tombstone for a while, so that a guard detects the
-//! change. A job is a value that never expires: its expiry time is the end of its reservation by a worker.
+//! which changes it has applied. A deleted or expired value leaves a tombstone for a while, so that an optimistic check
+//! such as `WATCH` detects the change. A job is a value that never expires: its expiry time is the end of its
+//! reservation by a worker.
 //!
 //! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
 //! tombstones prevent deleted values from reappearing.
@@ -75,6 +76,7 @@ impl LastChange {
 pub struct ValueTable {
     /// The epoch of the last owner that operated on the table.
     epoch: Epoch,
+    /// Which changes the table has applied, like a version vector. Unrelated to the history of a channel.
     history: Option<ValueHistory>,
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,

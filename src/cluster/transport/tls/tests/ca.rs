@@ -11,6 +11,7 @@ use rcgen::{
 use super::DAY;
 use crate::identity::OperatorPem;
 
+/// A root or intermediate certificate authority (CA).
 pub(super) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate.

@@ -37,6 +37,7 @@ fn read_key(kind: u32) -> ReadKey {
     (ChannelOptions::default(), query)
 }
 
+/// The `Reads` under test, and the expected state of its queries.
 #[derive(Default)]
 struct Model {
     reads: Reads,

@@ -49,7 +49,7 @@ impl ReadThrottle {
         self.in_flight += 1;
     }
 
-    /// Records that a response has arrived, or that its query was abandoned.
+    /// Records that a response has arrived, or that its query has failed.
     pub(super) fn on_response(&mut self, cost: usize) {
         let cost = cost as u64 + RESPONSE_OVERHEAD_BYTES;
         self.in_flight = self.in_flight.saturating_sub(1);

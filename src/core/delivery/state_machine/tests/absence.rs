@@ -4,7 +4,7 @@ use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Five nodes with the default `partition`. The last one has a connection of alice, who has two attributes.
+/// Five nodes with the default `partition` setting. The last one has a connection of alice, who has two attributes.
 fn with_attributes() -> (Mesh, [Incarnation; 5]) {
     let (mut mesh, nodes) = five_nodes_without_values();
     mesh.stable_membership = None;

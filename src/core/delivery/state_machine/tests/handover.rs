@@ -71,7 +71,7 @@ fn a_claimant_waits_for_a_slow_snapshot_and_continues_its_stream() {
     let mut mesh = Mesh::new();
     let [owner, successor, replica] = mesh.roles();
     // The successor misses these publications. Each fills one snapshot chunk.
-    let absent = mesh.machines.remove(&successor).expect("a node");
+    let offline = mesh.machines.remove(&successor).expect("a node");
     mesh.set_view(&[owner, replica]);
     mesh.run(500);
     for _ in 0..PUBLISHED {
@@ -87,7 +87,7 @@ fn a_claimant_waits_for_a_slow_snapshot_and_continues_its_stream() {
     }
     mesh.machines.remove(&owner);
     mesh.set_view_on(&[replica], &[successor, replica], &[]);
-    mesh.machines.insert(successor, absent);
+    mesh.machines.insert(successor, offline);
     let chunks = withhold_snapshots(
         &mut mesh,
         successor,

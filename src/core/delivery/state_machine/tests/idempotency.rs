@@ -3,7 +3,7 @@ use super::await_applied::{room, subscribe};
 use super::*;
 
 impl Mesh {
-    fn publish_keyed(&mut self, node: Incarnation, data: &'static str, key: &str) -> u64 {
+    fn publish_idempotent(&mut self, node: Incarnation, data: &'static str, key: &str) -> u64 {
         let message = Arc::new(Message { data: data.into(), ..Message::default() });
         let key = Some(key.into());
         self.start_ephemeral_request(
@@ -44,18 +44,18 @@ fn a_publication_is_delivered_once_per_key_even_after_the_owner_dies() {
     for copies in [2, 3] {
         let (mut mesh, [owner, follower, third]) = Mesh::with_room(copies);
         for _ in 0..2 {
-            let published = mesh.publish_keyed(follower, "1", "k");
+            let published = mesh.publish_idempotent(follower, "1", "k");
             mesh.assert_published(published);
         }
         assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
         mesh.copies = 2;
         mesh.kill(owner);
         mesh.run(1_000);
-        let retry = mesh.publish_keyed(third, "1", "k");
+        let retry = mesh.publish_idempotent(third, "1", "k");
         mesh.run(200);
         mesh.assert_published(retry);
         assert_eq!(mesh.take_publications(), []);
-        let other = mesh.publish_keyed(third, "2", "l");
+        let other = mesh.publish_idempotent(third, "2", "l");
         mesh.run(200);
         mesh.assert_published(other);
         assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
@@ -102,12 +102,12 @@ fn a_channel_with_history_can_store_only_the_key() {
         assert_eq!(mesh.replies.remove(&number), Some(expected.clone()));
     }
     // Stored publications share the same keys.
-    let keyed = |data: &'static str, key: &str| {
+    let idempotent = |data: &'static str, key: &str| {
         let message = Arc::new(Message { data: data.into(), ..Message::default() });
         RequestKind::Operation(OperationBody::Publish { message, key: Some(key.into()) })
     };
-    assert_eq!(mesh.request(follower, keyed("1", "k")), expected);
-    mesh.request(follower, keyed("2", "l"));
+    assert_eq!(mesh.request(follower, idempotent("1", "k")), expected);
+    mesh.request(follower, idempotent("2", "l"));
     mesh.request(follower, key_only_publication("2", "l"));
     assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
     mesh.kill(owner);
@@ -141,15 +141,15 @@ fn a_key_only_publication_is_delivered_even_if_its_slot_moves() {
 #[test]
 fn a_duplicate_key_blocks_no_other_publication() {
     let (mut mesh, [owner, follower, third]) = Mesh::with_room(2);
-    let first = mesh.publish_keyed(follower, "1", "k");
+    let first = mesh.publish_idempotent(follower, "1", "k");
     mesh.run(100);
     mesh.assert_published(first);
     mesh.take_publications();
     // The next follower gets no complete snapshot, so the number of replicas of the first publication is unknown.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
     mesh.kill(owner);
-    mesh.publish_keyed(third, "1", "k");
-    let other = mesh.publish_keyed(third, "2", "l");
+    mesh.publish_idempotent(third, "1", "k");
+    let other = mesh.publish_idempotent(third, "2", "l");
     mesh.run(500);
     mesh.assert_published(other);
     assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);

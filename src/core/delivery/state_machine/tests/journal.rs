@@ -11,11 +11,12 @@ use orbweb_protocol::ids::Slot;
 struct Disks(BTreeMap<Incarnation, Vec<u8>>);
 
 impl Disks {
+    /// Enables the journal on all nodes, and gives each an in-memory file.
     fn attach(mesh: &mut Mesh) -> Self {
         let nodes = mesh.machines.iter_mut().map(|(node, machine)| {
             machine.disk().enable_journal([]);
             let (cluster, name) = ("shop".to_owned(), "n1".parse().expect("a valid name"));
-            let head = SegmentHeader {
+            let header = SegmentHeader {
                 format: FORMAT,
                 cluster,
                 slots: SLOTS,
@@ -24,7 +25,7 @@ impl Disks {
                 first_file_of_run: 1,
             };
             let mut bytes = Vec::new();
-            append(&mut bytes, &Record::Header(head)).expect("records are serializable");
+            append(&mut bytes, &Record::Header(header)).expect("records are serializable");
             (*node, bytes)
         });
         Self(nodes.collect())
@@ -39,8 +40,8 @@ impl Disks {
             while more {
                 let batch = machine.disk().take_batch(Millis(mesh.now), &[]);
                 more = batch.has_more;
-                let uptime = Record::ClusterTime { ms: mesh.now };
-                for record in [uptime].into_iter().chain(batch.into_records()) {
+                let cluster_time = Record::ClusterTime { ms: mesh.now };
+                for record in [cluster_time].into_iter().chain(batch.into_records()) {
                     append(bytes, &record).expect("records are serializable");
                 }
             }
@@ -157,12 +158,12 @@ fn the_journal_matches_the_data_in_memory() {
         disks.sync(&mut mesh);
         disks.check(&mesh);
     }
-    let keyed = Message { data: "once".into(), ..Message::default() };
-    let keyed = RequestKind::Operation(OperationBody::Publish {
-        message: Arc::new(keyed),
+    let idempotent = Message { data: "once".into(), ..Message::default() };
+    let idempotent = RequestKind::Operation(OperationBody::Publish {
+        message: Arc::new(idempotent),
         key: Some("key".into()),
     });
-    mesh.request(Incarnation(1), keyed);
+    mesh.request(Incarnation(1), idempotent);
     assert!(matches!(remove(&mut mesh, Incarnation(1)), Reply::Changed { .. }));
     mesh.publish(Incarnation(2), "after the removal");
     disks.sync(&mut mesh);
@@ -260,6 +261,7 @@ fn user_records_on_disk_are_not_dropped_because_of_their_age() {
     assert_eq!(record.map(|it| it.changes().count()), Some(1));
 }
 
+/// The ranges are change ranges, which a cluster with older nodes does not record.
 #[test]
 fn records_without_ranges_are_not_restored_after_a_long_downtime() {
     let mut mesh = Mesh::new();
@@ -313,8 +315,8 @@ fn a_slow_disk_costs_no_memory_and_catches_up() {
 const GOLDEN: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/fixtures/golden/data-1/0000000001.orbweb");
 
-/// A publication with the key "once".
-fn keyed() -> RequestKind {
+/// A publication with the idempotency key "once".
+fn idempotent() -> RequestKind {
     let message = Message { data: "once".into(), ..Message::default() };
     RequestKind::Operation(OperationBody::Publish {
         message: Arc::new(message),
@@ -332,7 +334,7 @@ fn write_golden() {
     mesh.publish(Incarnation(2), "removed");
     remove(&mut mesh, Incarnation(2));
     mesh.publish(Incarnation(2), "a");
-    mesh.request(Incarnation(1), keyed());
+    mesh.request(Incarnation(1), idempotent());
     mesh.set_attribute(Incarnation(3), "size", "large");
     disks.sync(&mut mesh);
     let [owner, follower, _] = mesh.roles();
@@ -359,6 +361,6 @@ fn every_version_reads_the_first_file_format() {
         attributes.map(|(key, value)| (key.to_owned(), value.to_owned()))
     );
     assert_eq!(mesh.history_len(node), Ok(3), "`a`, `once`, and the next owner's publication");
-    mesh.request(node, keyed());
+    mesh.request(node, idempotent());
     assert_eq!(mesh.history_len(node), Ok(3), "its key is known");
 }

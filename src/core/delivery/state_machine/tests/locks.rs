@@ -66,12 +66,12 @@ fn add_gateway(mesh: &mut Mesh) -> Incarnation {
 /// Disconnects the owner until `meanwhile` has run. The other two nodes take over its slots.
 fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
     let all @ [owner, successor, third] = mesh.roles();
-    let absent = mesh.machines.remove(&owner).expect("an owner");
+    let offline = mesh.machines.remove(&owner).expect("an owner");
     mesh.drop_if = |_| false;
     mesh.set_view(&[successor, third]);
     mesh.run(500);
     meanwhile(mesh);
-    mesh.machines.insert(owner, absent);
+    mesh.machines.insert(owner, offline);
     mesh.set_view(&all);
     mesh.run(2_000);
 }

@@ -36,6 +36,7 @@ impl Mesh {
         }
     }
 
+    /// Publishes 10 kB to the channel with this number.
     fn fill(&mut self, number: usize) -> Result<(), ErrorCode> {
         self.gossip();
         match self.request_on(Incarnation(1), channel(number), large_publication()) {
@@ -180,21 +181,21 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     let mut mesh = Mesh::new();
     let [owner, follower, gateway] = mesh.roles();
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
-    let keyed = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
+    let idempotent = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
     let position = |reply: Reply| match reply {
         Reply::Published { position: Some(position), .. } => position,
         other => panic!("no position: {other:?}"),
     };
     mesh.publish(gateway, "0");
-    let first = position(mesh.request(gateway, keyed.clone()));
+    let first = position(mesh.request(gateway, idempotent.clone()));
     assert_eq!(first.offset, 2);
     (0..2 * OPTIONS.history_size).for_each(|_| mesh.publish(gateway, "later"));
-    assert_eq!(position(mesh.request(gateway, keyed.clone())), first);
-    assert_eq!(position(mesh.request(owner, keyed.clone())), first, "on any gateway");
+    assert_eq!(position(mesh.request(gateway, idempotent.clone())), first);
+    assert_eq!(position(mesh.request(owner, idempotent.clone())), first, "on any gateway");
     mesh.kill(owner);
     // The owner returns the position once another node has a replica again.
     mesh.run(500);
-    assert_eq!(position(mesh.request(gateway, keyed.clone())), first, "the follower knows it");
+    assert_eq!(position(mesh.request(gateway, idempotent.clone())), first, "the follower knows it");
     // Nodes that join later get the key with a snapshot.
     let newcomers = [9, 10].map(Incarnation);
     mesh.machines
@@ -206,5 +207,5 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
         mesh.kill(original);
     }
     mesh.run(3_000);
-    assert_eq!(position(mesh.request(newcomers[0], keyed)), first);
+    assert_eq!(position(mesh.request(newcomers[0], idempotent)), first);
 }

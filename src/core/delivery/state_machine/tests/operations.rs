@@ -58,7 +58,7 @@ fn a_change_whose_response_is_lost_is_applied_once() {
 }
 
 #[test]
-fn a_duplicate_of_an_uncommitted_keyed_publication_blocks_nothing() {
+fn a_duplicate_of_an_uncommitted_idempotent_publication_blocks_nothing() {
     let mut mesh = Mesh::new();
     let [owner, _, gateway] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
@@ -90,7 +90,7 @@ fn a_duplicate_of_an_uncommitted_keyed_publication_blocks_nothing() {
 }
 
 #[test]
-fn a_duplicate_keyed_publication_is_acknowledged_once_two_nodes_store_it() {
+fn a_duplicate_idempotent_publication_is_acknowledged_once_two_nodes_store_it() {
     let mut mesh = Mesh::new();
     let [owner, _, gateway] = mesh.roles();
     let size = OPTIONS.history_size;

@@ -72,7 +72,7 @@ fn a_claimant_with_fewer_promises_than_the_replication_factor_wins_no_slot() {
 }
 
 #[test]
-fn a_node_known_only_from_peers_is_awaited_no_longer_than_one_that_disappeared() {
+fn a_node_known_only_from_peers_is_awaited_no_longer_than_one_seen_failing() {
     let mut mesh = Mesh::new();
     let [dead, one, other] = mesh.roles();
     let newcomer = Incarnation(4);
@@ -95,7 +95,7 @@ fn a_node_known_only_from_peers_is_awaited_no_longer_than_one_that_disappeared()
 }
 
 #[test]
-fn a_new_node_learns_which_nodes_disappeared_before_it_joined() {
+fn a_new_node_learns_which_nodes_failed_before_it_joined() {
     let mut mesh = Mesh::new();
     let [dead, dead_too, one] = mesh.roles();
     let newcomer = Incarnation(4);
@@ -435,7 +435,7 @@ fn a_change_that_a_successor_may_have_overridden_is_not_acknowledged() {
 fn a_reappended_publication_keeps_its_idempotency_key() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
-    let keyed = |mesh: &mut Mesh, node| {
+    let publish_idempotent = |mesh: &mut Mesh, node| {
         let message = Arc::new(Message { data: "1".into(), ..Message::default() });
         mesh.start_request(
             node,
@@ -445,7 +445,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
     };
     // Only the owner has the publication when the others continue without it.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
-    keyed(&mut mesh, owner);
+    publish_idempotent(&mut mesh, owner);
     let old = mesh.machines.remove(&owner).expect("an owner");
     mesh.drop_if = |_| false;
     mesh.set_view(&[follower, third]);
@@ -464,7 +464,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
     );
     mesh.kill(owner);
     mesh.drop_if = |_| false;
-    keyed(&mut mesh, third);
+    publish_idempotent(&mut mesh, third);
     mesh.run(1_000);
     assert_eq!(mesh.history_len(third), Ok(2));
 }
@@ -528,7 +528,7 @@ fn a_snapshot_transfer_lost_with_a_link_is_retried_on_reconnect() {
 }
 
 #[test]
-fn a_leaving_node_waits_for_members_that_disappeared_recently() {
+fn a_leaving_node_waits_for_members_that_became_unreachable_recently() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
     mesh.publish(owner, "1");

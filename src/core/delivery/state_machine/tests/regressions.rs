@@ -30,11 +30,11 @@ fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_da
     mesh.kill(dead);
     mesh.run(1_000);
     let slot = alice().slot(SLOTS);
-    let head =
+    let last_position =
         mesh.machines[&owner].ownership().slot_data(slot).expect("a replica").last_positions()[0]
             .position;
     let is_reset = |mesh: &mut Mesh| {
-        let position = Some(Position { offset: head.offset + 5, ..head });
+        let position = Some(Position { offset: last_position.offset + 5, ..last_position });
         let channel =
             ChannelInterest { channel: alice(), options: OPTIONS, position, present: vec![] };
         let interest = SlotInterest { slot, channels: vec![channel] };
@@ -104,11 +104,11 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     // The snapshot continues alice's inbox from a position that the owner doesn't have.
     let slot_data = |mesh: &Mesh| mesh.machines[&owner].ownership().slot_data(slot).cloned();
     let mut theirs = slot_data(&mesh).expect("a replica");
-    let head = theirs.last_positions()[0].position;
-    let at = |offset| Position { offset, ..head };
+    let last_position = theirs.last_positions()[0].position;
+    let at = |offset| Position { offset, ..last_position };
     for number in 2..=4 {
         let operation = OperationId { gateway: third, number };
-        let stream_epoch = (head.epoch.epoch, head.epoch.index);
+        let stream_epoch = (last_position.epoch.epoch, last_position.epoch.index);
         theirs.append(
             &alice(),
             OPTIONS,
@@ -119,8 +119,8 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
             Millis(mesh.now),
         );
     }
-    let have = [LastPosition { channel: alice(), position: at(3) }];
-    let mut snapshots = theirs.snapshot_parts(slot, &have, Millis(mesh.now));
+    let known_positions = [LastPosition { channel: alice(), position: at(3) }];
+    let mut snapshots = theirs.snapshot_parts(slot, &known_positions, Millis(mesh.now));
     let mut names = (0..).map(|n| Channel::parse(&format!("c{n}")).expect("a valid name"));
     let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("a channel in the slot");
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: replica }, index: 1 };

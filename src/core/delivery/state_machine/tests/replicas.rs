@@ -52,6 +52,7 @@ fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
     restarted
 }
 
+/// Ends the partition, and lets the cluster converge.
 pub(super) fn heal(mesh: &mut Mesh) {
     mesh.partitioned.clear();
     mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
@@ -84,6 +85,7 @@ fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
     assert_eq!(missing_values(&mesh), MissingValues::default());
 }
 
+/// A seed is absent if it is not in the view.
 #[test]
 fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
@@ -105,6 +107,7 @@ fn no_slot_waits_in_a_cluster_that_never_had_values() {
     assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(true));
 }
 
+/// To abandon values is to force an unclean failover.
 #[test]
 fn an_operator_can_abandon_the_values_of_missing_replicas() {
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
@@ -191,7 +194,7 @@ fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_dele
     assert_eq!(is_granted(mesh.request(rest[0], unlock())), Ok(false));
     assert_eq!(missing_values(&mesh).nodes.len(), 2);
     heal(&mut mesh);
-    // The owner has just seen the earlier processes disappear.
+    // The owner has just seen the earlier incarnations fail.
     mesh.run(2_000);
     assert_eq!(lock_holder(mesh.request(owner, read())), None);
     assert_eq!(missing_values(&mesh), MissingValues::default());

@@ -25,13 +25,13 @@ fn a_higher_factor_replicates_immediately_and_then_survives_two_failures() {
     mesh.set_replication_factor(3, &nodes);
     let ReplicationReport {
         required,
-        replication_factor: wanted,
-        configured: set,
-        repairable: unrepaired,
+        replication_factor,
+        configured,
+        repairable,
         ..
     } = mesh.report(owner);
     assert_eq!(
-        (required, wanted, set, unrepaired),
+        (required, replication_factor, configured, repairable),
         (3, 3, 2, 1),
         "the node is still configured for two replicas"
     );

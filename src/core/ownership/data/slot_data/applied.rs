@@ -10,8 +10,8 @@ use orbweb_protocol::small_map::SmallMap;
 /// Maximum number of gateways whose last operation number a slot tracks. Above it, the numbers of gateways that have
 /// left the cluster are discarded immediately.
 const GATEWAYS_MAX: usize = 1_024;
-/// Maximum number of gaps tracked per slot. Above it, a gateway's oldest gap is evicted, along with the numbers before
-/// it.
+/// Maximum number of gaps in operation numbers (see `Gaps`) that are tracked per slot. Above it, a gateway's oldest gap
+/// is evicted, along with the numbers before it.
 pub const GAPS_MAX: usize = 256;
 /// Size of one gap entry. B-tree nodes are one third empty.
 const GAP_BYTES: usize = size_of::<(OperationId, u64)>() / 2 * 3;

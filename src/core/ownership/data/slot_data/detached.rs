@@ -124,7 +124,7 @@ impl SlotData {
             let mut positions = HashMap::new();
             if let Some(mut stream) = self.streams.get_mut(&channel) {
                 stream.force_new_epoch();
-                stream.announce_gaps_before(
+                stream.report_gaps_before(
                     detached.iter().map(|it| it.entry.publication.position()),
                 );
             }

@@ -19,13 +19,15 @@ pub const EVENTS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of epochs for which a slot tracks delivery progress. The oldest are evicted first, and their events
 /// would be delivered twice if a node came back with them.
 pub const EVENT_EPOCHS_MAX: usize = 64;
-/// Size of an event, excluding the name of its subject. B-tree nodes are one third empty.
+/// Size of an event, excluding the name of its channel. B-tree nodes are one third empty.
 const EVENT_OVERHEAD_BYTES: usize = size_of::<(Stamp, UndeliveredEvent)>() / 2 * 3 + ALLOC_OVERHEAD;
 
 /// An event that the backend hasn't acknowledged.
 #[derive(Clone, Debug)]
 struct UndeliveredEvent {
+    /// The channel that the event is about, or the user's inbox.
     subject: Channel,
+    /// True if a user, connection or subscriber has arrived; false if it has left.
     joined: bool,
     occurred_at: Millis,
     detail: Option<Box<EventDetail>>,
@@ -69,7 +71,7 @@ impl EventQueue {
     fn add(&mut self, event: PendingEvent, now: Millis) {
         let PendingEvent { stamp, subject, is_present: joined, ago_ms, detail } = event;
         let is_done =
-            self.progress.get(&stamp.epoch).is_some_and(|is_done| stamp.index <= is_done.up_to);
+            self.progress.get(&stamp.epoch).is_some_and(|it| stamp.index <= it.up_to);
         if is_done || self.pending.contains_key(&stamp) {
             return;
         }
@@ -79,8 +81,8 @@ impl EventQueue {
         while self.pending.len() > EVENTS_MAX || self.bytes > EVENTS_BYTES_MAX {
             let Some((Stamp { epoch, index }, stored)) = self.pending.pop_first() else { break };
             self.bytes -= stored.bytes();
-            let is_done = self.progress_of(epoch);
-            (is_done.up_to, is_done.dropped) = (index.max(is_done.up_to), is_done.dropped + 1);
+            let watermark = self.progress_of(epoch);
+            (watermark.up_to, watermark.dropped) = (index.max(watermark.up_to), watermark.dropped + 1);
         }
     }
 

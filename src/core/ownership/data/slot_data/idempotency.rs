@@ -199,7 +199,7 @@ impl IdempotencyKeys {
         known.filter(move |key_use| key_use.expires_at > now).map(|key_use| key_use.operation)
     }
 
-    /// The versions that a later one of the same epoch has superseded, by channel.
+    /// The versions that a later one of the same version epoch has superseded, by channel.
     fn superseded(&self) -> BTreeMap<&Channel, Vec<&Arc<str>>> {
         let versions = self.uses.keys().filter(|(_, key)| is_version(key));
         let following = versions.clone().skip(1);

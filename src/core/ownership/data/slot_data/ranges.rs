@@ -1,5 +1,6 @@
 //! Tracks which changes to attributes, subscriptions and idempotency keys a replica has applied, as index ranges per
-//! epoch. Ranges outlive expired data, so replicas can compare them and distinguish "deleted" from "never received".
+//! epoch. These *change ranges* outlive expired data, so replicas can compare them and distinguish "deleted" from
+//! "never received".
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::data::lazy_box::HasEmpty;
@@ -7,8 +8,8 @@ use orbweb_protocol::peer::ChangeRange;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::StampedChange;
 
-/// Maximum number of ranges per slot. There is usually one for each owner that made such changes. Above the limit, the
-/// oldest are evicted, and a field from such an epoch counts as never received.
+/// Maximum number of change ranges per slot. There is usually one for each owner that made such changes. Above the
+/// limit, the oldest are evicted, and a field from such an epoch counts as never received.
 pub const RANGES_MAX: usize = 32;
 
 /// The change ranges of one replica.
@@ -30,7 +31,7 @@ impl PartialEq for ChangeRanges {
     }
 }
 
-/// Whether a replica with these ranges has applied a record change.
+/// Whether a replica with these change ranges has applied a record change.
 pub(super) fn cover(
     ranges: &[ChangeRange],
     StampedChange { stamp, change }: &StampedChange,

@@ -40,7 +40,7 @@ impl SlotData {
         record.apply(stamped, ttl_ms, now);
     }
 
-    /// Records that this replica has applied the changes in a range.
+    /// Records that this replica has applied the changes in a change range.
     pub fn record_range(&mut self, range: Option<ChangeRange>, now: Millis) {
         if let Some(range) = range {
             self.invalidate_digest();
@@ -87,8 +87,8 @@ impl SlotData {
         theirs.into_iter().for_each(|range| self.ranges.add(range, now));
     }
 
-    /// Drops the fields that another replica is missing, or has an older change for, although its ranges cover their
-    /// changes.
+    /// Drops the fields that another replica is missing, or has an older change for, although its change ranges cover
+    /// their changes.
     fn drop_deleted(&mut self, users: &[UserSnapshot], theirs: &[ChangeRange]) {
         let fields = users.iter().flat_map(|snapshot| {
             snapshot
@@ -138,7 +138,7 @@ impl SlotData {
         self.users.for_each_mut(|record| record.touch(now));
     }
 
-    /// Discards the data that other nodes may have deleted without a trace during this node's absence. Deletions
+    /// Discards the data that other nodes may have deleted without a trace while this node was offline. Deletions
     /// covered by the value history or by the change ranges are detectable.
     pub fn discard_after_absence(&mut self, absent_ms: u64) {
         if absent_ms >= STALE_VALUES_MS && !self.values.has_history() {
@@ -161,7 +161,7 @@ impl SlotData {
         if has_dropped {
             self.invalidate_digest();
         }
-        // Ranges without their records would imply that those records were deleted.
+        // Change ranges without their records would imply that those records were deleted.
         if has_dropped || now.since(self.ranges.touched_at) >= RECORD_TTL_MIN_MS {
             self.drop_ranges();
         }

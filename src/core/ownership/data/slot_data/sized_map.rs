@@ -168,9 +168,9 @@ mod tests {
     /// A step that changes the data of one of two nodes.
     #[derive(Clone, Debug)]
     enum Step {
-        Publish { channel: u8, bytes: usize, keyed: bool },
+        Publish { channel: u8, bytes: usize, has_key: bool },
         Commit,
-        Wait { ms: u64, owned: bool },
+        Wait { ms: u64, is_owner: bool },
         Pull,
         Set { user: u8, bytes: usize },
         Delete { user: u8 },
@@ -180,9 +180,9 @@ mod tests {
     fn step() -> impl Strategy<Value = (bool, Step)> {
         let step = prop_oneof![
             6 => (0..3_u8, 0..2_000_usize, any::<bool>())
-                .prop_map(|(channel, bytes, keyed)| Step::Publish { channel, bytes, keyed }),
+                .prop_map(|(channel, bytes, has_key)| Step::Publish { channel, bytes, has_key }),
             2 => Just(Step::Commit),
-            2 => (0..200_000_u64, any::<bool>()).prop_map(|(ms, is_owner)| Step::Wait { ms, owned: is_owner }),
+            2 => (0..200_000_u64, any::<bool>()).prop_map(|(ms, is_owner)| Step::Wait { ms, is_owner }),
             2 => Just(Step::Pull),
             2 => (0..3_u8, 0..100_usize).prop_map(|(user, bytes)| Step::Set { user, bytes }),
             1 => (0..3_u8).prop_map(|user| Step::Delete { user }),
@@ -212,15 +212,15 @@ mod tests {
             let parts = self.replicas[1 - node].snapshot_parts(Slot(0), &[], now);
             let slot_data = &mut self.replicas[node];
             match step {
-                Step::Publish { channel, bytes, keyed } => {
+                Step::Publish { channel, bytes, has_key } => {
                     let data = vec![b'x'; *bytes].into();
                     let message = Arc::new(Message { data, ..Message::default() });
-                    let key = keyed.then(|| format!("key-{}", bytes % 7).into());
+                    let key = has_key.then(|| format!("key-{}", bytes % 7).into());
                     let (channel, stamp) = (numbered_channel("c", *channel), (epoch, number));
                     slot_data.append(&channel, OPTIONS, stamp, operation, message, key, now);
                 }
                 Step::Commit => slot_data.commit_all(Epoch::NONE),
-                Step::Wait { ms, owned: is_owner } => {
+                Step::Wait { ms, is_owner } => {
                     self.now = now + *ms;
                     slot_data.expire(self.now, *is_owner);
                     for (channel, position) in slot_data.idle_streams(self.now) {

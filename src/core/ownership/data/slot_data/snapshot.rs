@@ -36,7 +36,7 @@ impl SlotData {
         let known_positions: BTreeMap<&Channel, Position> =
             known_positions.iter().map(|last| (&last.channel, last.position)).collect();
         let mut builder = SnapshotBuilder::new(slot);
-        // Events go before the records that would make them look delivered.
+        // Webhook events go before the records that would make them look delivered.
         for snapshot in self.events.snapshot_chunks(SNAPSHOT_PART_BYTES, now) {
             builder.part_for(snapshot.size_bytes()).extensions_mut().add_events(snapshot);
         }
@@ -49,8 +49,8 @@ impl SlotData {
                 snapshot.fields.iter().map(|f| f.stamped.change.len() + ENTRY_OVERHEAD_BYTES).sum();
             builder.part_for(bytes).users.push(snapshot);
         }
-        // Keys go before the publications that used them: after each part, an owner appends detached publications, and
-        // must know their keys by then.
+        // Idempotency keys go before the publications that used them: after each part, an owner appends detached
+        // publications, and must know their keys by then.
         for (channel, key, key_use) in self.keys.all() {
             let (channel, key, ttl_ms) =
                 (channel.clone(), key.clone(), key_use.expires_at.since(now));
@@ -205,7 +205,7 @@ impl SnapshotBuilder {
         SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None }
     }
 
-    /// Marks the parts so far as containing all records and keys of a replica with these change ranges.
+    /// Marks the parts so far as containing all records and idempotency keys of a replica with these change ranges.
     fn finish_records(&mut self, ranges: &[ChangeRange]) {
         if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
             earlier

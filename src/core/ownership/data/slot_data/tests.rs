@@ -131,7 +131,7 @@ fn a_snapshot_contains_only_missing_entries() {
     assert!(parts.iter().flat_map(|p| &p.streams).all(|stream| stream.entries.is_empty()));
 }
 
-fn append_keyed(slot_data: &mut SlotData, number: u64, now: Millis) -> OperationId {
+fn append_idempotent(slot_data: &mut SlotData, number: u64, now: Millis) -> OperationId {
     let channel = Channel::parse("keyed").expect("a name");
     let operation = OperationId { gateway: Incarnation(2), number };
     let stamp = (Epoch { term: 1, owner: Incarnation(1) }, number);
@@ -142,16 +142,16 @@ fn append_keyed(slot_data: &mut SlotData, number: u64, now: Millis) -> Operation
 
 #[test]
 fn an_idle_stream_is_restored_while_there_may_be_interest_in_it() {
-    for (keyed, seconds, from_owner, stored) in [
+    for (has_key, seconds, from_owner, stored) in [
         (false, 121, false, 1),
         (false, 140, false, 0),
         (false, 140, true, 1),
         (true, 140, false, 1),
         (true, 301, false, 0),
     ] {
-        let mut ours = with_publications(u64::from(!keyed), 10);
-        if keyed {
-            append_keyed(&mut ours, 1, NOW);
+        let mut ours = with_publications(u64::from(!has_key), 10);
+        if has_key {
+            append_idempotent(&mut ours, 1, NOW);
         }
         let now = NOW + seconds * 1_000;
         ours.expire(now, false);
@@ -159,7 +159,7 @@ fn an_idle_stream_is_restored_while_there_may_be_interest_in_it() {
         for part in ours.snapshot_parts(Slot(1), &[], now) {
             assert!(theirs.merge_from(part, from_owner, now));
         }
-        assert_eq!(theirs.last_positions().len(), stored, "{keyed} {seconds} {from_owner}");
+        assert_eq!(theirs.last_positions().len(), stored, "{has_key} {seconds} {from_owner}");
     }
 }
 
@@ -167,14 +167,14 @@ fn an_idle_stream_is_restored_while_there_may_be_interest_in_it() {
 fn a_key_reused_after_its_ttl_maps_to_the_new_operation() {
     let (channel, key) = (Channel::parse("keyed").expect("a name"), Arc::from("order-7"));
     let mut slot_data = SlotData::default();
-    let first = append_keyed(&mut slot_data, 1, NOW);
+    let first = append_idempotent(&mut slot_data, 1, NOW);
     assert_eq!(
         slot_data.operation_of_key(&channel, &key, NOW + (IDEMPOTENCY_TTL_MS - 1)),
         Some(first)
     );
     let later = NOW + IDEMPOTENCY_TTL_MS;
     assert_eq!(slot_data.operation_of_key(&channel, &key, later), None);
-    let second = append_keyed(&mut slot_data, 2, later);
+    let second = append_idempotent(&mut slot_data, 2, later);
     assert_eq!(slot_data.operation_of_key(&channel, &key, later), Some(second));
     slot_data.expire(later, false);
     assert_eq!(slot_data.idempotency_keys().find(second), Some(&key));
@@ -185,7 +185,7 @@ fn a_key_reused_after_its_ttl_maps_to_the_new_operation() {
 fn a_key_with_two_operations_maps_to_the_stored_one() {
     let (channel, key) = (Channel::parse("keyed").expect("a name"), Arc::from("order-7"));
     let mut slot_data = SlotData::default();
-    let stored = append_keyed(&mut slot_data, 2, NOW);
+    let stored = append_idempotent(&mut slot_data, 2, NOW);
     let dropped = OperationId { gateway: Incarnation(1), number: 1 };
     let snapshot = KeySnapshot {
         channel: channel.clone(),
@@ -209,7 +209,7 @@ fn a_key_with_two_operations_maps_to_the_stored_one() {
 fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     let channel = Channel::parse("keyed").expect("a name");
     let (mut ours, mut theirs) = (SlotData::default(), SlotData::default());
-    append_keyed(&mut ours, 1, NOW);
+    append_idempotent(&mut ours, 1, NOW);
     let operation = OperationId { gateway: Incarnation(3), number: 1 };
     let stamp = (Epoch { term: 2, owner: Incarnation(7) }, 1);
     let (message, key) = (Arc::new(Message::default()), Some("order-7".into()));
@@ -399,7 +399,7 @@ fn the_latest_detached_publications_stay() {
 fn a_reappended_publication_starts_a_new_epoch() {
     let channel = Channel::parse("keyed").expect("a name");
     let mut slot_data = SlotData::default();
-    append_keyed(&mut slot_data, 7, NOW);
+    append_idempotent(&mut slot_data, 7, NOW);
     let current = slot_data.last_positions()[0].position;
     // Its sender sent it earlier, and another owner accepted it.
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(9) }, index: 1 };

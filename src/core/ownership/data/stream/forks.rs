@@ -33,8 +33,8 @@ pub(crate) struct ForkTable {
     epochs: BTreeMap<StreamEpoch, ForkStart>,
     positions: BTreeMap<Position, OperationId>,
     gaps: Gaps,
-    /// For each epoch, the offset up to which it is *merged*: its publications are on this branch, or were announced as
-    /// a gap. If another replica of the fork has dropped some of them, that is not a new gap.
+    /// For each epoch, the offset up to which it is *merged*: its publications are on this branch, or were reported to
+    /// clients as a gap. If another replica of the fork has dropped some of them, that is not a new gap.
     merged: BTreeMap<StreamEpoch, u64>,
 }
 
@@ -162,7 +162,7 @@ impl Forks {
         self.gaps.values().copied()
     }
 
-    /// Whether a fork's publications up to this position are on this branch, or were announced as a gap.
+    /// Whether a fork's publications up to this position are on this branch, or were reported to clients as a gap.
     pub(super) fn has_merged(&self, position: Position) -> bool {
         covers(&self.merged, position)
     }
@@ -339,12 +339,12 @@ impl Stream {
         // The last dropped position is enough: a client that is past it has seen the earlier ones, or was notified of
         // their loss.
         if let Some(last) = last.filter(|last| self.is_on_fork(*last)) {
-            self.announce_gap(last);
+            self.report_gap(last);
         }
     }
 
     /// Updates the gaps when this branch wins over another one, because they had diverged or because this one extends
-    /// the other. The winner's gaps remain. A gap that was announced only to the loser's clients is announced again
+    /// the other. The winner's gaps remain. A gap that was reported only to the loser's clients is reported again
     /// here. That is unnecessary if the loser has since `dropped` everything up to the gap: a client that is past the
     /// dropped publications was notified of the gap, too.
     pub(super) fn inherit_gaps(
@@ -354,9 +354,9 @@ impl Stream {
     ) {
         for (last, gap_end) in &loser.gaps {
             let known = winner.gaps.contains_key(last) || winner.has_merged(*last);
-            let announced = (1..=dropped).contains(gap_end);
-            if !known && !announced && self.is_on_fork(*last) {
-                self.announce_gap(*last);
+            let reported = (1..=dropped).contains(gap_end);
+            if !known && !reported && self.is_on_fork(*last) {
+                self.report_gap(*last);
             } else {
                 merge_max(&mut self.forks.gaps, [(*last, 0)]);
             }
@@ -372,15 +372,15 @@ impl Stream {
 
     /// Updates the gaps after a snapshot of the same branch was merged. `ours` includes the last offset before the
     /// merge. A gap that both replicas knew remains. If only one knew it, clients of the other may have passed it
-    /// without notice, so it is announced again. The exception is a snapshot from the slot's owner, whose clients were
+    /// without notice, so it is reported again. The exception is a snapshot from the slot's owner, whose clients were
     /// notified.
     pub(super) fn merge_gaps(&mut self, ours: (&BranchState, u64), theirs: (&BranchState, bool)) {
         let ((ours, last_offset), (theirs, from_owner)) = (ours, theirs);
-        let mut unannounced = Vec::new();
+        let mut unreported = Vec::new();
         for (last, gap_end) in &theirs.gaps {
             let known = from_owner || ours.gaps.contains_key(last) || ours.has_merged(*last);
             if last_offset >= *gap_end && !known && self.is_on_fork(*last) {
-                unannounced.push(*last);
+                unreported.push(*last);
             }
         }
         for (last, gap_end) in &ours.gaps {
@@ -388,7 +388,7 @@ impl Stream {
                 && last_offset < *gap_end
                 && *gap_end <= self.last_offset
             {
-                unannounced.push(*last);
+                unreported.push(*last);
             }
         }
         for branch in [ours, theirs].into_iter().filter(|branch| !branch.gaps.is_empty()) {
@@ -397,7 +397,7 @@ impl Stream {
                 branch.gaps.iter().map(|(last, gap_end)| (*last, *gap_end)),
             );
         }
-        unannounced.into_iter().for_each(|last| self.announce_gap(last));
+        unreported.into_iter().for_each(|last| self.report_gap(last));
         self.enforce_gap_limit();
     }
 
@@ -407,7 +407,9 @@ impl Stream {
         self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at < position.offset)
     }
 
-    fn announce_gap(&mut self, last: Position) {
+    /// Records a gap at the end of this branch, so that clients learn of the loss. `last` is the fork's last dropped
+    /// position.
+    fn report_gap(&mut self, last: Position) {
         if is_disabled(Rule::ReportGap) {
             return;
         }
@@ -417,8 +419,8 @@ impl Stream {
     }
 
     /// Call this before appending the publications that have these positions on other branches. The owners of this
-    /// branch didn't know them, so they haven't announced the gaps before them either. This announces those gaps again.
-    pub fn announce_gaps_before(&mut self, positions: impl Iterator<Item = Position>) {
+    /// branch didn't know them, so they haven't reported the gaps before them either. This reports those gaps again.
+    pub fn report_gaps_before(&mut self, positions: impl Iterator<Item = Position>) {
         if self.forks.gaps.is_empty() {
             return;
         }
@@ -432,9 +434,9 @@ impl Stream {
             });
         }
         let gaps = self.forks.gaps.iter();
-        let unannounced = gaps.filter(|(last, gap_end)| **gap_end > 0 && covers(&passed, **last));
-        let unannounced: Vec<Position> = unannounced.map(|(last, _)| *last).collect();
-        unannounced.into_iter().for_each(|last| self.announce_gap(last));
+        let unreported = gaps.filter(|(last, gap_end)| **gap_end > 0 && covers(&passed, **last));
+        let unreported: Vec<Position> = unreported.map(|(last, _)| *last).collect();
+        unreported.into_iter().for_each(|last| self.report_gap(last));
     }
 
     /// Evicts the oldest gaps above the limit. No position before them can resume afterwards, whatever its client has
@@ -448,7 +450,7 @@ impl Stream {
     }
 
     /// Prunes forks that diverged before the oldest retained publication, since no position on them can resume. The
-    /// stream keeps the gaps and the merged offsets, so that it never announces a gap twice. Returns whether anything
+    /// stream keeps the gaps and the merged offsets, so that it never reports a gap twice. Returns whether anything
     /// was pruned.
     pub(super) fn prune_forks(&mut self) -> bool {
         self.forks.free_if_empty();

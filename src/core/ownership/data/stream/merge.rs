@@ -100,7 +100,7 @@ impl Stream {
     }
 
     /// Merges a snapshot into this stream. If the branches have diverged, the one with the higher epoch becomes the
-    /// stream. `from_owner` is set if the snapshot comes from the slot's owner, which has already announced its gaps to
+    /// stream. `from_owner` is set if the snapshot comes from the slot's owner, which has already reported its gaps to
     /// its clients.
     pub fn merge_from(
         &mut self,

@@ -14,7 +14,7 @@ impl UserRecord {
         now.since(self.touched_at) >= self.ttl_ms
     }
 
-    /// Discards the fields that other nodes may have deleted without a trace during this node's absence. Revocations
+    /// Discards the fields that other nodes may have deleted without a trace while this node was offline. Revocations
     /// stay, because only expiry removes them. So do changes whose deletion would be detectable (`is_tracked`).
     pub fn discard_after_absence(
         &mut self,

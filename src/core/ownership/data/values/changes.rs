@@ -56,7 +56,8 @@ impl ValueTable {
         self.history.is_some() && self.epoch == epoch
     }
 
-    /// The link for the change that the owner logs at `index`, or `None` if the table has no history.
+    /// The reference to the previous change, for the change that the owner logs at `index`, or `None` if the table has
+    /// no history.
     pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
         let history = self.history.as_ref()?;
         Some(ChangeLink { previous: history.last(self.epoch), index, merge_id: history.merge_id })

@@ -48,7 +48,7 @@ impl ValueTable {
         self.next_expiry = live.chain(tombstones).min().unwrap_or(Millis(u64::MAX));
     }
 
-    /// Keeps all tombstones for a full TTL from now, because missing replicas may come back with older values.
+    /// Keeps all tombstones for a full TTL from now, because unreachable replicas may come back with older values.
     pub fn keep_tombstones(&mut self, now: Millis) {
         self.keep_tombstones_until = now + TOMBSTONE_TTL_MS;
     }

@@ -1,7 +1,7 @@
 //! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
 //! owner never committed. Tables are merged key by key only if each has committed changes of its own: both sides of a
-//! partition have served, or the slot started empty while its replicas were missing. If both ran transactions on a key,
-//! the transactions of one table are rolled back, so that none stays half applied.
+//! partition have served, or the slot started empty while its replicas were unreachable. If both ran transactions on a
+//! key, the transactions of one table are rolled back, so that none stays half applied.
 //!
 //! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
 //! couldn't reproduce it: it installs the owner's table instead.

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
+/// The operation numbers of the publications that a client recovers from this position.
 fn numbers(stream: &Stream, position: Position) -> Vec<u64> {
     match stream.resume(position, READ_LEN_MAX) {
         Resume::Recovered(all) => all.iter().map(|p| p.message.time_ms).collect(),
@@ -127,7 +128,7 @@ fn a_fork_is_pruned_when_its_divergence_point_is_dropped() {
 }
 
 #[test]
-fn publications_dropped_by_another_branch_are_announced_as_a_gap() {
+fn publications_dropped_by_another_branch_are_reported_as_a_gap() {
     let (mut ours, mut theirs) = diverged(4);
     for number in 8..=12 {
         publish(&mut theirs, 2, number);
@@ -149,21 +150,21 @@ fn publications_dropped_by_another_branch_are_announced_as_a_gap() {
     }
     // A client that is past the dropped publications has no gap.
     assert_eq!(numbers(&ours, theirs.position()), [6, 7, 21, 22]);
-    // Merging the same replica again announces nothing new, even if it has dropped more since.
+    // Merging the same replica again reports nothing new, even if it has dropped more since.
     let gaps = |stream: &Stream| (stream.gaps().max(), stream.position());
-    let announced = gaps(&ours);
+    let reported = gaps(&ours);
     ours.merge(snapshot(&theirs, 0), NOW);
-    assert_eq!(gaps(&ours), announced);
+    assert_eq!(gaps(&ours), reported);
     let mut expired = theirs.clone();
     expired.expire(Millis(u64::MAX), false);
     assert!(expired.dropped_upto > dropped);
     ours.merge(snapshot(&expired, 0), NOW);
-    assert_eq!(gaps(&ours), announced);
-    // A follower adopts the gap and announces none of its own.
+    assert_eq!(gaps(&ours), reported);
+    // A follower adopts the gap and reports none of its own.
     let mut follower = third.clone();
     follower.merge(snapshot(&ours, 0), NOW);
-    assert_eq!(gaps(&follower), announced);
-    // But a node that advanced without knowing of the gap announces it after the publications that it has delivered.
+    assert_eq!(gaps(&follower), reported);
+    // But a node that advanced without knowing of the gap reports it after the publications that it has delivered.
     let (mut informed, mut advanced) = (third.clone(), third.clone());
     informed.merge(snapshot(&theirs, 0), NOW);
     let last_position = [21, 22].map(|number| publish(&mut advanced, 3, number))[1];
@@ -204,7 +205,7 @@ fn a_gap_moves_past_the_publications_of_a_replica_that_did_not_know_it() {
 }
 
 #[test]
-fn a_gap_is_announced_with_the_publications_after_it_even_if_the_branch_has_advanced() {
+fn a_gap_is_reported_with_the_publications_after_it_even_if_the_branch_has_advanced() {
     for history_size in [100, 2] {
         let (mut owner, fork) = branch_and_trimmed_fork();
         owner.options.history_size = history_size;
@@ -234,14 +235,14 @@ fn a_gap_is_announced_with_the_publications_after_it_even_if_the_branch_has_adva
         );
         // The follower becomes the owner, and appends the publications that only the other side has.
         follower
-            .announce_gaps_before(missing.iter().map(|(_, entry)| entry.publication.position()));
+            .report_gaps_before(missing.iter().map(|(_, entry)| entry.publication.position()));
         assert_eq!(follower.previous_for_clients(last_position).epoch, StreamEpoch::NONE);
         assert_eq!(follower.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
     }
 }
 
 #[test]
-fn a_gap_that_a_branch_has_trimmed_past_is_not_announced_again_on_another() {
+fn a_gap_that_a_branch_has_trimmed_past_is_not_reported_again_on_another() {
     let (mut branch, fork) = branch_and_trimmed_fork();
     branch.merge(snapshot(&fork, 0), NOW);
     let gap = branch.gaps().max().expect("a gap");
@@ -266,7 +267,7 @@ fn a_gap_that_a_branch_has_trimmed_past_is_not_announced_again_on_another() {
 }
 
 #[test]
-fn a_follower_adopts_a_gap_as_its_owner_announced_it() {
+fn a_follower_adopts_a_gap_as_its_owner_reported_it() {
     let (mut owner, fork) = branch_and_trimmed_fork();
     let mut follower = owner.clone();
     owner.merge(snapshot(&fork, 0), NOW);
@@ -311,7 +312,8 @@ fn the_merged_offsets_of_a_losing_branch_do_not_apply_to_the_winner() {
 }
 
 proptest! {
-    /// I11: merging snapshots of branches gives the same branch and the same forks in any order.
+    /// Invariant I11 of `docs/guarantees.md`: merging snapshots of branches gives the same branch and the same forks in
+    /// any order.
     #[test]
     fn branches_converge_in_any_merge_order(
         steps in proptest::collection::vec((0..4_usize, 1..4_u64, 0..4_usize), 4..12),
@@ -349,8 +351,8 @@ proptest! {
         prop_assert_eq!(&one, &grouped);
     }
 
-    /// I1: a resuming client gets everything that it hasn't seen, or is notified that it can't resume. This holds
-    /// wherever the branches diverged, whatever each dropped for its size limit, and in any merge order.
+    /// Invariant I1: a resuming client gets everything that it hasn't seen, or is notified that it can't resume. This
+    /// holds wherever the branches diverged, whatever each dropped for its size limit, and in any merge order.
     #[test]
     fn no_client_skips_dropped_publications_without_notice(
         size in 3..7_u32,

@@ -1,4 +1,5 @@
-//! Tests of tables with a history: which one wins, and what remains when two have diverged.
+//! Tests of tables with a history (a record of their applied changes): which one wins, and what remains when two have
+//! diverged.
 use super::*;
 use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 
