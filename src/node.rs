@@ -113,7 +113,7 @@ async fn serve<L: Listener>(
     notifier: Arc<SystemdNotifier>,
 ) -> anyhow::Result<()> {
     let time_limit = config.drain_timeout;
-    // The handover is more important, so the notice period gets at most half of the time.
+    // The handover is more important, so the notice period for load balancers gets at most half of the time.
     let notice_period = config.drain_notice.min(time_limit / 2);
     let mut reloader = Reloader::new(config.clone(), source);
     let mut node = Node::start(config, environment).await?;
@@ -172,6 +172,7 @@ pub struct Node<L: Listener = TcpListener> {
     status: Arc<ArcSwap<StateMachineStatus>>,
     context: Arc<dyn NodeContext>,
     jwks: Arc<JwksKeys>,
+    /// Saves and restores the data, if the node has a data directory.
     data: Option<Arc<Persistence>>,
     hook_stats: HookStats,
     /// Webhook events that originate on this node, outside the state machines.
@@ -205,6 +206,7 @@ impl<L: Listener> Node<L> {
         }
     }
 
+    /// Returns the state that the node reports to systemd.
     fn vitals(&self) -> ServiceStatus {
         ServiceStatus {
             context: self.context(),
@@ -278,7 +280,7 @@ impl<L: Listener> Node<L> {
             let drain_ports = async {
                 self.ports.drain().await;
                 if self.ports.protocols().next().is_some() {
-                    // The last messages of the processes must reach the other nodes before the links close.
+                    // The last messages of the backend processes must reach the other nodes before the links close.
                     self.bus.sync().await;
                 }
             };

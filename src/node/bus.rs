@@ -1,5 +1,5 @@
-//! Connects the bus to the other nodes: feeds it the member list and transports its packets. Also bridges the bus to
-//! the shared namespace.
+//! Connects the bus, which carries messages between backend processes, to the other nodes: feeds it the member list and
+//! transports its packets. Also bridges the bus to the shared namespace.
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Polls the certificate files. Returns immediately if the certificates are derived from the secret.
 pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
-    let (mut reminder, mut last_error) = (WarningThrottle::default(), None);
+    let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
     while tls.cert.is_some() {
         let error = reload(&tls, &peers).await.err().map(|error| format!("{error:#}"));
         if error != last_error
@@ -29,7 +29,7 @@ pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
             tracing::warn!(error, "certificate.not_renewed");
         }
         last_error = error;
-        peers.check_certificates(&mut reminder);
+        peers.check_certificates(&mut warning_throttle);
         sleep(POLL_INTERVAL).await;
     }
 }

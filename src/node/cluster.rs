@@ -54,8 +54,8 @@ pub(super) struct LocalMember {
 /// The links to the other nodes, and the membership.
 type JoinedMesh = (Peers, Membership);
 
-/// Starts the links and the membership, if there is a mesh. Also returns the receiver of peer events for the state
-/// machines.
+/// Starts the links and the membership, if there is a mesh (sockets for peers). Also returns the receiver of peer
+/// events for the state machines.
 pub(super) fn join(
     shared: &SharedHandles,
     local_member: LocalMember,
@@ -167,8 +167,9 @@ pub(super) async fn start_serving<L: Listener>(
     );
     node.tasks
         .spawn_critical("cluster state", task.run(membership.snapshots(), shared.outage.clone()));
-    let (stats, moves) = (node.gateway.stats(), node.gateway.rebalancer());
-    let rebalancer = RebalanceTask::new(node_context.clone(), stats, moves, membership.snapshots());
+    let (stats, client_rebalancer) = (node.gateway.stats(), node.gateway.rebalancer());
+    let rebalancer =
+        RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());
     node.tasks.spawn_critical("rebalancer", rebalancer.run());
     let disk_ready = async move {
         if let Some(disk) = data {

@@ -28,7 +28,7 @@ pub(super) fn changes(old: &Config, new: &Config) -> Vec<(String, String)> {
     changed
 }
 
-/// Compares the options of a channel group. `None` means that the group doesn't exist.
+/// Compares the options of a namespace. `None` means that the namespace doesn't exist.
 pub(super) fn compare_namespace(
     table: &str,
     old: Option<&Namespace>,

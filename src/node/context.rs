@@ -56,7 +56,7 @@ pub(super) struct LocalNodeContext {
     registry_builder: Mutex<Registry>,
     was_ready: AtomicBool,
     drain_state: DrainState,
-    /// The age of the cluster.
+    /// The cluster time: the total uptime of the cluster.
     cluster_clock: Arc<ClusterClock>,
     /// The health of the disk, if this node has a data directory.
     disk_health: Option<Arc<DiskHealth>>,
@@ -253,7 +253,7 @@ impl LocalNodeContext {
             for _ in others {
                 let response = timeout_at(deadline, responses.recv()).await;
                 let Ok(Some((from, report))) = response else { break };
-                results.extend(decode(report).map(|decode| (from, decode)));
+                results.extend(decode(report).map(|decoded| (from, decoded)));
             }
         }
         results

@@ -42,7 +42,7 @@ pub struct Environment<L = TcpListener> {
     pub admin: Option<L>,
     /// The address of `listener`.
     pub local_address: SocketAddr,
-    /// The sockets for peers, if there is a mesh.
+    /// The sockets for the mesh, the links to the other nodes; `None` for a standalone node.
     pub mesh: Option<MeshSockets>,
     /// The maximum number of file descriptors for all clients together.
     pub client_files_max: usize,

@@ -113,7 +113,7 @@ impl GatewayWorkerSetup {
         };
         let (admission_control, memory) = (node.gateway.admission_control(), shared.memory.clone());
         let bridge = self.bridge;
-        let parts = Dependencies {
+        let dependencies = Dependencies {
             local_node,
             admission: admission_control,
             memory,
@@ -123,7 +123,7 @@ impl GatewayWorkerSetup {
             direct_links,
             bridge_context: bridge,
         };
-        let started = GatewayWorker::start(self.settings, self.sockets, parts);
+        let started = GatewayWorker::start(self.settings, self.sockets, dependencies);
         started.context("cannot serve GatewayWorker applications")
     }
 }

@@ -78,7 +78,7 @@ pub(super) struct GatewayAddresses {
     nodes: BTreeSet<SocketAddrV4>,
     /// The PHP gateways that are registered here, by connection ID.
     php: BTreeMap<u64, SocketAddrV4>,
-    /// Advertises these to the other nodes.
+    /// Advertises the locally registered PHP gateways to the other nodes.
     advertised: watch::Sender<Vec<SocketAddrV4>>,
 }
 

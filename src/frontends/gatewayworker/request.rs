@@ -27,10 +27,10 @@ pub(super) enum PhpRequest<'a> {
     Query(PhpQuery<'a>),
 }
 
-/// The credentials with which a connection identifies itself.
+/// The first frame of a PHP connection: the credentials with which a connection identifies itself.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct PhpHello {
-    /// The worker's name and number.
+    /// The worker's name and process index, such as `Chat:0`.
     #[serde(default)]
     pub(super) worker_key: String,
     #[serde(default)]
@@ -113,7 +113,7 @@ pub(super) struct SelectFilter {
     pub(super) clients: ArrayValues<u32>,
 }
 
-/// Deserializes a filter. An empty array means all clients.
+/// Deserializes the `where` filter. An empty array means all clients.
 fn condition<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SelectFilter>, D::Error> {
@@ -193,6 +193,7 @@ impl<'a> PhpRequest<'a> {
     }
 }
 
+/// The JSON in the `ext` field of a frame that sends a message to groups.
 #[derive(Deserialize)]
 struct GroupTargets {
     group: ArrayValues<JsonName>,

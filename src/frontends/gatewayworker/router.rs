@@ -1,5 +1,5 @@
 //! Routes the events of a client to a worker: always the same one while it is connected. If this node has no workers, a
-//! peer gateway chooses one of its own.
+//! peer gateway (another node that PHP reaches at the same address) chooses one of its own.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
@@ -37,6 +37,7 @@ pub(super) enum Route {
     Peer(Incarnation),
 }
 
+/// A client of a peer gateway, and the local worker that gets its events.
 #[derive(Debug)]
 struct PeerClient {
     peer: Incarnation,
@@ -118,15 +119,15 @@ impl WorkerRouter {
     }
 
     /// Adds a connected worker. Returns the connection that the new one replaces.
-    pub(super) fn add_worker(&mut self, key: &WorkerName, connection: u64) -> Option<u64> {
-        self.workers.entry(key.clone()).or_default();
-        self.update(key, |worker| worker.connection.replace(connection))?
+    pub(super) fn add_worker(&mut self, name: &WorkerName, connection: u64) -> Option<u64> {
+        self.workers.entry(name.clone()).or_default();
+        self.update(name, |worker| worker.connection.replace(connection))?
     }
 
     /// Records that a worker has disconnected. Its clients stay assigned to it if it reconnects before their next
     /// event.
-    pub(super) fn remove_worker(&mut self, key: &WorkerName, connection: u64) {
-        self.update(key, |worker| {
+    pub(super) fn remove_worker(&mut self, name: &WorkerName, connection: u64) {
+        self.update(name, |worker| {
             worker.connection = worker.connection.filter(|it| *it != connection)
         });
     }
@@ -134,24 +135,24 @@ impl WorkerRouter {
     /// The connection of a client's worker. If that worker is disconnected, the client is assigned to the one with the
     /// fewest clients. Returns `None` if there is no worker.
     fn route_local(&mut self, assignment: &mut Option<WorkerName>) -> Option<u64> {
-        let current = assignment.as_ref().and_then(|key| self.workers.get(key)?.connection);
+        let current = assignment.as_ref().and_then(|name| self.workers.get(name)?.connection);
         if current.is_some() {
             return current;
         }
-        let (_, key) = self.by_load.first()?.clone();
+        let (_, name) = self.by_load.first()?.clone();
         self.release(assignment.take().as_ref());
-        let connection = self.update(&key, |worker| {
+        let connection = self.update(&name, |worker| {
             worker.clients += 1;
             worker.connection
         })?;
-        *assignment = Some(key);
+        *assignment = Some(name);
         connection
     }
 
     /// The connection of the worker with the fewest clients.
     pub(super) fn least_loaded(&self) -> Option<u64> {
-        let (_, key) = self.by_load.first()?;
-        self.connection(key)
+        let (_, name) = self.by_load.first()?;
+        self.connection(name)
     }
 
     /// The connections of all workers.
@@ -159,25 +160,25 @@ impl WorkerRouter {
         self.workers.values().filter_map(|worker| worker.connection)
     }
 
-    fn connection(&self, key: &WorkerName) -> Option<u64> {
-        self.workers.get(key)?.connection
+    fn connection(&self, name: &WorkerName) -> Option<u64> {
+        self.workers.get(name)?.connection
     }
 
     /// Releases a client's assignment.
     pub(super) fn release(&mut self, assignment: Option<&WorkerName>) {
-        if let Some(key) = assignment {
-            self.update(key, |worker| worker.clients -= 1);
+        if let Some(name) = assignment {
+            self.update(name, |worker| worker.clients -= 1);
         }
     }
 
     /// Updates a known worker. A worker without a connection and without clients is removed.
-    fn update<T>(&mut self, key: &WorkerName, change: impl FnOnce(&mut Worker) -> T) -> Option<T> {
-        let worker = self.workers.get_mut(key)?;
-        self.by_load.remove(&(worker.clients, key.clone()));
+    fn update<T>(&mut self, name: &WorkerName, change: impl FnOnce(&mut Worker) -> T) -> Option<T> {
+        let worker = self.workers.get_mut(name)?;
+        self.by_load.remove(&(worker.clients, name.clone()));
         let result = change(worker);
         match (worker.connection, worker.clients) {
-            (Some(_), clients) => _ = self.by_load.insert((clients, key.clone())),
-            (None, 0) => _ = self.workers.remove(key),
+            (Some(_), clients) => _ = self.by_load.insert((clients, name.clone())),
+            (None, 0) => _ = self.workers.remove(name),
             (None, _) => {}
         }
         Some(result)

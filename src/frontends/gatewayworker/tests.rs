@@ -19,6 +19,7 @@ pub(crate) use allow_all::AllowAll;
 /// Longer than any step takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// A running frontend, with the addresses of its ports for clients and for PHP processes.
 struct Fixture {
     frontend: GatewayWorker,
     clients: SocketAddr,
@@ -129,6 +130,7 @@ impl PhpProcess {
         php
     }
 
+    /// Connects as a GatewayClient: a PHP process that sends commands and queries, but gets no events.
     fn caller(fixture: &Fixture) -> Self {
         let mut php = Self::connect(fixture.workers);
         php.send(202, 0, "", r#"{"secret_key":"s"}"#);
@@ -183,6 +185,7 @@ impl PhpProcess {
     }
 }
 
+/// A WebSocket client.
 type Browser = WebSocket<TcpStream>;
 
 fn browser(fixture: &Fixture) -> Browser {

@@ -25,7 +25,7 @@ enum State {
     Corked,
     /// The socket may be written to, and no flush is scheduled.
     Idle,
-    /// A flush is scheduled for the end of this turn.
+    /// A flush is scheduled for the end of this event loop iteration.
     Scheduled,
     /// The socket isn't writable. A task waits until it is.
     Blocked,
@@ -66,7 +66,8 @@ impl WriteBuffer {
         self.backlog.bytes()
     }
 
-    /// Marks an idle buffer as scheduled. Returns whether it did; the caller must then flush it at the end of the turn.
+    /// Marks an idle buffer as scheduled. Returns whether it did; the caller must then flush it at the end of the event
+    /// loop iteration.
     pub(super) fn try_schedule(&mut self) -> bool {
         let is_idle = self.state == State::Idle;
         if is_idle {

@@ -39,7 +39,7 @@ const TRACE_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
 const SDK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A call isn't sent in this last part of the SDK's timeout, because the response would arrive too late.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
-/// A response within 1/N of the timeout always counts as fast.
+/// A response within 1/N of the timeout always counts as fast, which lets the concurrency limit grow.
 const FAST_DIVISOR: u32 = 8;
 /// Consecutive connection failures that open the circuit breaker. A restarting backend causes fewer.
 const CONNECT_FAILURES_MAX: u32 = 5;

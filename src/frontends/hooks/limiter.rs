@@ -32,8 +32,9 @@ struct LimiterState {
     lifo_after: Duration,
     in_flight: usize,
     waiters: BTreeMap<QueueKey, Waiter>,
-    /// For each client with queued requests: the round of its last request, and their number.
+    /// For each client with queued requests: the round-robin round of its last request, and their number.
     clients: BTreeMap<Box<str>, (u64, usize)>,
+    /// The round-robin round that is being served. A client has at most one request in each round.
     round: u64,
     sequence: u64,
 }

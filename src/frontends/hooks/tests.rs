@@ -267,12 +267,12 @@ async fn refused_events_are_resent_in_smaller_requests() {
         let (number, events) = (slot.into(), (0..4).map(event).collect());
         batch_tx.try_send(EventBatch { slot: Slot(slot), number, events }).expect("capacity");
     }
-    let (core, mut core_rx) = EngineSender::channel();
+    let (engine, mut engine_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
-    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
+    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), engine, wall_time);
     let acknowledged = async {
         for _ in 0..32 {
-            core_rx.recv().await.expect("the backend accepts all batches");
+            engine_rx.recv().await.expect("the backend accepts all batches");
         }
     };
     tokio::select! {
@@ -299,12 +299,12 @@ async fn a_refused_event_does_not_block_the_others() {
         let events = vec![BackendEvent { id, kind, ago_ms: 0 }];
         batch_tx.try_send(EventBatch { slot: Slot(slot), number: 1, events }).expect("capacity");
     }
-    let (core, mut core_rx) = EngineSender::channel();
+    let (engine, mut engine_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
-    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
+    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), engine, wall_time);
     let acknowledged = async {
         for _ in 0..63 {
-            core_rx.recv().await.expect("the backend accepts the other batches");
+            engine_rx.recv().await.expect("the backend accepts the other batches");
         }
     };
     tokio::select! {

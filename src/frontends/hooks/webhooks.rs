@@ -62,16 +62,16 @@ pub async fn dispatch(
     batches: mpsc::Receiver<EventBatch>,
     endpoints: Vec<WebhookEndpoint>,
     local_events: LocalEvents,
-    core: EngineSender,
+    engine: EngineSender,
     wall_clock: WallClock,
 ) {
     let (ack_tx, ack_rx) = mpsc::channel(endpoints.len() * BATCHES_MAX + 1);
     let (mut handles, mut senders) = (Vec::new(), Vec::new());
-    for (index, WebhookEndpoint { backend, format, local_queue: local_events }) in
+    for (index, WebhookEndpoint { backend, format, local_queue }) in
         endpoints.into_iter().enumerate()
     {
         let (batch_tx, batch_rx) = mpsc::channel(2 * BATCHES_MAX);
-        handles.push(SenderHandle::new(batch_tx, format.clone(), backend.clone(), local_events));
+        handles.push(SenderHandle::new(batch_tx, format.clone(), backend.clone(), local_queue));
         senders.push(
             WebhookSender::new(index, batch_rx, backend, format, ack_tx.clone(), wall_clock).run(),
         );
@@ -79,7 +79,7 @@ pub async fn dispatch(
     tokio::select! {
         // Poll the dispatcher first, so that a sender has all available events before its first request.
         biased;
-        () = Dispatcher::new(batches, handles, ack_rx, local_events, core, wall_clock).run() => {}
+        () = Dispatcher::new(batches, handles, ack_rx, local_events, engine, wall_clock).run() => {}
         _ = join_all(senders) => {}
     }
 }

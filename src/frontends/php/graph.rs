@@ -17,7 +17,7 @@ pub struct ParseError {
     pub(crate) offset: usize,
 }
 
-/// A value and all values nested in it.
+/// A value and all values nested in it. Back-references make it a graph, not a tree.
 #[derive(Debug)]
 pub(crate) struct Graph<'a> {
     /// The values, in the order of their indexes.

@@ -17,7 +17,7 @@ pub fn merge(base: &[u8], new: &[u8]) -> Result<Vec<u8>, ParseError> {
     merged.ok_or(ParseError { offset: output.len() }).map(|()| output)
 }
 
-/// A value to copy: the position of its graph in `graphs`, and its location there.
+/// A value to copy: the position of its graph in `graphs` (0 = base, 1 = new), and its location there.
 type Source = (usize, ValueRef);
 
 struct Merger<'a> {

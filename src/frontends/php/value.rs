@@ -58,7 +58,8 @@ impl<'a> PhpValue<'a> {
         Some(string)
     }
 
-    /// Converts the value to a name, as PHP converts array keys: `"123"`, `123` and `123.0` are equal.
+    /// Converts the value to the name of a channel or variable, as PHP converts array keys: `"123"`, `123` and `123.0`
+    /// are equal.
     pub fn name(self) -> Option<Cow<'a, [u8]>> {
         let integer = match PhpScalar::parse(self.raw)? {
             PhpScalar::String(string) => return Some(string.into()),
@@ -79,7 +80,7 @@ impl<'a> PhpValue<'a> {
         )
     }
 
-    /// Returns the bytes that PHP would write for this value on its own.
+    /// Returns the bytes that PHP would write if it serialized only this value.
     pub fn to_standalone(self) -> Option<Vec<u8>> {
         let mut writer = PhpWriter::with_capacity(self.raw.len());
         self.write_at_index(1, &mut writer).map(|()| writer.finish())

@@ -57,7 +57,7 @@ impl<S: PortService> Acceptor<S> {
                 Ok(accepted) => self.admit(accepted),
                 Err(error) => {
                     let protocol = self.protocol.name();
-                    if let Some(count) = lock(&self.ports.0.log_limiter).record(protocol) {
+                    if let Some(count) = lock(&self.ports.0.log_throttle).record(protocol) {
                         tracing::warn!(%protocol, count, %error, "port.accept_failed");
                     }
                     sleep(ACCEPT_BACKOFF).await;

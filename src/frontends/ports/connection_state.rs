@@ -30,7 +30,7 @@ pub struct ConnectionInfo {
     pub age: Duration,
     /// The number of commands received.
     pub commands: u64,
-    /// Bytes queued for the client.
+    /// Bytes in the write buffer, which the client hasn't read yet.
     pub unread_bytes: u64,
 }
 
@@ -48,6 +48,7 @@ pub(super) struct ConnectionState {
     waker: AtomicWaker,
 }
 
+/// The names that a client has reported, and the API key that it authenticated with.
 #[derive(Debug, Default)]
 pub(super) struct ClientIdentity {
     pub(super) name: String,

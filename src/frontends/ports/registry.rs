@@ -24,7 +24,7 @@ pub(super) struct Inner {
     pub(super) connections: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     pub(super) last_id: AtomicU64,
     pub(super) metrics: [ProtocolMetrics; PortProtocol::ALL.len()],
-    pub(super) log_limiter: Mutex<LogThrottle>,
+    pub(super) log_throttle: Mutex<LogThrottle>,
     /// Cancelled when the node first becomes ready.
     pub(super) opened: CancellationToken,
     /// Cancelled when the node announces that it is leaving.
@@ -46,7 +46,7 @@ impl Ports {
             connections: Mutex::default(),
             last_id: AtomicU64::new(0),
             metrics: Default::default(),
-            log_limiter: Mutex::default(),
+            log_throttle: Mutex::default(),
             opened: CancellationToken::new(),
             leaving: CancellationToken::new(),
             closing: CancellationToken::new(),
@@ -131,7 +131,7 @@ impl Ports {
     ) {
         self.metrics(state.protocol).count_refusal(reason);
         let protocol = state.protocol.name();
-        let Some(count) = lock(&self.0.log_limiter).record(&format!("{protocol} {reason}")) else {
+        let Some(count) = lock(&self.0.log_throttle).record(&format!("{protocol} {reason}")) else {
             return;
         };
         let ConnectionInfo { address, name, .. } = state.info();

@@ -37,6 +37,7 @@ pub struct PortSettings {
 #[derive(Clone, Debug)]
 pub(super) struct ProtocolSettings {
     pub(super) connections_max: u64,
+    /// Maximum number of bytes that may wait in the write buffer of a connection.
     pub(super) unread_bytes_max: usize,
     /// `None` means that no password is required. An empty list admits no client.
     pub(super) passwords: Option<Vec<ApiKey>>,

@@ -33,7 +33,7 @@ const FINAL_READ_BYTES_MAX: usize = 8 << 20;
 pub enum SocketEvent {
     /// `input` has new bytes.
     Read,
-    /// `output` was blocked or congested, and has been written completely.
+    /// `output` was blocked or at its high watermark, and has been written completely.
     Flushed,
     /// The client has stopped sending. `input` may still contain commands. Reported once.
     Eof,

@@ -16,7 +16,7 @@ const CONCURRENCY_MAX: usize = 32;
 /// The interface of the node that the outbox reader uses.
 #[async_trait]
 pub trait OutboxNode: Send + Sync + 'static {
-    /// Whether this node should read the table now.
+    /// Whether this node is currently the reader: the one node of the cluster that reads the table.
     async fn is_reader(&self) -> bool;
 
     /// Calls a method of the server API with the parameters in the row `id`.
@@ -57,7 +57,7 @@ pub enum CommandFailure {
 pub struct BatchOutcome {
     /// The rows whose commands are done.
     pub done: Vec<RowId>,
-    /// Refused rows, with the reasons.
+    /// The rows that failed permanently, with the reasons.
     pub refused: Vec<(RowId, String)>,
     /// Why a row must be retried, if one must.
     pub retry_reason: Option<String>,

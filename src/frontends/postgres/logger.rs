@@ -4,8 +4,8 @@ use orbweb_runtime::log::LogThrottle;
 /// Logs the state of the outbox reader and its failures.
 #[derive(Debug, Default)]
 pub struct OutboxLogger {
-    retry_limiter: LogThrottle,
-    refusal_limiter: LogThrottle,
+    retry_throttle: LogThrottle,
+    refusal_throttle: LogThrottle,
     /// Number of rows refused since the last log line about a refusal.
     refused_count: usize,
     /// Whether the last logged state is that this node is reading.
@@ -34,7 +34,7 @@ impl OutboxLogger {
 
     /// Logs that rows must be retried. Returns whether a line was written.
     pub fn log_retry(&mut self, error: &str) -> bool {
-        let logged = self.retry_limiter.record(error).is_some();
+        let logged = self.retry_throttle.record(error).is_some();
         if logged {
             tracing::warn!(%error, "outbox.waits");
         }
@@ -44,7 +44,7 @@ impl OutboxLogger {
     /// Logs that a row can't be published.
     pub fn log_refused(&mut self, id: i64, reason: &str) {
         self.refused_count += 1;
-        if self.refusal_limiter.record(reason).is_some() {
+        if self.refusal_throttle.record(reason).is_some() {
             let count = std::mem::take(&mut self.refused_count);
             tracing::warn!(id, reason, count, "outbox.refused");
         }

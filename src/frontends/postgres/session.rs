@@ -28,7 +28,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The first half of the lock key, the same for all tables: the bytes of "orbw". The second half is a hash of the table
 /// name.
 const LOCK_NAMESPACE: i32 = i32::from_be_bytes(*b"orbw");
-/// A length of a reason, in characters, that nearly every column accepts.
+/// A failure reason of this many characters fits into nearly every `error` column.
 const SHORT_REASON_CHARS_MAX: usize = 40;
 
 /// Why the table can't be read.

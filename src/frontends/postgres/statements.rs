@@ -90,14 +90,14 @@ impl Statements {
     /// its encoding is UTF-8.
     pub fn to_storable(&self, text: &str) -> String {
         let is_storable = |c: char| !c.is_control() && (self.is_utf8 || c.is_ascii());
-        let mut to_storable = String::with_capacity(text.len());
+        let mut escaped = String::with_capacity(text.len());
         for c in text.chars() {
             match is_storable(c) {
-                true => to_storable.push(c),
-                false => to_storable.extend(c.escape_unicode()),
+                true => escaped.push(c),
+                false => escaped.extend(c.escape_unicode()),
             }
         }
-        to_storable
+        escaped
     }
 }
 

@@ -10,7 +10,7 @@ use orbweb_gateway::Origins;
 use orbweb_hooks::webhooks::{LocalEvent, LocalEvents};
 use orbweb_protocol::channel::Channel;
 
-/// Maximum length of a channel name, as in soketi. Pusher allows 164.
+/// Maximum length of a channel name, as in soketi, a Pusher-compatible server. Pusher allows 164.
 pub(super) const NAME_BYTES_MAX: usize = 200;
 /// The prefix of the channel that reaches all clients of a user. The user's ID follows it.
 pub(super) const USER_CHANNEL_PREFIX: &str = "#server-to-user-";
@@ -25,6 +25,7 @@ pub struct App {
     prefix: String,
     /// The prefix of its users' IDs in the cluster.
     user_prefix: String,
+    /// Whether clients may send events to the other subscribers of a channel.
     pub(super) client_events: bool,
     /// Whether its namespace supports presence channels.
     pub(super) has_presence: bool,
@@ -33,7 +34,7 @@ pub struct App {
     pub(super) origins: Origins,
     /// Maximum number of its connections on this node; 0 = no limit.
     pub(super) connections_max: u32,
-    /// The queues for the local events of its webhooks, if it has any.
+    /// The queues for webhook events that only this node knows, if the app has webhooks.
     local_events: Option<LocalEvents>,
 }
 
@@ -159,7 +160,7 @@ impl App {
         signature.is_some_and(|(_, signature)| self.verify_signature(text, signature))
     }
 
-    /// Verifies a signature without a key.
+    /// Verifies a signature that has no `KEY:` prefix.
     pub(super) fn verify_signature(&self, text: &str, signature: &str) -> bool {
         from_hex(signature).is_some_and(|signature| {
             hmac::verify(&self.secret, text.as_bytes(), &signature).is_ok()

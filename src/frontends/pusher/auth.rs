@@ -47,7 +47,7 @@ impl SignedRequest<'_> {
         let Some(app) = apps.by_key(parameter("auth_key")) else {
             return unauthorized("auth_key isn't the key of an app");
         };
-        // webman's library always sends the same app ID, and no version.
+        // The Pusher library of webman, a PHP framework, always sends the same app ID, and no version.
         if parameters.contains_key("auth_version") && id.is_some_and(|id| id != &*app.id) {
             let reason = "auth_key doesn't belong to the app in the path";
             return Err(AuthError { status: StatusCode::NOT_FOUND, reason });

@@ -23,7 +23,7 @@ use orbweb_protocol::payload::{self, NESTING_MAX};
 const USER_INFO_BYTES_MAX: usize = 4096;
 /// Maximum length of `user_id` in bytes.
 const USER_ID_BYTES_MAX: usize = 255;
-/// Maximum length of an event name in bytes, as in soketi.
+/// Maximum length of an event name in bytes, as in soketi, a Pusher-compatible server.
 pub(super) const EVENT_NAME_BYTES_MAX: usize = 200;
 
 /// A message from a client.
@@ -161,8 +161,8 @@ fn subscribe(app: &App, data: &SubscribeData, client: &ClientInfo) -> ClientActi
 }
 
 fn refuse(name: &str, SubscribeError { cause, status, reason }: SubscribeError) -> ClientAction {
-    let answer = subscription_error(&truncate(name), status, &reason);
-    ClientAction::Refuse { cause, detail: format!("{}: {reason}", truncate(name)), reply: answer }
+    let reply = subscription_error(&truncate(name), status, &reason);
+    ClientAction::Refuse { cause, detail: format!("{}: {reason}", truncate(name)), reply }
 }
 
 /// Validates and authorizes a subscription.

@@ -129,6 +129,7 @@ struct PresenceData<'a> {
     presence: MemberHash<'a>,
 }
 
+/// The members of a presence channel. `hash` is Pusher's name for the map from user ID to user info.
 #[derive(Serialize)]
 struct MemberHash<'a> {
     count: usize,

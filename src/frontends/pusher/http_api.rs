@@ -234,7 +234,7 @@ impl AuthenticatedRequest {
         }
     }
 
-    /// The occupied channels that match a pattern, with their numbers of subscribers.
+    /// The channels that have subscribers and match a pattern, with their numbers of subscribers.
     async fn occupied_channels(&self, pattern: String) -> Result<BTreeMap<String, u64>, HttpError> {
         let ChannelsResult { channels } =
             self.call("channels", &json!({ "pattern": pattern })).await?;

@@ -24,12 +24,12 @@ mod members;
 
 fn pusher_config() -> GatewayConfig {
     let mut config = config();
-    let seen = config.channels.namespaces["seen"].clone();
+    let with_join_leave = config.channels.namespaces["seen"].clone();
     let chat = config.channels.namespaces["chat"].clone();
-    config
-        .channels
-        .namespaces
-        .insert("app".to_owned(), orbweb_config::Namespace { join_leave: seen.join_leave, ..chat });
+    config.channels.namespaces.insert(
+        "app".to_owned(),
+        orbweb_config::Namespace { join_leave: with_join_leave.join_leave, ..chat },
+    );
     config.dialect_acceptor = Some(Arc::new(Apps(vec![Arc::new(app())])));
     config
 }
@@ -174,7 +174,7 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
                 subscribe(&mut client, &socket_id, "presence-cache-a", Some("ann")).await;
             (confirmation, next_event(&mut client).await)
         };
-        let core_task = async {
+        let engine_task = async {
             // The subscription and its last event take two requests, and the member list takes one.
             for request in 0..3 {
                 while harness.core.stalled_count() == 0 {
@@ -189,7 +189,7 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
                 }
             }
         };
-        let ((confirmation, last), ()) = tokio::join!(subscription, core_task);
+        let ((confirmation, last), ()) = tokio::join!(subscription, engine_task);
         assert_eq!((&*confirmation, last), (SUBSCRIBED, ("last".to_owned(), json!(2))));
         client.send(json!({ "event": "pusher:ping" })).await;
         assert_eq!(next_event(&mut client).await.0, "pusher:pong", "it got no other event");
@@ -206,7 +206,7 @@ async fn a_cache_channel_delivers_its_last_event_even_if_its_owner_was_not_ready
             harness.core.publish_tagged(name, "1", ("event", "last"));
             let (mut client, socket_id) = connect(&harness).await;
             harness.core.stall(name);
-            let core_task = async {
+            let engine_task = async {
                 for request in 0..=failing {
                     harness.core.stall(name);
                     while harness.core.stalled_count() == 0 {
@@ -220,7 +220,7 @@ async fn a_cache_channel_delivers_its_last_event_even_if_its_owner_was_not_ready
                 harness.core.refuse_subscribes(None);
             };
             let (confirmation, ()) =
-                tokio::join!(subscribe(&mut client, &socket_id, "cache-a", None), core_task);
+                tokio::join!(subscribe(&mut client, &socket_id, "cache-a", None), engine_task);
             assert_eq!(confirmation.0, SUBSCRIBED, "request {failing} failed");
             assert_eq!(next_event(&mut client).await, ("last".to_owned(), json!(1)));
         })

@@ -17,7 +17,8 @@ use orbweb_protocol::message::Message;
 const KEY: HeaderName = HeaderName::from_static("x-pusher-key");
 const SIGNATURE: HeaderName = HeaderName::from_static("x-pusher-signature");
 
-/// The event names for occupied and vacated channels, and for added and removed members. webman uses other names.
+/// The event names for occupied and vacated channels, and for added and removed members. The PHP framework webman uses
+/// other names.
 const NAMES: [&str; 4] = ["channel_occupied", "channel_vacated", "member_added", "member_removed"];
 const WEBMAN_NAMES: [&str; 4] = ["channel_added", "channel_removed", "user_added", "user_removed"];
 

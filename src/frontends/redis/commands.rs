@@ -1,5 +1,5 @@
-//! The supported commands. Dispatch, access control, `COMMAND`, `INFO commandstats` and the pre-migration check all use
-//! the one table in `table.rs`.
+//! The supported commands. Dispatch, access control, `COMMAND`, `INFO commandstats` and the check before a migration
+//! from Redis all use the one table in `table.rs`.
 mod table;
 
 use std::sync::LazyLock;

@@ -30,6 +30,7 @@ impl PortService for RedisService {
     }
 }
 
+/// The socket, parser and session of one client.
 struct RedisConnection {
     socket: BufferedSocket,
     reader: RequestReader,

@@ -10,7 +10,7 @@ use orbweb_runtime::memory::MemoryBudget;
 pub struct RedisContext {
     /// The key-value store.
     pub store: Store,
-    /// The bus for Pub/Sub.
+    /// The cluster's messaging between backend processes, which carries Pub/Sub.
     pub bus: Bus,
     /// The connection list.
     pub ports: Ports,

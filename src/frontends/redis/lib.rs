@@ -1,5 +1,6 @@
-//! The Redis-compatible frontend, for applications that use Redis between their processes. Pub/Sub goes over the bus,
-//! and strings are values in the store. The ports own the sockets; this module translates commands.
+//! The Redis-compatible frontend, for applications that use Redis between their processes. Pub/Sub goes over the bus
+//! (the cluster's messaging between backend processes), and strings are values in the store. The ports own the sockets;
+//! this module translates commands.
 //!
 //! - [`resp`]: the wire format.
 //! - [`commands`]: the command table.

@@ -17,6 +17,7 @@ const BATCH_LEN_MAX: usize = 128;
 /// A reply with a value above this size resets the batch size limit, because all replies of a batch are held in memory.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 
+/// The in-flight key-value commands of one connection.
 #[derive(Debug)]
 pub(super) struct RedisPipeline {
     /// In request order.

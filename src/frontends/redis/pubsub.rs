@@ -51,6 +51,7 @@ impl PubSubType {
     }
 }
 
+/// The Pub/Sub subscriptions of one connection.
 #[derive(Debug, Default)]
 pub(super) struct RedisSubscriptions {
     /// `None` while there are no subscriptions.

@@ -46,12 +46,12 @@ use orbweb_runtime::tasks::lock;
 const RUNNING_MAX: usize = 2;
 /// Maximum number of keys in `KEYS`.
 pub const SCRIPT_KEYS_MAX: usize = 1000;
-/// How often a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the script
-/// restarts.
+/// How many times a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the
+/// script restarts.
 const RESTARTS_MAX: usize = 32;
 /// How long a script is retried. It is longer than the failover of a slot.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A script that holds at most this many bytes always runs, because it may release a lock.
+/// A script that holds at most this many bytes always runs, without memory accounting, because it may release a lock.
 const UNTRACKED_BYTES_MAX: usize = 16 << 10;
 
 /// The client that sends a script.
@@ -188,10 +188,10 @@ impl Scripts {
     ) -> Result<Option<(ScriptAttempt, Resp)>, Resp> {
         while Instant::now() < deadline {
             let mut values = ValueOverlay::default();
-            let (loaded, is_free) =
+            let (loaded, is_uncontended) =
                 tokio::join!(values.load(&self.store, &call.keys), permit.is_uncontended());
             loaded?;
-            if is_free {
+            if is_uncontended {
                 let (mut attempt, reply) = self.run_attempt(call, values).await?;
                 // Watched keys in the slots that the script writes to must guard its commit.
                 let guards = watched_in_same_slots(watched, attempt.values.written(), &self.store);

@@ -201,7 +201,7 @@ impl RedisSession {
         RequestOutcome::Accepted
     }
 
-    /// Executes a command that has no plan and exactly one reply, inside or outside a transaction.
+    /// Executes a command that has no [`ValuePlan`] and exactly one reply, inside or outside a transaction.
     async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
             CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),

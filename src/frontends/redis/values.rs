@@ -1,6 +1,9 @@
 //! Key-value commands. Each one turns its arguments into a [`ValuePlan`] without accessing a value. The plan then runs
 //! on the owners of its keys, alone or in a batch, or on a [`ValueOverlay`] of values that were read earlier.
 //!
+//! A *step* is a conditional operation on one value. A *guard* is an optimistic lock: it requires that a key still has
+//! the version that was read.
+//!
 //! - `strings.rs`, `expiry.rs` and `keyspace.rs` implement the commands. `decimal.rs` does the arithmetic for
 //!   `INCRBYFLOAT`.
 //! - `reply.rs` builds the reply from the outcomes of the steps.
@@ -97,7 +100,7 @@ impl ValuePlan {
         Self::Steps(smallvec![step], reply_kind)
     }
 
-    fn computed(
+    fn read_modify_write(
         keys: Vec<ValueKey>,
         compute: impl Fn(&mut ValueOverlay) -> Result<Resp, Resp> + Send + Sync + 'static,
     ) -> Self {
@@ -109,7 +112,7 @@ impl ValuePlan {
 
     /// The plan of a command with invalid arguments.
     pub(super) fn failed(error: Resp) -> Self {
-        Self::computed(Vec::new(), move |_| Err(error.clone()))
+        Self::read_modify_write(Vec::new(), move |_| Err(error.clone()))
     }
 
     /// The keys that the plan reads or writes.

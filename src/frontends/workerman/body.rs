@@ -12,7 +12,9 @@ pub(super) struct FrameBody<'a> {
     pub(super) command: Option<PhpValue<'a>>,
     pub(super) key: Option<PhpValue<'a>>,
     pub(super) value: Option<PhpValue<'a>>,
+    /// GlobalData's `cas`: the MD5 of the expected value.
     pub(super) md5: Option<PhpValue<'a>>,
+    /// GlobalData's `increment`: the amount to add.
     pub(super) step: Option<PhpValue<'a>>,
 }
 

@@ -1,4 +1,5 @@
-//! One connection of a Channel client. Its events go over the bus, and its jobs through the store's queues.
+//! One connection to Channel, Workerman's pub/sub and job queue service. Its events (published messages) go over the
+//! bus, and its jobs through the store's queues.
 //!
 //! No command has a reply. A PHP script may send one and exit immediately, so all received commands are executed, even
 //! after the connection has closed. The publisher's node encodes the frame of an event or job, and other nodes only
@@ -72,7 +73,7 @@ struct ChannelClient<'a> {
     deliveries: Vec<BusDelivery>,
     producer: JobProducer<'a>,
     worker: QueueWorker<'a>,
-    /// When a draining node abandons the remaining work.
+    /// When a draining node gives up on the remaining work.
     drain_deadline: Option<Instant>,
 }
 
@@ -127,7 +128,7 @@ impl ChannelClient<'_> {
         let Self { subscriber, mut producer, mut worker, drain_deadline, .. } = self;
         drop(subscriber);
         let flush_producer = async {
-            drain_deadline.inspect(|outcome| producer.cap_deadlines(*outcome));
+            drain_deadline.inspect(|deadline| producer.cap_deadlines(*deadline));
             while !producer.is_empty() {
                 producer.complete_oldest().await;
             }

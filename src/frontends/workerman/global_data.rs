@@ -1,4 +1,5 @@
-//! One connection of a GlobalData client, which sends a command and waits for the reply.
+//! One connection to GlobalData, Workerman's service for shared variables. The client sends a command and waits for the
+//! reply.
 //!
 //! The protocol has no error replies, and the client would take a late reply for the reply to its next command. So the
 //! node closes the connection when a command fails or times out. The client then throws and reconnects.

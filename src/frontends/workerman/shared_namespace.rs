@@ -1,4 +1,5 @@
-//! Channel events in the namespace that processes share with clients. PHP sees their data as a string.
+//! Channel events in the namespace that backend processes share with WebSocket clients. PHP sees their data as a
+//! string.
 use super::body::FrameBody;
 use super::frame;
 use orbweb_client::bus::{BridgedSpace, BusSpace};

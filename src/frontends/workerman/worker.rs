@@ -1,5 +1,5 @@
-//! One connection as a queue worker: the queues that it watches, its reservations in them, and the jobs that it has
-//! leased.
+//! One connection as a queue worker: the queues that it watches, its reservations (pending requests for the next job of
+//! a queue), and the jobs that it has leased.
 //!
 //! A job is removed from its queue only after it was written to the worker. If the node fails before that, another
 //! worker gets the job.
@@ -134,7 +134,8 @@ impl<'a> QueueWorker<'a> {
     }
 }
 
-/// Waits for the worker's turn and leases a job. Only the wait can be cancelled, so that no lease is orphaned.
+/// Waits until this worker is next in line, and leases a job. Only the wait can be cancelled, so that no lease is
+/// orphaned.
 async fn fetch(
     store: &Store,
     entry: &ConnectionEntry,

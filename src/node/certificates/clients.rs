@@ -24,7 +24,7 @@ pub(in super::super) fn load_certificate(
 
 /// Polls the certificate files.
 pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certificate>) {
-    let (mut reminder, mut last_error) = (WarningThrottle::default(), None);
+    let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
     loop {
         let error = reload(&tls, &certificate).await.err().map(|error| format!("{error:#}"));
         if error != last_error
@@ -33,7 +33,7 @@ pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certi
             tracing::warn!(error, "client_certificate.not_renewed");
         }
         last_error = error;
-        certificate.warn_about_expiry(&mut reminder);
+        certificate.warn_about_expiry(&mut warning_throttle);
         sleep(POLL_INTERVAL).await;
     }
 }

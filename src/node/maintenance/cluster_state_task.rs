@@ -39,7 +39,7 @@ pub struct ClusterStateTask {
     clock: fn() -> Millis,
     /// Nodes whose links were closed because their process is gone.
     dead: Vec<NodeId>,
-    /// The members with low headroom, as last sent to the state machines.
+    /// The members with little capacity for more data, as last sent to the state machines.
     headrooms: BTreeMap<Incarnation, Headroom>,
     replication_monitor: ReplicationMonitor,
     /// Whether the cluster's replication factor is below this node's setting, as last logged.

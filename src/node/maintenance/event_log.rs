@@ -105,7 +105,7 @@ impl EventLog {
         lock(&self.recent_refusals).clone()
     }
 
-    /// Returns the nodes that disappeared without announcing a drain.
+    /// Returns the nodes that died or became unreachable without announcing a drain.
     pub fn missing(&self) -> Vec<NodeName> {
         lock(&self.missing).clone()
     }

@@ -16,7 +16,7 @@ fn assert_parses(command: u8, ext: &str, body: &str, expected: &PhpRequest<'_>) 
 #[test]
 fn messages_for_clients() {
     let hi = PhpMessage { format: BodyFormat::Raw, body: b"hi" };
-    for (command, ext, subscribers) in [
+    for (command, ext, recipients) in [
         (5, "", Recipients::One(7)),
         (6, "", Recipients::All { except: vec![] }),
         (6, r#"{"exclude":{"3":3,"4":4}}"#, Recipients::All { except: vec![3, 4] }),
@@ -34,7 +34,7 @@ fn messages_for_clients() {
             Recipients::Groups { groups: json_names(&["a"]), except: vec![9] },
         ),
     ] {
-        assert_parses(command, ext, "hi", &PhpRequest::Send(subscribers, hi));
+        assert_parses(command, ext, "hi", &PhpRequest::Send(recipients, hi));
     }
 }
 

@@ -54,6 +54,7 @@ fn at_one_address<const COUNT: usize>(nodes: [u128; COUNT]) -> Cluster {
     Cluster { nodes: nodes.map(node).into(), joined: true, ..Cluster::default() }
 }
 
+/// Starts nodes that share one address, so that PHP sees them as one gateway.
 fn peer_gateways<const COUNT: usize>(nodes: [u128; COUNT]) -> [Fixture; COUNT] {
     let network = Network::default();
     let fixtures = nodes.map(|node| {

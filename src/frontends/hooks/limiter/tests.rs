@@ -1,7 +1,7 @@
 //! Tests the limiter against simulated fast and slow backends, on a paused clock.
 use std::collections::BTreeSet;
 
-use tokio::sync::Mutex as Worker;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -110,9 +110,9 @@ async fn backends_stay_saturated_without_timeouts() {
 #[tokio::test(start_paused = true)]
 async fn fast_responses_among_slow_ones_do_not_reduce_throughput() {
     let ms = Duration::from_millis;
-    let mut one_refusal = vec![ms(200); 4_000];
-    one_refusal[1] = ms(5);
-    for (latencies, ideal) in [(vec![ms(5), ms(300)], ms(6_100)), (one_refusal, ms(8_000))] {
+    let mut one_fast_response = vec![ms(200); 4_000];
+    one_fast_response[1] = ms(5);
+    for (latencies, ideal) in [(vec![ms(5), ms(300)], ms(6_100)), (one_fast_response, ms(8_000))] {
         let (timeouts, elapsed) = FakeBackend::new(100, &latencies, true).burst(1, 4_000).await;
         assert_eq!(timeouts, 0, "{:?}", latencies[0]);
         assert!(elapsed <= ideal + ms(3_000), "{:?}: {elapsed:?}", latencies[0]);
@@ -167,7 +167,7 @@ async fn timeouts_halve_the_window_but_an_outlier_does_not() {
 #[tokio::test(start_paused = true)]
 async fn a_client_with_many_requests_does_not_starve_others() {
     let limiter = Limiter::new(1, TIMEOUT, Duration::MAX);
-    let (first, order) = (limiter.acquire("a").await, Arc::new(Worker::new(Vec::new())));
+    let (first, order) = (limiter.acquire("a").await, Arc::new(AsyncMutex::new(Vec::new())));
     let mut tasks = JoinSet::new();
     for client in ["page", "page", "page", "page", "b", "b", "c"] {
         let (limiter, order) = (limiter.clone(), order.clone());

@@ -31,11 +31,11 @@ pub(super) struct Window {
     mean_interval: Duration,
     /// The send time of the newest request that got a fast response.
     last_fast_sent_at: Option<Instant>,
-    /// The number of responses that outliers haven't used up.
+    /// A token bucket: each response adds one token, and each tolerated outlier takes [`RESPONSES_PER_OUTLIER`].
     outlier_budget: u32,
     halved_at: Option<Instant>,
     /// When the window last grew or was large enough.
-    sized_at: Instant,
+    last_progress_at: Instant,
 }
 
 impl Window {
@@ -51,7 +51,7 @@ impl Window {
             last_fast_sent_at: None,
             outlier_budget: OUTLIERS_MAX * RESPONSES_PER_OUTLIER,
             halved_at: None,
-            sized_at: Instant::now(),
+            last_progress_at: Instant::now(),
         }
     }
 
@@ -75,14 +75,14 @@ impl Window {
             self.last_fast_sent_at = self.last_fast_sent_at.max(Some(sent_at));
         }
         if !has_waiters {
-            self.sized_at = now;
+            self.last_progress_at = now;
         } else if latency <= threshold && drain_time <= threshold {
-            self.sized_at = now;
+            self.last_progress_at = now;
             if self.size < INITIAL_SIZE || self.samples >= SAMPLES_MIN {
                 self.size = (self.size + 1).min(self.size_max);
             }
-        } else if self.size > INITIAL_SIZE && self.sized_at.elapsed() > STALL_TIMEOUT {
-            (self.size, self.sized_at) = (INITIAL_SIZE, now);
+        } else if self.size > INITIAL_SIZE && self.last_progress_at.elapsed() > STALL_TIMEOUT {
+            (self.size, self.last_progress_at) = (INITIAL_SIZE, now);
         }
     }
 

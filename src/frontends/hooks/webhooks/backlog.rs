@@ -1,6 +1,6 @@
 //! The events that a backend hasn't accepted yet. They are sent in chunks, sized so that the backend responds in time.
-//! An event that is refused even on its own is retried separately, so it doesn't block the others. This module does no
-//! I/O.
+//! An event that is refused even as the only event of a request is retried separately, so it doesn't block the others.
+//! This module does no I/O.
 //!
 //! The state machines resend a batch that isn't acknowledged in time. Events that the backend has already accepted
 //! aren't sent again.
@@ -23,9 +23,9 @@ const INITIAL_CHUNK_SIZE: usize = 64;
 /// Maximum number of events in a request, and the size at which no more are added. PHP accepts 8 MB by default.
 const EVENTS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 2 << 20;
-/// How often an event is refused on its own before it is dropped. An attempt counts only while the backend is healthy:
-/// it has accepted other events of this kind since the first attempt, and has accepted something since it last refused
-/// other events.
+/// How many times an event is refused as the only event of a request before it is dropped. An attempt counts only while
+/// the backend is healthy: it has accepted other events of this kind since the first attempt, and has accepted
+/// something since it last refused other events.
 const REFUSALS_MAX: u32 = 5;
 /// The delay before the second attempt. The backoff is linear: each further delay grows by this amount.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ struct PendingBatch {
     events: VecDeque<EncodedEvent>,
 }
 
-/// The retry state of an event that the backend refused on its own.
+/// The retry state of an event that the backend refused as the only event of a request.
 #[derive(Debug)]
 struct Retry {
     slot: Slot,
@@ -138,8 +138,9 @@ impl Backlog {
         delivered.retain(|id| incoming.contains(&**id));
         // Keep the `dropped` events that were created here: the state machines don't know them.
         let previous = self.batches.remove(&slot).map(|batch| batch.events).unwrap_or_default();
-        let is_local = |event: &EncodedEvent| event.id.ends_with(REFUSED_SUFFIX);
-        let mut pending: VecDeque<EncodedEvent> = previous.into_iter().filter(is_local).collect();
+        let is_drop_report = |event: &EncodedEvent| event.id.ends_with(REFUSED_SUFFIX);
+        let mut pending: VecDeque<EncodedEvent> =
+            previous.into_iter().filter(is_drop_report).collect();
         pending.extend(events.iter().filter(|event| !delivered.contains(&event.id)).cloned());
         let ids: BTreeSet<&str> = pending.iter().map(|event| &*event.id).collect();
         self.retries.retain(|id, retry| retry.slot != slot || ids.contains(&**id));

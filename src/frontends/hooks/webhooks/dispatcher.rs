@@ -33,9 +33,9 @@ impl SenderHandle {
         batches: mpsc::Sender<WebhookBatch>,
         format: Arc<dyn WebhookFormat>,
         backend: Arc<Backend>,
-        local_events: Option<Arc<str>>,
+        local_queue: Option<Arc<str>>,
     ) -> Self {
-        Self { batches, format, backend, local_queue: local_events, is_local_batch_pending: false }
+        Self { batches, format, backend, local_queue, is_local_batch_pending: false }
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Dispatcher {
     ack_rx: mpsc::Receiver<BatchAck>,
     pending: BTreeMap<Slot, PendingBatch>,
     local_events: LocalEvents,
-    core: EngineSender,
+    engine: EngineSender,
     wall_clock: WallClock,
 }
 
@@ -74,10 +74,18 @@ impl Dispatcher {
         senders: Vec<SenderHandle>,
         ack_rx: mpsc::Receiver<BatchAck>,
         local_events: LocalEvents,
-        core: EngineSender,
+        engine: EngineSender,
         wall_clock: WallClock,
     ) -> Self {
-        Self { batches, senders, ack_rx, pending: BTreeMap::new(), local_events, core, wall_clock }
+        Self {
+            batches,
+            senders,
+            ack_rx,
+            pending: BTreeMap::new(),
+            local_events,
+            engine,
+            wall_clock,
+        }
     }
 
     /// Runs until the state machines stop.
@@ -154,7 +162,7 @@ impl Dispatcher {
             return Ok(());
         };
         self.pending.remove(&slot);
-        self.core.push(Event::WebhooksAcked { slot, number }).await.map_err(|_| Stopped)
+        self.engine.push(Event::WebhooksAcked { slot, number }).await.map_err(|_| Stopped)
     }
 }
 

@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 use super::backlog::EncodedEvent;
 use orbweb_runtime::tasks::lock;
 
-/// Maximum number and total size of the events in one queue. Beyond that the oldest are dropped, as for a slot.
+/// Maximum number and total size of the events in one queue. Beyond that the oldest are dropped, as in a slot's queue
+/// of webhook events.
 const EVENTS_MAX: usize = 4_096;
 const BYTES_MAX: usize = 1 << 20;
 /// Maximum number of events in a batch.

@@ -15,11 +15,12 @@ use crate::values::{keyspace, strings};
 use orbweb_client::bus::BusSpace::{Redis, RedisSharded};
 
 const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
-const ONE: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
-const TWO: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
-const ALL: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
-const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
+const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
+const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
+/// A command that has keys among its arguments, at these positions.
 const fn keyed(
     name: &'static str,
     arity: i8,
@@ -35,47 +36,47 @@ const fn keyless(name: &'static str, arity: i8, kind: CommandKind) -> RedisComma
 
 pub(super) static COMMANDS: &[RedisCommand] = &[
     // Strings
-    keyed("get", 2, ONE, Read(strings::get)),
-    keyed("mget", -2, ALL, Read(strings::mget)),
-    keyed("strlen", 2, ONE, Read(strings::strlen)),
-    keyed("getrange", 4, ONE, Read(strings::getrange)),
-    keyed("substr", 4, ONE, Read(strings::getrange)),
-    keyed("set", -3, ONE, Write(strings::set)),
-    keyed("setnx", 3, ONE, Write(strings::setnx)),
-    keyed("setex", 4, ONE, Write(|call| strings::setex(call, EX))),
-    keyed("psetex", 4, ONE, Write(|call| strings::setex(call, PX))),
-    keyed("mset", -3, PAIRS, Write(strings::mset)),
-    keyed("msetnx", -3, PAIRS, Write(strings::msetnx)),
-    keyed("getset", 3, ONE, Write(strings::getset)),
-    keyed("getdel", 2, ONE, Write(strings::getdel)),
-    keyed("getex", -2, ONE, Write(strings::getex)),
-    keyed("incr", 2, ONE, Write(|call| strings::add(call, 1))),
-    keyed("decr", 2, ONE, Write(|call| strings::add(call, -1))),
-    keyed("incrby", 3, ONE, Write(strings::incrby)),
-    keyed("decrby", 3, ONE, Write(strings::decrby)),
-    keyed("incrbyfloat", 3, ONE, Write(strings::incrbyfloat)),
-    keyed("append", 3, ONE, Write(strings::append)),
-    keyed("setrange", 4, ONE, Write(strings::setrange)),
+    keyed("get", 2, ONE_KEY, Read(strings::get)),
+    keyed("mget", -2, ALL_KEYS, Read(strings::mget)),
+    keyed("strlen", 2, ONE_KEY, Read(strings::strlen)),
+    keyed("getrange", 4, ONE_KEY, Read(strings::getrange)),
+    keyed("substr", 4, ONE_KEY, Read(strings::getrange)),
+    keyed("set", -3, ONE_KEY, Write(strings::set)),
+    keyed("setnx", 3, ONE_KEY, Write(strings::setnx)),
+    keyed("setex", 4, ONE_KEY, Write(|call| strings::setex(call, EX))),
+    keyed("psetex", 4, ONE_KEY, Write(|call| strings::setex(call, PX))),
+    keyed("mset", -3, KEY_VALUE_PAIRS, Write(strings::mset)),
+    keyed("msetnx", -3, KEY_VALUE_PAIRS, Write(strings::msetnx)),
+    keyed("getset", 3, ONE_KEY, Write(strings::getset)),
+    keyed("getdel", 2, ONE_KEY, Write(strings::getdel)),
+    keyed("getex", -2, ONE_KEY, Write(strings::getex)),
+    keyed("incr", 2, ONE_KEY, Write(|call| strings::add(call, 1))),
+    keyed("decr", 2, ONE_KEY, Write(|call| strings::add(call, -1))),
+    keyed("incrby", 3, ONE_KEY, Write(strings::incrby)),
+    keyed("decrby", 3, ONE_KEY, Write(strings::decrby)),
+    keyed("incrbyfloat", 3, ONE_KEY, Write(strings::incrbyfloat)),
+    keyed("append", 3, ONE_KEY, Write(strings::append)),
+    keyed("setrange", 4, ONE_KEY, Write(strings::setrange)),
     // Expiry
-    keyed("ttl", 2, ONE, Read(|call| expiry::ttl(call, EX))),
-    keyed("pttl", 2, ONE, Read(|call| expiry::ttl(call, PX))),
-    keyed("expiretime", 2, ONE, Read(|call| expiry::ttl(call, EXAT))),
-    keyed("pexpiretime", 2, ONE, Read(|call| expiry::ttl(call, PXAT))),
-    keyed("expire", -3, ONE, Write(|call| expiry::expire(call, EX))),
-    keyed("pexpire", -3, ONE, Write(|call| expiry::expire(call, PX))),
-    keyed("expireat", -3, ONE, Write(|call| expiry::expire(call, EXAT))),
-    keyed("pexpireat", -3, ONE, Write(|call| expiry::expire(call, PXAT))),
-    keyed("persist", 2, ONE, Write(expiry::persist)),
+    keyed("ttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, EX))),
+    keyed("pttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, PX))),
+    keyed("expiretime", 2, ONE_KEY, Read(|call| expiry::ttl(call, EXAT))),
+    keyed("pexpiretime", 2, ONE_KEY, Read(|call| expiry::ttl(call, PXAT))),
+    keyed("expire", -3, ONE_KEY, Write(|call| expiry::expire(call, EX))),
+    keyed("pexpire", -3, ONE_KEY, Write(|call| expiry::expire(call, PX))),
+    keyed("expireat", -3, ONE_KEY, Write(|call| expiry::expire(call, EXAT))),
+    keyed("pexpireat", -3, ONE_KEY, Write(|call| expiry::expire(call, PXAT))),
+    keyed("persist", 2, ONE_KEY, Write(expiry::persist)),
     // Keys
-    keyed("exists", -2, ALL, Read(keyspace::exists)),
-    keyed("touch", -2, ALL, Read(keyspace::exists)),
-    keyed("type", 2, ONE, Read(keyspace::type_of)),
-    keyed("del", -2, ALL, Write(keyspace::del)),
-    keyed("unlink", -2, ALL, Write(keyspace::del)),
-    keyed("rename", 3, TWO, Write(|call| keyspace::rename(call, true))),
-    keyed("renamenx", 3, TWO, Write(|call| keyspace::rename(call, false))),
-    keyed("copy", -3, TWO, Write(keyspace::copy)),
-    keyed("move", 3, ONE, Write(keyspace::move_to)),
+    keyed("exists", -2, ALL_KEYS, Read(keyspace::exists)),
+    keyed("touch", -2, ALL_KEYS, Read(keyspace::exists)),
+    keyed("type", 2, ONE_KEY, Read(keyspace::type_of)),
+    keyed("del", -2, ALL_KEYS, Write(keyspace::del)),
+    keyed("unlink", -2, ALL_KEYS, Write(keyspace::del)),
+    keyed("rename", 3, TWO_KEYS, Write(|call| keyspace::rename(call, true))),
+    keyed("renamenx", 3, TWO_KEYS, Write(|call| keyspace::rename(call, false))),
+    keyed("copy", -3, TWO_KEYS, Write(keyspace::copy)),
+    keyed("move", 3, ONE_KEY, Write(keyspace::move_to)),
     // Databases
     keyless("select", 2, Local(connection_commands::select)),
     keyless("scan", -2, ClusterWide(ClusterWideCommand::Scan)),
@@ -87,7 +88,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("multi", 1, Transaction(TransactionCommand::Multi)),
     keyless("exec", 1, Transaction(TransactionCommand::Exec)),
     keyless("discard", 1, Transaction(TransactionCommand::Discard)),
-    keyed("watch", -2, ALL, Transaction(TransactionCommand::Watch)),
+    keyed("watch", -2, ALL_KEYS, Transaction(TransactionCommand::Watch)),
     keyless("unwatch", 1, Local(transaction::unwatch)),
     // Scripts
     keyless("eval", -3, Script),

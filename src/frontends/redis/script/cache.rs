@@ -42,6 +42,7 @@ pub(super) fn sha1_hex(bytes: &[u8]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct ScriptCache {
     by_hash: HashMap<String, CacheEntry>,
+    /// A logical clock that advances with each use of a script.
     clock: u64,
 }
 

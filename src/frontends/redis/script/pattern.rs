@@ -37,10 +37,12 @@ enum PatternItem {
     CaptureEnd(usize),
     /// Matches the same bytes as an earlier capture.
     BackReference(usize),
+    /// Lua's `%bxy`: text from `open` to the matching `close`.
     Balanced {
         open: u8,
         close: u8,
     },
+    /// Lua's `%f[set]`: the position between a byte outside the set and a byte in it.
     Frontier(ByteSet),
     EndAnchor,
 }

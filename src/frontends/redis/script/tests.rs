@@ -13,6 +13,7 @@ fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     attempt
 }
 
+/// An attempt with the default CPU time limit.
 fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let call = ScriptCall {
         script: Script::new(source.as_bytes()).expect("a short script").into(),

@@ -53,7 +53,8 @@ impl QueuedCommand {
         self.args.iter().map(|arg| &**arg).collect()
     }
 
-    /// Whether the command accesses values without a plan, so that it ends a segment of the transaction.
+    /// Whether the command accesses values without a `ValuePlan`. It then ends a segment: a group of commands that run
+    /// together.
     fn splits_transaction(&self) -> bool {
         matches!(self.command.kind, CommandKind::ClusterWide(_) | CommandKind::Script)
     }

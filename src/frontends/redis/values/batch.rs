@@ -1,5 +1,6 @@
-//! Runs the plans of a transaction, or one multi-key plan. The operations on one slot are atomic. Slots that are
-//! coupled by a `WATCH` or by a computed plan run first. All other slots then run concurrently.
+//! Runs the plans of a transaction, or one multi-key plan. The operations on one slot are atomic. A slot is
+//! *coupled* if it has a watched key, or a key of a multi-key read-modify-write plan. Coupled slots run first. All
+//! other slots then run concurrently.
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
@@ -141,11 +142,11 @@ impl OpGroup<'_> {
                 let results = commit(store, watched.to_vec(), steps).await?;
                 Ok(results.map(|results| results.into_iter().map(to_result).collect()))
             }
-            None => Box::pin(self.compute(store, watched)).await,
+            None => Box::pin(self.run_on_overlay(store, watched)).await,
         }
     }
 
-    async fn compute(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
+    async fn run_on_overlay(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
         let mut keys: Vec<_> = watched.iter().map(|guard| &guard.key).collect();
         self.ops.iter().for_each(|op| keys.extend(op.keys()));
         let mut retry = ConflictRetry::default();

@@ -51,13 +51,15 @@ impl KeyMove {
         if self.from == self.to {
             return Err(Resp::static_error("ERR source and destination objects are the same"));
         }
-        Ok(ValuePlan::computed(self.keys(), move |values| Ok(Resp::count(self.apply(values)))))
+        Ok(ValuePlan::read_modify_write(self.keys(), move |values| {
+            Ok(Resp::count(self.apply(values)))
+        }))
     }
 }
 
 pub(crate) fn rename(call: &ValueCall<'_>, replace: bool) -> PlanResult {
     let renaming = KeyMove { from: call.key(1)?, to: call.key(2)?, replace, keep_source: false };
-    Ok(ValuePlan::computed(renaming.keys(), move |values| {
+    Ok(ValuePlan::read_modify_write(renaming.keys(), move |values| {
         values.value(&renaming.from).ok_or(Resp::static_error("ERR no such key"))?;
         let moved = renaming.apply(values);
         Ok(if replace { Resp::OK } else { Resp::count(moved) })

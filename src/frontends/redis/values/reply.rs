@@ -18,7 +18,7 @@ pub enum ReplyKind {
     Value,
     /// The value before each step.
     Values,
-    /// The sum, or the new length.
+    /// The result of an increment, or the length after an append.
     Number,
     /// The length of the value.
     Length,

@@ -128,7 +128,7 @@ pub(crate) fn getex(call: &ValueCall<'_>) -> PlanResult {
         Ok(ttl) => ValueStep::new(key, ValueEdit::SetTtl(ttl)),
         // Redis validates the expiry time only if the key exists.
         Err(error) => {
-            return Ok(ValuePlan::computed(vec![key.clone()], move |values| {
+            return Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
                 values.value(&key).map_or(Ok(Resp::Nil), |_| Err(error.clone()))
             }));
         }
@@ -149,13 +149,16 @@ pub(crate) fn mset(call: &ValueCall<'_>) -> PlanResult {
 
 pub(crate) fn msetnx(call: &ValueCall<'_>) -> PlanResult {
     let steps = set_steps(call, "msetnx")?;
-    Ok(ValuePlan::computed(steps.iter().map(|step| step.key.clone()).collect(), move |values| {
-        let all_new = steps.iter().all(|step| values.value(&step.key).is_none());
-        for step in steps.iter().filter(|_| all_new) {
-            values.run(step);
-        }
-        Ok(Resp::count(all_new))
-    }))
+    Ok(ValuePlan::read_modify_write(
+        steps.iter().map(|step| step.key.clone()).collect(),
+        move |values| {
+            let all_new = steps.iter().all(|step| values.value(&step.key).is_none());
+            for step in steps.iter().filter(|_| all_new) {
+                values.run(step);
+            }
+            Ok(Resp::count(all_new))
+        },
+    ))
 }
 
 pub(crate) fn add(call: &ValueCall<'_>, increment: i64) -> PlanResult {
@@ -173,7 +176,7 @@ pub(crate) fn decrby(call: &ValueCall<'_>) -> PlanResult {
 
 pub(crate) fn incrbyfloat(call: &ValueCall<'_>) -> PlanResult {
     let (key, increment) = (call.key(1)?, call.value(2)?);
-    Ok(ValuePlan::computed(vec![key.clone()], move |values| {
+    Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
         let before = values.value(&key).map_or(&b"0"[..], |value| &value.bytes);
         let sum = Bytes::from(decimal::sum(before, &increment)?);
         values.run(&ValueStep::new(key.clone(), ValueEdit::Set(sum.clone(), Ttl::Unchanged)));
@@ -195,7 +198,7 @@ pub(crate) fn setrange(call: &ValueCall<'_>) -> PlanResult {
     } else if end > VALUE_BYTES_MAX {
         return Err(string_too_long());
     }
-    Ok(ValuePlan::computed(vec![key.clone()], move |values| {
+    Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
         let before = values.value(&key).map_or(&[][..], |value| &value.bytes);
         let mut bytes = vec![0; before.len().max(end)];
         bytes[..before.len()].copy_from_slice(before);

@@ -7,6 +7,7 @@ use orbweb_protocol::ids::NodeName;
 /// Tracks the state of the local node as it was last reported.
 #[derive(Debug, Default)]
 pub(super) struct LocalNodeReporter {
+    /// The number of owned slots that was last reported.
     owned: u32,
     /// The number of owned slots at the last sample. A change is reported once the number is stable.
     owned_before: u32,
@@ -28,9 +29,9 @@ impl LocalNodeReporter {
     ) -> Vec<NewEvent> {
         let mut events = Vec::new();
         let (owned, before) = (status.slots_owned, self.owned);
-        let settled = status.slots_claiming == 0 && owned == self.owned_before;
+        let is_stable = status.slots_claiming == 0 && owned == self.owned_before;
         self.owned_before = owned;
-        if settled && owned != before {
+        if is_stable && owned != before {
             self.owned = owned;
             let change = match owned > before {
                 true => format!("{node} took over {} slots and owns {owned}.", owned - before),
@@ -43,11 +44,11 @@ impl LocalNodeReporter {
             None => !matches!(serving, Serving::No | Serving::Full),
             Some(reported) => reported != serving,
         };
-        let settled = std::mem::replace(&mut self.serving_before, serving) == serving;
-        if settled && (self.serving.is_some() || serving != Serving::No) {
+        let is_stable = std::mem::replace(&mut self.serving_before, serving) == serving;
+        if is_stable && (self.serving.is_some() || serving != Serving::No) {
             self.serving = Some(serving);
         }
-        if settled && should_report {
+        if is_stable && should_report {
             let (key, name) = (self.next_key("serving", node), node.as_str());
             events.push(match serving {
                 Serving::Full => NewEvent::info(key, format!("{name} serves with all replicas.")),
@@ -79,9 +80,9 @@ impl LocalNodeReporter {
         events
     }
 
-    fn next_key(&mut self, topic: &str, node: &NodeName) -> String {
+    fn next_key(&mut self, kind: &str, node: &NodeName) -> String {
         self.sequence += 1;
-        format!("{topic} {node} {}", self.sequence)
+        format!("{kind} {node} {}", self.sequence)
     }
 }
 

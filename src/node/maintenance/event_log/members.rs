@@ -56,7 +56,7 @@ impl MemberTracker {
         events
     }
 
-    /// Returns the nodes that disappeared without announcing a drain.
+    /// Returns the nodes that died or became unreachable without announcing a drain.
     pub(super) fn missing(&self) -> &[NodeName] {
         self.missing.names()
     }

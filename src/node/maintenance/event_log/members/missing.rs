@@ -1,5 +1,5 @@
-//! Tracks the nodes that disappeared without announcing a drain. Prometheus may not notice them: with service
-//! discovery, a node that is gone also disappears from the targets.
+//! Tracks the nodes that died or became unreachable without announcing a drain. Prometheus may not notice them: with
+//! service discovery, a node that is gone also disappears from the targets.
 use std::collections::BTreeSet;
 
 use super::MemberStates;
@@ -9,12 +9,12 @@ use orbweb_protocol::ids::NodeName;
 /// Maximum number of remembered names. Nodes that get a new name at each start would otherwise grow the set forever.
 const KNOWN_MAX: usize = 4_096;
 
-/// The nodes that were `up` and then disappeared without a drain.
+/// The nodes that were `up` and then died or became unreachable without a drain.
 #[derive(Debug, Default)]
 pub(super) struct MissingNodes {
     /// Nodes that were `up` at some time.
     known: BTreeSet<NodeName>,
-    /// The missing nodes, in the order in which they disappeared.
+    /// The missing nodes, in the order in which they failed.
     names: Vec<NodeName>,
 }
 
@@ -41,7 +41,7 @@ impl MissingNodes {
         }
     }
 
-    /// Returns the missing nodes, in the order in which they disappeared.
+    /// Returns the missing nodes, in the order in which they failed.
     pub(super) fn names(&self) -> &[NodeName] {
         &self.names
     }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_disappeared_is_missing_until_it_is_up_again() {
+    fn a_failed_node_is_missing_until_it_is_up_again() {
         assert_eq!(missing(&["abc", "ab"]), "c");
         assert_eq!(missing(&["abc", "ab", "abc+", "ab"]), "c", "it fails at each start");
         assert_eq!(missing(&["abc", "ab", "abc+", "abc"]), "");
