@@ -14,7 +14,7 @@ const UNCOUNTED_SOCKETS_MAX: u64 = 8192 + 16;
 const UNLIMITED_FALLBACK: u64 = if cfg!(target_os = "macos") { 10_240 } else { u64::MAX };
 
 /// Raises the open file limit as far as `connections_max` clients need and the system allows. Returns the number of
-/// files available to clients. The ports for application processes get `port_connections_max` files, but at most a
+/// files available to clients. The Redis and Workerman ports get `port_connections_max` files, but at most a
 /// quarter.
 pub(super) fn raise_limit_for_clients(connections_max: u32, port_connections_max: u64) -> usize {
     let limit = getrlimit(Resource::Nofile);

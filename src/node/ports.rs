@@ -1,4 +1,4 @@
-//! Binds the ports for application processes, and gives each protocol the components that it needs.
+//! Binds the Redis and Workerman ports for backend processes, and gives each protocol the components that it needs.
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use orbweb_workerman::{ChannelService, GlobalDataService};
 
 /// The interval between readiness checks of a node that isn't ready yet.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After this many checks in which the node is serving, the ports open even if it is still waiting for snapshots.
+/// After this many checks in which the node is serving, the ports open even if it is still waiting for slot snapshots.
 const SERVING_POLLS_MAX: u32 = 40;
 
 /// The components of the node that the protocols use.

@@ -44,10 +44,10 @@ pub(super) struct QueryHandler {
 impl QueryHandler {
     /// Returns the memory that all components use, in bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
-        MemoryCategory::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
+        MemoryCategory::ALL.iter().map(|category| self.memory.used_by(*category)).sum()
     }
 
-    /// Returns the number of connections from application processes, by protocol.
+    /// Returns the number of connections from backend processes, by protocol.
     pub(super) fn connections_by_protocol(&self) -> BTreeMap<String, u64> {
         let count = |it: PortProtocol| (it.name().to_owned(), self.ports.connection_count(it));
         self.ports.protocols().map(count).collect()
@@ -75,7 +75,8 @@ impl QueryHandler {
         diagnostics
     }
 
-    /// Unblocks the slots that wait for missing replicas, and returns them. Returns `None` if the engine has stopped.
+    /// Unblocks the slots that wait for unreachable replicas, and returns them. They lose their latest values. Returns
+    /// `None` if the engine has stopped.
     async fn give_up_values(&self) -> Option<MissingSlots> {
         let missing = self
             .engine_handle

@@ -116,9 +116,9 @@ impl Reloader {
         let name = self.initial.name.clone();
         let backend_handles =
             BackendHandles { hooks: &node.hook_stats, local_events: &node.local_events };
-        let rules = reloadable_gateway_config(next, name, keys, backend_handles)?;
-        let hooks = rules.hooks.clone();
-        node.gateway.reload(rules).await?;
+        let gateway_config = reloadable_gateway_config(next, name, keys, backend_handles)?;
+        let hooks = gateway_config.hooks.clone();
+        node.gateway.reload(gateway_config).await?;
         node.jwks.set(jwks);
         if let Some((gatewayworker, bridge_settings)) =
             node.gatewayworker.as_ref().zip(super::gatewayworker::bridge_config(next))

@@ -14,8 +14,8 @@ use orbweb_pusher::{self as pusher, Apps};
 
 /// Returns the HTTP routes of an API, for the gateway.
 pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
-    let page = page_router(api.clone()).layer(map_request(set_caller_address));
-    let admin = admin_router(api.clone()).merge(page);
+    let admin_ui = page_router(api.clone()).layer(map_request(set_caller_address));
+    let admin = admin_router(api.clone()).merge(admin_ui);
     let clients = client_router(api.clone());
     let apps = Apps::new(pusher_apps(config, &LocalEvents::default()));
     let pusher_routes = apps.map(|apps| pusher::routes(apps, api.clone()));

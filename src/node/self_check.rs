@@ -22,6 +22,7 @@ const UNREACHABLE_MAX: usize = 8;
 pub(super) struct SelfCheck {
     wall: WallClock,
     clients_max: u64,
+    /// The connection limit that the open file limit allows, at most `clients_max`.
     clients_effective_max: u64,
     certificate: Option<Arc<Certificate>>,
     fingerprints: ArcSwap<BTreeMap<String, String>>,
@@ -104,8 +105,8 @@ fn link_diagnostics(link: &LinkStatus) -> LinkDiagnostics {
     }
 }
 
-/// Returns a fingerprint for each table. Only non-default settings count, so a newer node with more settings doesn't
-/// appear to differ.
+/// Returns a fingerprint (a truncated HMAC) for each table of the configuration. Only non-default settings count, so a
+/// newer node with more settings doesn't appear to differ.
 fn fingerprints(config: &Config) -> BTreeMap<String, String> {
     let Some(secret) = &config.secret else { return BTreeMap::new() };
     let mut entries: Vec<(String, String)> = changes(&Config::default(), config);

@@ -132,9 +132,9 @@ pub(super) fn pusher_apps(
 
 /// Returns the backends that receive webhook events, each with its payload format.
 pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookEndpoint> {
-    let plain = NativeFormat(config.events.wanted(&config.channels.private_prefix));
-    let format: Arc<dyn WebhookFormat> = Arc::new(plain);
-    let general = (&config.events.hook, format, None);
+    let native = NativeFormat(config.events.wanted(&config.channels.private_prefix));
+    let format: Arc<dyn WebhookFormat> = Arc::new(native);
+    let events_hook = (&config.events.hook, format, None);
     let no_events = LocalEvents::default();
     let apps = config.pusher.apps.0.iter().zip(pusher_apps(config, &no_events));
     let webhooks = apps.flat_map(|(app, pusher_app)| {
@@ -147,7 +147,7 @@ pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookE
         let users = (&app.user_webhooks, format(WebhookKinds::Users), None);
         [(&app.webhooks, format(kinds), id), users]
     });
-    let all = [general].into_iter().chain(webhooks);
+    let all = [events_hook].into_iter().chain(webhooks);
     let configured = all.filter_map(|(hook, format, local_events)| {
         Some(WebhookEndpoint {
             backend: hooks.get(hook)?.clone(),

@@ -27,14 +27,14 @@ pub(super) struct SharedHandles {
     pub(super) clocks: Clocks,
     pub(super) memory: MemoryBudget,
     pub(super) engine: EngineSender,
-    /// Carries messages between application processes.
+    /// Carries messages between backend processes.
     pub(super) bus: Bus,
     /// Receives the link traffic that isn't for the state machines.
     pub(super) notifications: mpsc::Sender<LinkNotification>,
     pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
     pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
     pub(super) outage: Arc<Outage>,
-    /// The age of the cluster.
+    /// Measures cluster time: the total uptime of the cluster.
     pub(super) cluster_clock: Arc<ClusterClock>,
     pub(super) stable_membership: Arc<StableMembership>,
     /// Wakes the task that writes to the disk.

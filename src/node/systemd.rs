@@ -52,9 +52,12 @@ impl SystemdNotifier {
     }
 
     /// Reports the node's state until the task is aborted.
-    pub(super) async fn run(self: Arc<Self>, vitals: ServiceStatus) {
+    pub(super) async fn run(self: Arc<Self>, service_status: ServiceStatus) {
         if self.socket.is_some() {
-            tokio::join!(self.report_status(&vitals), self.ping_watchdog(&vitals.engine));
+            tokio::join!(
+                self.report_status(&service_status),
+                self.ping_watchdog(&service_status.engine)
+            );
         }
     }
 
@@ -79,12 +82,12 @@ impl SystemdNotifier {
     }
 
     /// Reports readiness, and a human-readable status line.
-    async fn report_status(&self, vitals: &ServiceStatus) {
+    async fn report_status(&self, service_status: &ServiceStatus) {
         let (started_at, mut last_status) = (Instant::now(), String::new());
         loop {
-            let (ready, status) = vitals.check().await;
+            let (ready, status) = service_status.check().await;
             let becomes_ready = !self.ready.load(Ordering::Relaxed)
-                && (ready || started_at.elapsed() >= vitals.startup_timeout());
+                && (ready || started_at.elapsed() >= service_status.startup_timeout());
             if becomes_ready || status != last_status {
                 let prefix = if becomes_ready { "READY=1\n" } else { "" };
                 let sent = self.notify(&format!("{prefix}STATUS={status}")).await;

@@ -49,7 +49,7 @@ async fn export_loop(
     node: NodeName,
     stats: Arc<TraceStats>,
 ) {
-    let (mut batch, mut unlogged, mut log_limiter) = (Vec::new(), 0, LogThrottle::default());
+    let (mut batch, mut unlogged, mut log_throttle) = (Vec::new(), 0, LogThrottle::default());
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
         sleep(BATCH_DELAY).await;
         while let Some(span) =
@@ -63,11 +63,11 @@ async fn export_loop(
             continue;
         };
         // Guards against a collector that reports more rejected spans than it received.
-        let refused = spans.unwrap_or(count).min(count);
-        stats.lost.add(refused);
-        unlogged += refused;
+        let lost = spans.unwrap_or(count).min(count);
+        stats.lost.add(lost);
+        unlogged += lost;
         let error = format!("{error:#}");
-        if log_limiter.record(&error).is_some() {
+        if log_throttle.record(&error).is_some() {
             tracing::warn!(spans = std::mem::take(&mut unlogged), %error, "traces.not_sent");
         }
     }

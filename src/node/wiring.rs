@@ -79,8 +79,8 @@ pub(super) async fn start<L: Listener>(
     let (engine, mailbox) = EngineSender::channel();
     let (notifications, notifications_rx) = mpsc::channel(NOTIFICATIONS_LEN);
     let id = NodeId { name: config.name.clone(), incarnation: Incarnation(rand::random()) };
-    let (tracer, spans) = traces::start(&config, &id, clocks.wall);
-    if let Some(exporter) = spans {
+    let (tracer, exporter) = traces::start(&config, &id, clocks.wall);
+    if let Some(exporter) = exporter {
         tasks.spawn_critical("traces", exporter);
     }
     let memory = MemoryBudget::for_process(config.memory_max.map(|size| size.0));
@@ -117,23 +117,28 @@ pub(super) async fn start<L: Listener>(
         ..
     } = &shared;
     let (engine_handle, calls) = EngineHandle::new();
-    let (engine_access, age) = (
+    let (engine_access, cluster_handles) = (
         (engine.clone(), engine_handle.clone()),
         (cluster_clock.clone(), stable_membership.clone()),
     );
-    let (data, loaded_data) =
-        Persistence::open((config, storage), engine_access, shared.disk_wakeup.clone(), age)?
-            .unzip();
-    let data = data.map(Arc::new);
+    let (persistence, loaded_data) = Persistence::open(
+        (config, storage),
+        engine_access,
+        shared.disk_wakeup.clone(),
+        cluster_handles,
+    )?
+    .unzip();
+    let persistence = persistence.map(Arc::new);
 
     let (mut shards, client_mailboxes) = ShardMailboxes::for_clients(config.client.threads());
     let (api_shard, api_replies) = shards.add();
     let (store_shard, store_replies) = shards.add();
     let state_machine = new_state_machine(&shared);
-    let own_values = LocalReader { state_machine: state_machine.clone(), clock: clocks.monotonic };
+    let local_reader =
+        LocalReader { state_machine: state_machine.clone(), clock: clocks.monotonic };
     let store = Store::new(
         engine.clone(),
-        Some(own_values),
+        Some(local_reader),
         shared.outage.clone(),
         store_shard,
         config.slots,
@@ -166,7 +171,7 @@ pub(super) async fn start<L: Listener>(
     let self_check = Arc::new(self_check);
     let snapshots = membership.as_ref().map(Membership::snapshots);
     let mesh_handles = peers.clone().zip(snapshots);
-    let health = data.as_ref().map(|data| data.health.clone());
+    let health = persistence.as_ref().map(|persistence| persistence.health.clone());
     let node_context = LocalNodeContext::new(
         &shared,
         mesh_handles,
@@ -242,7 +247,7 @@ pub(super) async fn start<L: Listener>(
         status: status.clone(),
         context: dyn_context,
         jwks,
-        data,
+        data: persistence,
         hook_stats,
         local_events,
         self_check,
@@ -253,8 +258,8 @@ pub(super) async fn start<L: Listener>(
         node.gatewayworker =
             Some(gatewayworker_setup.serve(&shared, &mut node, forwarder.clone())?);
     }
-    let set_headroom = node.membership.as_ref().map(Membership::headroom_sender);
-    let memory_monitor = MemoryMonitor::new(memory.clone(), node.gateway.stats(), set_headroom);
+    let headroom_sender = node.membership.as_ref().map(Membership::headroom_sender);
+    let memory_monitor = MemoryMonitor::new(memory.clone(), node.gateway.stats(), headroom_sender);
     node.tasks.spawn_critical("memory", memory_monitor.run());
     let handlers = InboundHandlers {
         gateway: node.gateway.command_sink(),
@@ -306,7 +311,7 @@ fn spawn_engine(
 ) -> (watch::Receiver<Progress>, mpsc::Receiver<EventBatch>) {
     let config = &shared.config;
     let (progress, progress_rx) = watch::channel(Progress::default());
-    let (backend, events) = mpsc::channel(BATCHES_MAX);
+    let (webhook_sender, events) = mpsc::channel(BATCHES_MAX);
     let engine = Engine {
         state_machine,
         mailbox,
@@ -315,7 +320,7 @@ fn spawn_engine(
         peer_events,
         shards: shards.into_senders(),
         notifications: shared.notifications.clone(),
-        webhooks: config.has_webhooks().then_some(backend),
+        webhooks: config.has_webhooks().then_some(webhook_sender),
         disk_writer: shared.disk_wakeup.clone(),
         progress,
         status: shared.status.clone(),
@@ -425,8 +430,8 @@ async fn handle_link_notifications(
     (forwarder, handlers): (Arc<Forwarder>, InboundHandlers),
     fatal_errors: mpsc::Sender<anyhow::Error>,
 ) {
-    while let Some(notifications) = notifications.recv().await {
-        match notifications {
+    while let Some(notification) = notifications.recv().await {
+        match notification {
             LinkNotification::Refused(reason) => {
                 if let Err(error) = cluster_refusal_error(reason) {
                     // If the queue is full, the node already has other fatal errors.

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     /// Returns how long a node in this state takes to go `up`, or `None` if it doesn't. `caught_up` says whether the
-    /// node has all its replicas.
+    /// node has replicas of all its future slots.
     async fn time_until_up(
         state: MemberState,
         caught_up: bool,

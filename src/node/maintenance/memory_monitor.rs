@@ -25,13 +25,13 @@ const CONNECTION_BYTES: u64 = 6 << 10;
 pub struct MemoryMonitor {
     memory: MemoryBudget,
     gateway: Arc<GatewayStats>,
-    /// Publishes the headroom to peers, if there is a mesh.
+    /// Publishes the headroom to peers, unless the node is standalone.
     peers: Option<watch::Sender<Headroom>>,
     log_state: PressureLog,
 }
 
 impl MemoryMonitor {
-    /// Creates a monitor for `memory` that publishes the headroom to `peers`, if there is a mesh.
+    /// Creates a monitor for `memory` that publishes the headroom to `peers`, unless the node is standalone.
     pub fn new(
         memory: MemoryBudget,
         gateway: Arc<GatewayStats>,
@@ -62,18 +62,18 @@ impl MemoryMonitor {
     }
 
     fn log_low_memory(&self) {
-        let megabytes = |part| self.memory.used_by(part) >> 20;
+        let used_mib = |category| self.memory.used_by(category) >> 20;
         tracing::warn!(
             target: LOG_TARGET,
             memory_max_mib = self.memory.max() >> 20,
-            held_mib = megabytes(MemoryCategory::Stored),
-            waiting_mib = megabytes(MemoryCategory::Pending),
-            unsent_mib = megabytes(MemoryCategory::Unsent),
-            arriving_mib = megabytes(MemoryCategory::Incoming),
-            strangers_mib = megabytes(MemoryCategory::Unauthenticated),
-            messages_mib = megabytes(MemoryCategory::Messages),
-            clients_mib = megabytes(MemoryCategory::Clients),
-            process_mib = megabytes(MemoryCategory::Process),
+            held_mib = used_mib(MemoryCategory::Stored),
+            waiting_mib = used_mib(MemoryCategory::Pending),
+            unsent_mib = used_mib(MemoryCategory::Unsent),
+            arriving_mib = used_mib(MemoryCategory::Incoming),
+            strangers_mib = used_mib(MemoryCategory::Unauthenticated),
+            messages_mib = used_mib(MemoryCategory::Messages),
+            clients_mib = used_mib(MemoryCategory::Clients),
+            process_mib = used_mib(MemoryCategory::Process),
             help = "publications to channels with history are refused with error 507 until some have \
                     expired: raise `memory_max`, add nodes, or lower `history_size` or `history_ttl`",
             "memory.short"

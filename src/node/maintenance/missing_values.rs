@@ -1,4 +1,4 @@
-//! Logs slots whose latest values are stored only on missing nodes. It reads no clock and makes no decisions.
+//! Logs slots whose latest values are stored only on unreachable nodes. It reads no clock and makes no decisions.
 use orbweb_api::MissingSlots;
 use orbweb_ownership::MissingValues;
 use orbweb_protocol::time::Millis;
@@ -15,8 +15,11 @@ const COMMAND: &str = "orbweb give-up-values";
 /// A message for the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Notice {
+    /// Slots refuse requests for values until an unreachable replica returns.
     Waiting,
+    /// Slots serve without their latest values, after an unclean failover.
     Abandoned,
+    /// No slot lacks its latest values any more.
     Resolved,
 }
 
@@ -25,8 +28,8 @@ enum Notice {
 pub(super) struct MissingValuesLog {
     /// When the next warning about waiting slots is due, while there are some.
     waiting_due: Option<Millis>,
-    /// When the next warning about abandoned slots is due, while there are some.
-    abandoned_due: Option<Millis>,
+    /// When the next warning about unclean failovers is due, while some slots lack their latest values.
+    unclean_failover_due: Option<Millis>,
     has_warned: bool,
 }
 
@@ -50,7 +53,7 @@ impl MissingValuesLog {
     fn next(&mut self, missing: &MissingValues, now: Millis) -> Option<Notice> {
         let kinds = [
             (Notice::Waiting, missing.waiting, &mut self.waiting_due),
-            (Notice::Abandoned, missing.abandoned, &mut self.abandoned_due),
+            (Notice::Abandoned, missing.abandoned, &mut self.unclean_failover_due),
         ];
         for (notice, slots, due) in kinds {
             *due = (slots > 0).then(|| due.unwrap_or(now + WARN_AFTER_MS));
@@ -64,7 +67,7 @@ impl MissingValuesLog {
     }
 }
 
-/// Logs that an operator has given up the values of these slots.
+/// Logs that an operator has accepted the loss of the latest values of these slots.
 pub(crate) fn log_given_up(slots: &MissingSlots) {
     let (waiting, abandoned, nodes) = (slots.waiting, slots.abandoned, slots.node_names());
     tracing::warn!(target: LOG_TARGET, waiting, abandoned, nodes, "values.given_up");

@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, Notify, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::node::maintenance::recovery::{
-    AGE_SYNC_INTERVAL, AwaitedNodes, Recovered, cluster_age, recover,
+    AwaitedNodes, CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
 };
 use crate::node::maintenance::restart_quorum::{RestartQuorum, StableMembership};
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
@@ -29,17 +29,18 @@ use orbweb_storage::storage::{BoxedLogFiles, Storage};
 use orbweb_storage::{DataDirContents, DataDirError, segment_path};
 use orbweb_transport::Secret;
 
-/// How often the cluster age is polled until this node is ready.
+/// How often the cluster time is polled until this node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// If the cluster age was off by more than this, all data on disk is rewritten.
-const AGE_TOLERANCE_MS: u64 = 1_000;
-/// How often the cluster age is written to disk when there are no other changes.
-const AGE_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// If the cluster time was off by more than this, all data on disk is rewritten.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+/// How often the cluster time is written to disk when there are no other changes.
+const CLOCK_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial and the maximum backoff after a failed write.
 const RETRY_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
 /// A write that takes this long counts as hung.
 const HANG_THRESHOLD: Duration = Duration::from_secs(10);
-/// A node whose required writes fail still goes `up` if no other node has served for this long.
+/// A node that must persist before it acknowledges, but whose writes fail, still goes `up` if no other node has served
+/// for this long.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Restores the node's data from `data_dir` at startup, and journals changes to it afterwards.
@@ -49,6 +50,7 @@ pub(crate) struct Persistence {
     storage: Arc<dyn Storage>,
     /// Zero means that data is synced as soon as an operation waits for it.
     sync_interval: Duration,
+    /// The setting `data_wait`: how long to wait at startup for nodes whose data may be newer.
     wait_timeout: Duration,
     quorum: RestartQuorum,
     stable: Arc<StableMembership>,
@@ -76,7 +78,7 @@ impl Persistence {
         (config, storage): (&Config, Arc<dyn Storage>),
         (engine_sender, engine): (EngineSender, EngineHandle),
         flush_requested: Arc<Notify>,
-        (cluster_age, stable): (Arc<ClusterClock>, Arc<StableMembership>),
+        (cluster_clock, stable): (Arc<ClusterClock>, Arc<StableMembership>),
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
@@ -98,7 +100,7 @@ impl Persistence {
             on_disk.members.rename(former, &config.name);
         }
         if config.mesh_address().is_none() {
-            // Without a mesh, the other nodes can't connect.
+            // The node is standalone, so its previous peers can't connect.
             on_disk.members = Members::default();
         }
         for (number, damage) in damaged {
@@ -116,7 +118,7 @@ impl Persistence {
         let log = DiskLog::new(files, header, &on_disk)
             .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
         let persistence = Self {
-            health: Arc::new(DiskHealth::new(cluster_age, config.data_sync, former_name)),
+            health: Arc::new(DiskHealth::new(cluster_clock, config.data_sync, former_name)),
             path: path.clone(),
             storage,
             sync_interval: config.data_sync,
@@ -153,8 +155,8 @@ impl Persistence {
                 return state;
             }
         }
-        let known = log.slots();
-        self.engine.call(move |machine, _| machine.disk().enable_journal(known)).await;
+        let logged_slots = log.slots();
+        self.engine.call(move |machine, _| machine.disk().enable_journal(logged_slots)).await;
         *self.log.lock().await = Some(log);
         state
     }
@@ -183,14 +185,14 @@ impl Persistence {
 
     async fn write_loop(&self, snapshots: Option<watch::Receiver<Arc<Snapshot>>>) {
         let mut ticker = interval(if self.sync_interval.is_zero() {
-            AGE_WRITE_INTERVAL
+            CLOCK_WRITE_INTERVAL
         } else {
             self.sync_interval
         });
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut awaited_nodes = AwaitedNodes::default();
         let mut backoff = RETRY_BACKOFF[0];
-        let mut age_written_at = Instant::now();
+        let mut clock_written_at = Instant::now();
         loop {
             tokio::select! {
                 _ = ticker.tick() => {}
@@ -201,16 +203,16 @@ impl Persistence {
             }
             let mut log = self.log.lock().await;
             let Some(open_log) = log.take() else { return };
-            let write_age = age_written_at.elapsed() >= AGE_WRITE_INTERVAL;
+            let write_clock = clock_written_at.elapsed() >= CLOCK_WRITE_INTERVAL;
             let members =
                 Members { last_known: awaited_nodes.names(), stable: self.stable.names() };
-            let Some((open_log, written)) = self.write_all(open_log, members, write_age).await
+            let Some((open_log, written)) = self.write_all(open_log, members, write_clock).await
             else {
                 return;
             };
             *log = Some(open_log);
             drop(log);
-            age_written_at = if write_age { Instant::now() } else { age_written_at };
+            clock_written_at = if write_clock { Instant::now() } else { clock_written_at };
             match written {
                 Ok(()) => backoff = RETRY_BACKOFF[0],
                 Err(WriteError { cause, .. }) => {
@@ -227,21 +229,22 @@ impl Persistence {
         &self,
         mut log: DiskLog<BoxedLogFiles>,
         members: Members,
-        mut write_age: bool,
+        mut write_clock: bool,
     ) -> Option<WriteOutcome> {
         loop {
-            // After this write, the disk has at least everything that the node had at this cluster age.
-            let age_ms = self.health.clock.now_ms();
-            let first = log.priority_slots();
+            // After this write, the disk has at least everything that the node had at this cluster time.
+            let cluster_time_ms = self.health.clock.now_ms();
+            let priority_slots = log.priority_slots();
             let taken = self.engine.call(move |machine, now| {
-                (machine.disk().take_batch(now, &first), machine.usage().stored_bytes)
+                (machine.disk().take_batch(now, &priority_slots), machine.usage().stored_bytes)
             });
-            let (batch, live) = taken.await?;
-            log.set_live_bytes(live);
-            let (more, number, awaited) = (batch.has_more, batch.number, batch.has_waiters);
-            if !batch.is_empty() || write_age {
+            let (batch, live_bytes) = taken.await?;
+            log.set_live_bytes(live_bytes);
+            let (has_more, number, has_waiters) = (batch.has_more, batch.number, batch.has_waiters);
+            if !batch.is_empty() || write_clock {
                 let records = move || batch.into_records();
-                let (open_log, written) = self.write(log, records, age_ms, members.clone()).await?;
+                let (open_log, written) =
+                    self.write(log, records, cluster_time_ms, members.clone()).await?;
                 log = open_log;
                 if let Err(WriteError { slots, cause }) = written {
                     let mark_unwritten = move |machine: &mut StateMachine, _| {
@@ -251,16 +254,16 @@ impl Persistence {
                     return Some((log, Err(WriteError { slots: vec![], cause })));
                 }
             }
-            if awaited {
+            if has_waiters {
                 self.engine_sender.push(Event::JournalSynced(number)).await.ok()?;
             }
             // These slots are written in the next round, so that a wrong estimate can't keep the disk busy.
-            self.rewrite(log.slots_to_compact(age_ms)).await?;
-            if !more {
-                self.health.record_sync(age_ms, log.written_bytes());
+            self.rewrite(log.slots_to_compact(cluster_time_ms)).await?;
+            if !has_more {
+                self.health.record_sync(cluster_time_ms, log.written_bytes());
                 return Some((log, Ok(())));
             }
-            write_age = false;
+            write_clock = false;
         }
     }
 
@@ -271,23 +274,23 @@ impl Persistence {
         self.engine.call(move |machine, _| machine.disk().rewrite(slots)).await
     }
 
-    /// Adopts the cluster's age. A node with a new disk joins without knowing it, and two clusters that merge may
-    /// differ in age.
+    /// Adopts the cluster time of the other nodes. A node with a new disk joins without knowing it, and two clusters
+    /// that merge may have different cluster times.
     async fn sync_cluster_age(&self, context: Arc<dyn NodeContext>) {
         let mut ready = false;
         loop {
             ready = ready || context.ready().await.is_ok();
-            if let Some(age) = cluster_age(&*context).await {
+            if let Some(cluster_time_ms) = max_cluster_time(&*context).await {
                 self.health.clock.resume();
-                if self.health.clock.advance_to(age) > AGE_TOLERANCE_MS {
-                    // Relative to the new age, everything on disk would look too old.
+                if self.health.clock.advance_to(cluster_time_ms) > CLOCK_TOLERANCE_MS {
+                    // Relative to the new cluster time, everything on disk would look too old.
                     let rewrite_all = |machine: &mut StateMachine, _| {
                         machine.disk().enable_journal([]);
                     };
                     self.engine.call(rewrite_all).await;
                 }
             }
-            sleep(if ready { AGE_SYNC_INTERVAL } else { POLL_INTERVAL }).await;
+            sleep(if ready { CLOCK_SYNC_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 
@@ -323,12 +326,12 @@ impl Persistence {
         &self,
         mut log: DiskLog<BoxedLogFiles>,
         records: impl FnOnce() -> Vec<Record> + Send + 'static,
-        age_ms: u64,
+        cluster_time_ms: u64,
         members: Members,
     ) -> Option<WriteOutcome> {
         let (sender, receiver) = oneshot::channel();
         let write = move || {
-            let written = log.write(records(), age_ms, &members);
+            let written = log.write(records(), cluster_time_ms, &members);
             let _closed = sender.send((log, written));
         };
         let mut done = self.storage.run(Box::new(write));
@@ -354,7 +357,7 @@ async fn wait_for_outage(context: &dyn NodeContext) {
         |node: &NodeReport| node.state == NodeState::Up && node.serving != ServingState::No;
     let mut since = Instant::now();
     while since.elapsed() < OUTAGE_TIMEOUT {
-        sleep(AGE_WRITE_INTERVAL).await;
+        sleep(CLOCK_WRITE_INTERVAL).await;
         if context.cluster().await.iter().any(serves) {
             since = Instant::now();
         }

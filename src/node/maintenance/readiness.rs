@@ -25,18 +25,18 @@ pub fn reasons(me: Incarnation, cluster_state: &ClusterState, linked: bool) -> V
 }
 
 /// Describes what a node that sees too few peers is waiting for, and what to do about it. `seeds` are the addresses
-/// that `join` resolves to, `unresolved` its names that didn't resolve, and `unreached` the addresses at which no node
-/// accepts this one.
+/// that `join` resolves to, `unresolved` its names that didn't resolve, and `dial_failures` the failed attempts to
+/// connect to a peer.
 pub fn waiting_reason(
     seeds: &[SocketAddr],
     unresolved: &[String],
-    unreached: &[DialFailure],
+    dial_failures: &[DialFailure],
 ) -> String {
-    let most_specific = unreached.iter().min_by_key(|unreached| Reverse(&unreached.cause));
+    let most_specific = dial_failures.iter().min_by_key(|failure| Reverse(&failure.cause));
     let detail = match (most_specific, seeds) {
-        (Some(one), _) if unreached.len() == 1 => one.to_string(),
+        (Some(one), _) if dial_failures.len() == 1 => one.to_string(),
         (Some(one), _) => {
-            format!("{one} (for {} more, see `dial.failed` in the log)", unreached.len() - 1)
+            format!("{one} (for {} more, see `dial.failed` in the log)", dial_failures.len() - 1)
         }
         (None, []) if unresolved.is_empty() => {
             "`join` resolves only to this node; unless that changes, it starts its own cluster"
@@ -52,8 +52,9 @@ pub fn waiting_reason(
 /// claim slots. If a load balancer removed all of them for that, the interruption would be much longer.
 pub fn startup_reasons(status: &StateMachineStatus, cluster_state: &ClusterState) -> Vec<String> {
     let mut reasons = Vec::new();
-    let factor_matches = status.replication.replication_factor == u32::from(cluster_state.copies);
-    if status.view_hash != cluster_state.view.hash() || !factor_matches {
+    let replication_factor_matches =
+        status.replication.replication_factor == u32::from(cluster_state.copies);
+    if status.view_hash != cluster_state.view.hash() || !replication_factor_matches {
         reasons.push("is re-evaluating its slots".to_owned());
     }
     if status.slots_claiming > 0 {
@@ -104,15 +105,15 @@ mod tests {
     use super::*;
     use orbweb_transport::DialFailureCause;
 
-    fn unreached(host: u8, cause: DialFailureCause) -> DialFailure {
+    fn dial_failure(host: u8, cause: DialFailureCause) -> DialFailure {
         DialFailure { address: ([10, 0, 0, host], 7400).into(), attempts: 3, cause }
     }
 
     #[test]
     fn the_waiting_reason_names_the_peer_and_the_remedy() {
         let seeds = [SocketAddr::from(([10, 0, 0, 2], 7400))];
-        let silent = unreached(2, DialFailureCause::NoResponse);
-        let refused = unreached(
+        let silent = dial_failure(2, DialFailureCause::NoResponse);
+        let refused = dial_failure(
             3,
             DialFailureCause::Refused("your cluster is named \"a\", ours \"b\"".into()),
         );
@@ -140,8 +141,8 @@ mod tests {
                  compare the configuration of both nodes (for 1 more, see `dial.failed` in the log)",
             ),
         ];
-        for (seeds, unreached, detail) in cases {
-            let message = waiting_reason(seeds, &[], &unreached);
+        for (seeds, dial_failures, detail) in cases {
+            let message = waiting_reason(seeds, &[], &dial_failures);
             assert_eq!(message, format!("waits for another node: {detail}"));
         }
     }

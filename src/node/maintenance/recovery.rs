@@ -21,16 +21,16 @@ use orbweb_storage::health::DiskHealth;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval of a node without a disk.
 const DISKLESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the cluster age is synchronized with the other nodes.
-pub(super) const AGE_SYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the cluster time is synchronized with the other nodes.
+pub(super) const CLOCK_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between log lines about missing nodes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A node that was absent for this long before an outage of all nodes isn't waited for afterwards.
+/// A node that was unreachable for this long before an outage of all nodes isn't waited for afterwards.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// The nodes that this node waits for after an outage of all nodes. The last nodes to lose power see the others
-/// disappear first, so a node stays in the set for a while after it was last seen.
+/// The nodes that this node waits for after an outage of all nodes. The last nodes to lose power see the others become
+/// unreachable first, so a node stays in the set for a while after it was last seen.
 #[derive(Debug, Default)]
 pub struct AwaitedNodes(BTreeMap<NodeName, Instant>);
 
@@ -53,32 +53,32 @@ impl AwaitedNodes {
 pub enum RecoveryStep {
     /// Wait for these nodes.
     Wait(Vec<NodeName>),
-    /// Join the running cluster, which has aged by this many milliseconds since the data was written.
+    /// Join the running cluster, whose cluster time has advanced by this many milliseconds since the data was written.
     Join(u64),
     /// All nodes were down, and the present ones restart the cluster. The newest data among them was written this many
     /// milliseconds after this node's.
     Bootstrap(u64),
 }
 
-/// Decides the next step for a node whose disk was last written at cluster age `lived_ms`, with these `members`.
-/// `may_wait` is true until the wait times out. After that, the node proceeds if the quorum `enough` is met.
+/// Decides the next step for a node whose disk was last written at `cluster_time_ms`, with these `members`.
+/// `may_wait` is true until the wait times out. After that, the node proceeds if `quorum` is met.
 pub fn next_step(
     me: &NodeName,
-    (age_ms, members): (u64, &Members),
+    (cluster_time_ms, members): (u64, &Members),
     reports: &[NodeReport],
     (may_wait, quorum): (bool, RestartQuorum),
 ) -> RecoveryStep {
     let is_responsive_peer =
         |report: &&NodeReport| report.name != *me && report.state != NodeState::Silent;
     let others: Vec<&NodeReport> = reports.iter().filter(is_responsive_peer).collect();
-    let age_ahead = |nodes: &[&NodeReport]| {
-        let max_age = nodes.iter().filter_map(|report| report.lived_ms).max();
-        max_age.unwrap_or(0).saturating_sub(age_ms)
+    let ms_ahead = |nodes: &[&NodeReport]| {
+        let latest_ms = nodes.iter().filter_map(|report| report.lived_ms).max();
+        latest_ms.unwrap_or(0).saturating_sub(cluster_time_ms)
     };
     let is_running = |report: &&&NodeReport| report.state != NodeState::Joining;
     let running: Vec<&NodeReport> = others.iter().filter(is_running).copied().collect();
     if !running.is_empty() {
-        return RecoveryStep::Join(age_ahead(&running));
+        return RecoveryStep::Join(ms_ahead(&running));
     }
     let seen: BTreeSet<&NodeName> = others.iter().map(|report| &report.name).chain([me]).collect();
     let missing = |nodes: BTreeSet<&NodeName>| nodes.difference(&seen).copied().cloned().collect();
@@ -91,41 +91,41 @@ pub fn next_step(
             return RecoveryStep::Wait(missing(members.all()));
         }
     }
-    RecoveryStep::Bootstrap(age_ahead(&others))
+    RecoveryStep::Bootstrap(ms_ahead(&others))
 }
 
-/// Returns the highest cluster age that any node reports, in milliseconds. Returns `None` if all nodes are still
+/// Returns the highest cluster time that any node reports, in milliseconds. Returns `None` if all nodes are still
 /// waiting for others.
-pub async fn cluster_age(context: &dyn NodeContext) -> Option<u64> {
+pub async fn max_cluster_time(context: &dyn NodeContext) -> Option<u64> {
     let reports = context.cluster().await;
     let is_running =
         |report: &NodeReport| matches!(report.state, NodeState::Up | NodeState::Leaving);
-    let ages = reports.iter().filter_map(|report| report.lived_ms);
-    reports.iter().any(is_running).then(|| ages.max().unwrap_or(0))
+    let cluster_times = reports.iter().filter_map(|report| report.lived_ms);
+    reports.iter().any(is_running).then(|| cluster_times.max().unwrap_or(0))
 }
 
-/// Adopts the cluster age once the node has joined. Nodes without a disk need it too, because a node that returns with
+/// Adopts the cluster time once the node has joined. Nodes without a disk need it too, because a node that returns with
 /// old data asks them how old that data is.
-pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, age: Arc<ClusterClock>) {
-    // The other nodes may still be waiting for more nodes. That time doesn't count towards the age.
-    age.pause_at(0);
+pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, clock: Arc<ClusterClock>) {
+    // The other nodes may still be waiting for more nodes. That wait doesn't count as cluster time.
+    clock.pause_at(0);
     while context.report().state == NodeState::Joining {
         sleep(DISKLESS_POLL_INTERVAL).await;
     }
-    age.resume();
+    clock.resume();
     while context.ready().await.is_err() {
         sleep(DISKLESS_POLL_INTERVAL).await;
     }
     loop {
-        age.advance_to(cluster_age(&*context).await.unwrap_or(0));
-        sleep(AGE_SYNC_INTERVAL).await;
+        clock.advance_to(max_cluster_time(&*context).await.unwrap_or(0));
+        sleep(CLOCK_SYNC_INTERVAL).await;
     }
 }
 
 /// Recovered data that is ready for use.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The data, aged to the current cluster age.
+    /// The data, aged to the current cluster time.
     pub on_disk: RecoveredState,
     /// The next state of the node.
     pub state: MemberState,
@@ -133,17 +133,17 @@ pub struct Recovered {
     pub members: Option<Members>,
 }
 
-/// Waits up to `wait` for the nodes whose data may be newer, and then until the quorum `enough` is met.
+/// Waits up to `wait_timeout` for the nodes whose data may be newer, and then until `quorum` is met.
 pub async fn recover(
     mut on_disk: RecoveredState,
     context: Arc<dyn NodeContext>,
     health: &DiskHealth,
     (wait_timeout, quorum): (Duration, RestartQuorum),
 ) -> Recovered {
-    let age = &health.clock;
+    let clock = &health.clock;
     let (started_at, mut logged_at) = (Instant::now(), None::<Instant>);
-    // Other nodes query this node for the age of its data.
-    age.pause_at(on_disk.cluster_time_ms);
+    // Other nodes query this node for the cluster time of its last write.
+    clock.pause_at(on_disk.cluster_time_ms);
     health.record_sync(on_disk.cluster_time_ms, 0);
     let me = context.report().name;
     let (elapsed_ms, state, members, knows_cluster) = loop {
@@ -178,10 +178,10 @@ pub async fn recover(
     };
     health.set_restore_blocker(None);
     on_disk.add_downtime(elapsed_ms, quorum.replication_factor());
-    age.pause_at(on_disk.cluster_time_ms);
+    clock.pause_at(on_disk.cluster_time_ms);
     // A node with a new disk doesn't know yet whether its cluster is running or still waiting.
     if knows_cluster {
-        age.resume();
+        clock.resume();
     }
     let older = Duration::from_millis(elapsed_ms);
     tracing::info!(slots = on_disk.slot_data().count(), ?older, "data.recovered");
@@ -222,10 +222,10 @@ mod tests {
     use orbweb_config::Config;
     use orbweb_protocol::ids::{Incarnation, NodeId};
 
-    fn report(name: &str, state: NodeState, age_ms: u64) -> NodeReport {
+    fn report(name: &str, state: NodeState, cluster_time_ms: u64) -> NodeReport {
         let id = NodeId { name: name.parse().expect("a name"), incarnation: Incarnation(1) };
         let silent = NodeReport::unresponsive(id, String::new(), None);
-        NodeReport { state, lived_ms: Some(age_ms), ..silent }
+        NodeReport { state, lived_ms: Some(cluster_time_ms), ..silent }
     }
 
     const MAY_WAIT: bool = true;
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_waits_for_known_peers_and_adopts_the_highest_age() {
+    fn a_node_waits_for_known_peers_and_adopts_the_highest_cluster_time() {
         use NodeState::{Joining, Silent, Up};
         let step = |reports: &[NodeReport], may_wait| {
             step_of_a((&["a", "b", "c"], &[]), reports, may_wait)

@@ -35,14 +35,14 @@ impl RestartQuorum {
     /// Whether the `seen` nodes, including this one, may proceed, given the previous `members`.
     pub fn is_met(self, seen: &BTreeSet<&NodeName>, members: &BTreeSet<&NodeName>) -> bool {
         let twice_present = 2 * members.intersection(seen).count();
-        let all = twice_present == 2 * members.len();
+        let all_present = twice_present == 2 * members.len();
         let majority_ok = twice_present > members.len() || self.partition == Partition::Serve;
         let degraded_ok = match self.degraded {
             DegradedMode::Half => twice_present >= members.len(),
             DegradedMode::Refuse => false,
             DegradedMode::Accept => true,
         };
-        all || (majority_ok && (seen.len() >= self.replication_factor || degraded_ok))
+        all_present || (majority_ok && (seen.len() >= self.replication_factor || degraded_ok))
     }
 }
 

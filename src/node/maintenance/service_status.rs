@@ -18,7 +18,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(70);
 /// The sources of the status that is reported to the service manager.
 pub(crate) struct ServiceStatus {
     pub(crate) context: Arc<dyn NodeContext>,
-    /// The live nodes, if there is a mesh.
+    /// The live nodes, unless this node is standalone.
     pub(crate) snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
     /// The engine stores a new status here several times a second.
     pub(crate) engine: Arc<ArcSwap<StateMachineStatus>>,

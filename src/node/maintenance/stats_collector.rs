@@ -1,8 +1,9 @@
-//! Collects a node's statistics for operators: its busiest and largest channels, its slowest clients, and its refusals.
-//! However often they are requested, each collection is followed by a cooldown that is many times longer and grows with
-//! the cluster, so all nodes together spend less than 1% of a CPU core on it. Without requests, nothing is collected.
+//! Collects a node's statistics for operators: its busiest and largest channels, its slowest clients, and the client
+//! requests that it refused. However often they are requested, each collection is followed by a cooldown that is many
+//! times longer and grows with the cluster, so all nodes together spend less than 1% of a CPU core on it. Without
+//! requests, nothing is collected.
 use std::sync::Arc;
-use std::time::{Duration, Instant as Watch};
+use std::time::{Duration, Instant as StdInstant};
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -27,7 +28,7 @@ const COOLDOWN_FACTOR: u32 = 200;
 /// Publications are counted for this long after the last request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of backend connections in the statistics.
-const PROCESSES_MAX: usize = 20;
+const BACKEND_CONNECTIONS_MAX: usize = 20;
 
 /// Collects and caches the statistics of this node.
 pub(crate) struct StatsCollector {
@@ -104,7 +105,7 @@ impl StatsCollector {
         while let Some(from) = next {
             let mut partial = std::mem::take(&mut stats);
             let scanned = self.engine.call(move |machine, _| {
-                let started_at = Watch::now();
+                let started_at = StdInstant::now();
                 let next = machine.collect_channel_stats(from, &mut partial);
                 (partial, next, started_at.elapsed())
             });
@@ -121,7 +122,7 @@ impl StatsCollector {
             unread_bytes: slow_consumer.unread_bytes,
             stuck: slow_consumer.stalled,
         });
-        let started_at = Watch::now();
+        let started_at = StdInstant::now();
         let processes = self.processes();
         cost += started_at.elapsed();
         let node_stats = NodeStats {
@@ -135,10 +136,11 @@ impl StatsCollector {
         (node_stats, cost + found.elapsed)
     }
 
+    /// Returns the busiest connections of backend processes on the Redis and Workerman ports.
     fn processes(&self) -> Vec<ProcessConnection> {
         let mut rows = self.ports.list_connections();
         rows.sort_by_key(|row| std::cmp::Reverse(row.commands));
-        let busiest = rows.into_iter().take(PROCESSES_MAX).map(|row| ProcessConnection {
+        let busiest = rows.into_iter().take(BACKEND_CONNECTIONS_MAX).map(|row| ProcessConnection {
             protocol: row.protocol.name().to_owned(),
             node: self.node.clone(),
             address: row.address,

@@ -33,7 +33,7 @@ const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long a node without any key reports that it isn't ready. If no node has a key, the cluster must still start: its
 /// server API works, and clients are told to retry.
-const KEYLESS_TIMEOUT: Duration = Duration::from_secs(120);
+const FIRST_KEYS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The keys from `token.jwks_url`, if it is set.
 #[derive(Default)]
@@ -95,7 +95,7 @@ impl JwksKeys {
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
         let current = self.current.load_full()?;
         let has_no_keys = current.is_only_source && !current.keys.is_loaded();
-        let waits = has_no_keys && current.started_at.elapsed() < KEYLESS_TIMEOUT;
+        let waits = has_no_keys && current.started_at.elapsed() < FIRST_KEYS_TIMEOUT;
         waits.then(|| {
             format!(
                 "has no token keys yet, because `token.jwks_url` ({}) hasn't responded",

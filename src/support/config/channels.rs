@@ -99,7 +99,7 @@ keywords! {
 }
 
 impl Namespace {
-    /// The options that owners need.
+    /// The options that the owner of a channel's slot needs.
     pub fn options(&self) -> ChannelOptions {
         ChannelOptions {
             history_size: self.history_size,
@@ -116,11 +116,11 @@ pub struct Channels {
     /// Channels without a namespace.
     #[serde(rename = "plain")]
     pub without_namespace: Namespace,
-    /// `namespace:name`.
+    /// Channels named `namespace:name`, by namespace.
     pub namespaces: BTreeMap<String, Namespace>,
-    /// `#user`.
+    /// Inboxes: `#user`.
     pub inbox: Namespace,
-    /// `@user`: keeps nothing, and only owners publish there.
+    /// Online status channels: `@user`. They have no history, and only slot owners publish there.
     pub status: Box<Namespace>,
     /// The name prefix of private channels, from `token.private_prefix`; empty = there are none.
     pub private_prefix: String,

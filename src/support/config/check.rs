@@ -122,6 +122,7 @@ impl Config {
         problems.extend(api.keys.duplicate_error());
     }
 
+    /// Reports contradictions in the settings for links between nodes.
     fn mesh_conflicts(&self, problems: &mut Vec<String>) {
         let mesh_settings = [
             ("join", !self.join.is_empty()),
@@ -235,7 +236,8 @@ impl Config {
 }
 
 impl GatewayWorkerConfig {
-    /// Reports that a Register would advertise a loopback address to workers on other machines.
+    /// Reports that a GatewayWorker Register (its service registry) would advertise a loopback address to workers on
+    /// other machines.
     fn unreachable_from_register(&self) -> Option<String> {
         let (key, advertised) = match self.workers_advertise {
             Some(address) => ("workers_advertise", address.into()),
@@ -248,6 +250,7 @@ impl GatewayWorkerConfig {
     }
 }
 
+/// Reports contradictory channel options. `group` is the name of their table, such as `namespaces.chat`.
 fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String>) {
     let has_size = options.history_size > 0;
     let has_ttl = options.history_ttl > Duration::ZERO;

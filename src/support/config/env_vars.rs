@@ -110,7 +110,7 @@ pub(super) fn resolve_variable(variable: &str, namespaces: &BTreeSet<String>) ->
     }
     let keys =
         settings().map(|setting| setting.key).chain(aliases::setting_aliases()).map(str::to_owned);
-    let mut keys = keys.chain(group_keys());
+    let mut keys = keys.chain(channel_table_keys());
     keys.find(|key| variable_name(key) == variable).map_or(Resolved::Unknown, Resolved::Key)
 }
 
@@ -140,7 +140,7 @@ fn resolve_namespace_option(rest: &str, namespaces: &BTreeSet<String>) -> Resolv
 }
 
 /// The keys of `[channels]` and `[inbox]`, which always exist.
-fn group_keys() -> impl Iterator<Item = String> {
+fn channel_table_keys() -> impl Iterator<Item = String> {
     let keys_of = |group| options().map(move |option| format!("{group}.{option}"));
     ["channels", "inbox"].into_iter().flat_map(keys_of)
 }
@@ -169,7 +169,7 @@ fn suggestion_candidates(unknown: &str) -> impl Iterator<Item = String> {
     });
     let keys = settings()
         .map(|setting| setting.env_name())
-        .chain(group_keys().map(|key| variable_name(&key)));
+        .chain(channel_table_keys().map(|key| variable_name(&key)));
     // A name with the namespace prefix is compared only with namespace variables.
     let others = keys.chain(["ORBWEB_CONFIG".to_owned()]).filter(move |_| rest.is_none());
     others.chain(options)

@@ -77,8 +77,8 @@ impl ClientLimits {
         2 * self.commands_per_second.max(Self::DEFAULT.commands_per_second)
     }
 
-    /// Burst size for a connection's tokens. A page starts with one token per channel, and these may all expire
-    /// together soon afterwards.
+    /// Burst size for a connection's JWT verifications. A client starts with one token per channel, and these may all
+    /// expire together soon afterwards.
     pub fn tokens_burst(&self) -> u64 {
         2 * u64::from(self.channels_max.max(Self::DEFAULT.channels_max))
     }
@@ -95,8 +95,8 @@ impl ClientLimits {
         configured.max(2 * self.message_bytes())
     }
 
-    /// Maximum bytes of commands buffered until the connect reply: SDKs send a page's subscribe commands together with
-    /// the connect command.
+    /// Maximum bytes of commands buffered until the connect reply: SDKs send a client's subscribe commands together
+    /// with the connect command.
     pub fn buffered_command_bytes(&self) -> usize {
         (self.message_bytes() + BUFFERED_EXTRA_BYTES).max(self.channels() * SUBSCRIBE_BYTES)
     }

@@ -62,9 +62,9 @@ impl Namespace {
         }
         let Grant { to_subscribers: to_all, grantees, options } =
             self.grant_for(Permission::Subscribe);
-        let to_named = self.rights.named_users && channel.as_str().contains('#');
+        let to_listed_users = self.rights.named_users && channel.as_str().contains('#');
         let to_client = grantees.clients && grantees.applies_to(user);
-        if !(to_all || to_named || to_client) {
+        if !(to_all || to_listed_users || to_client) {
             return Err(Denied::OptionNotSet(options[usize::from(grantees.clients)]));
         }
         if channel.allows_user(user) { Ok(()) } else { Err(LIMITED_TO_OTHER_USERS) }
@@ -75,8 +75,8 @@ impl Namespace {
     fn permits_inbox_publish(&self, client: Requester<'_>) -> Result<(), Denied> {
         let Grant { to_subscribers, grantees, options } = self.grant_for(Permission::Publish);
         let to_all = to_subscribers || grantees.clients;
-        let to_own = grantees.subscribers && client.subscribed;
-        if !(to_all || to_own) {
+        let to_own_inbox = grantees.subscribers && client.subscribed;
+        if !(to_all || to_own_inbox) {
             return Err(Denied::OptionNotSet(options[0]));
         }
         if client.user.is_empty() {
@@ -135,6 +135,7 @@ impl Namespace {
 
 /// The grantees of a permission, according to the short option and the options with Centrifugo's names.
 struct Grant {
+    /// The short option, such as `allow_publish`. For `allow_subscribe`, it applies to all clients.
     to_subscribers: bool,
     grantees: Grantees,
     /// The option to name in a denial: in general, and if the client is denied only because it is anonymous.

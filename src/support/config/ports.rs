@@ -1,4 +1,4 @@
-//! Settings of the ports for application processes: `[redis]`, `[workerman]` and `[processes]`.
+//! Settings of the ports for backend processes: `[redis]`, `[workerman]` and `[processes]`.
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ const PASSWORD_BYTES_MIN: usize = 16;
 const CONNECTIONS_ALLOWED: &str = "a whole number from 1";
 
 orbweb_protocol::named_enum! {
-    /// A protocol for application processes.
+    /// A protocol for backend processes.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum PortProtocol,
     /// The protocol's name in logs, metrics and listings.

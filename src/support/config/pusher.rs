@@ -46,7 +46,7 @@ pub struct PusherApp {
     pub webhooks: HookName,
     /// The hook that receives webhooks about users; none = the same as `webhooks`.
     pub user_webhooks: HookName,
-    /// Whether webhooks use webman's event names.
+    /// Whether webhooks use the event names of webman/push, a Pusher-compatible PHP server.
     pub webman_names: bool,
 }
 

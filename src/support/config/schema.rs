@@ -27,8 +27,8 @@ impl Schema for SettingsSchema {
             Some(setting) => setting.get(&Config::default()),
             None => find_channel_option(key)?.get(&Namespace::default()),
         }?;
-        let time = Duration::read(Raw::Toml(&value)).map(|time| time.as_secs());
-        let number = time.or_else(|| Some(ByteSize::read(Raw::Toml(&value))?.0));
+        let seconds = Duration::read(Raw::Toml(&value)).map(|time| time.as_secs());
+        let number = seconds.or_else(|| Some(ByteSize::read(Raw::Toml(&value))?.0));
         i64::try_from(number?).ok()
     }
 

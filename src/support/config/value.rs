@@ -73,7 +73,7 @@ impl SettingValue for bool {
     }
 }
 
-macro_rules! whole_numbers {
+macro_rules! impl_for_integers {
     ($($kind:ty),+) => { $(
         impl SettingValue for $kind {
             const ALLOWED: &'static str = "a whole number";
@@ -92,7 +92,7 @@ macro_rules! whole_numbers {
         }
     )+ };
 }
-whole_numbers!(u8, u16, u32, usize);
+impl_for_integers!(u8, u16, u32, usize);
 
 impl SettingValue for String {
     const ALLOWED: &'static str = "a string";
@@ -143,7 +143,7 @@ impl SettingValue for Duration {
 }
 
 /// Implements `SettingValue` through `FromStr` and `Display`.
-macro_rules! texts {
+macro_rules! impl_via_from_str {
     ($($kind:ty: $allowed:literal,)+) => { $(
         impl SettingValue for $kind {
             const ALLOWED: &'static str = $allowed;
@@ -158,7 +158,7 @@ macro_rules! texts {
         }
     )+ };
 }
-texts! {
+impl_via_from_str! {
     NodeName: "1 to 64 letters, digits, dots, dashes and underscores",
     SocketAddr: "an IP address with a port, such as 127.0.0.1:8000",
     SocketAddrV4: "an IPv4 address with a port, such as 10.0.0.1:1236",

@@ -34,7 +34,7 @@ impl Config {
     /// Errors for secrets that are too short. Development mode accepts them, because the test suites of SDKs use their
     /// own.
     pub(super) fn weak_secret_errors(&self) -> Vec<Problem> {
-        let weak = self.weak_keys().into_iter().filter(|_| !self.dev);
+        let weak = self.weak_settings().into_iter().filter(|_| !self.dev);
         let problem = |(key, allowed): (&str, &str)| Problem::InvalidValue {
             key: key.to_owned(),
             value: MASK.to_owned(),
@@ -46,15 +46,15 @@ impl Config {
 
     /// Warnings for secrets that are too short.
     pub(super) fn weak_secret_warnings(&self) -> impl Iterator<Item = String> {
-        self.weak_keys().into_iter().map(|(key, allowed)| {
+        self.weak_settings().into_iter().map(|(key, allowed)| {
             format!(
                 "`{key}` is easy to guess, and only `dev` accepts it: otherwise it must be {allowed}"
             )
         })
     }
 
-    /// The keys whose values are too short, each with its requirement.
-    fn weak_keys(&self) -> Vec<(&'static str, &'static str)> {
+    /// The settings whose secrets are too short, each with its requirement.
+    fn weak_settings(&self) -> Vec<(&'static str, &'static str)> {
         let token = self.token.hmac_secret.as_ref();
         let token = token.is_some_and(|secret| !is_hmac_secret(secret.expose()));
         let api = !self.api.keys.secrets().all(|key| is_api_key(key.expose()));

@@ -69,7 +69,7 @@ impl OriginPattern {
     }
 }
 
-/// Normalizes an origin for comparison; `None` if no page can have it.
+/// Normalizes an origin for comparison; `None` if no browser can send it.
 pub fn normalize(origin: &str) -> Option<String> {
     let Some((scheme, rest)) = origin.split_once("://") else {
         return (origin == "null").then(|| origin.to_owned());
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_has_the_default_port_of_the_pages_scheme() {
+    fn a_host_has_the_default_port_of_the_origins_scheme() {
         for (origin, host) in [
             ("https://a.org", "a.org"),
             ("https://a.org", "A.org:443"),

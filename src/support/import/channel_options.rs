@@ -138,6 +138,7 @@ pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft:
     }
 }
 
+/// Imports one set of channel options: those of a namespace, of inboxes, or of channels without a namespace.
 struct ChannelGroup<'a> {
     table: &'a str,
     key_prefix: &'a KeyPrefix,
@@ -150,7 +151,7 @@ impl ChannelGroup<'_> {
         self.options.get(option).is_some_and(|value| !is_disabled(value))
     }
 
-    /// Whether the options, rather than a backend, authorize an event.
+    /// Whether the options, rather than a backend, authorize a client action: `subscribe` or `publish`.
     fn is_unproxied(&self, event: &str) -> bool {
         proxy_for(self.options, event).is_none()
             && !self.is_enabled("subscribe_stream_proxy_enabled")

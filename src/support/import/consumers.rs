@@ -19,19 +19,19 @@ const CA_NEEDS_FILE: &str =
 /// Imports the first enabled PostgreSQL consumer, and adds a note for every other consumer.
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     let Some(setting) = source.get("consumers") else { return };
-    let mut has_table = false;
+    let mut has_outbox = false;
     for consumer in setting.value.as_array().into_iter().flatten().filter_map(Value::as_object) {
         let name = consumer.get("name").and_then(parse_string).unwrap_or_default();
         let name = format!("{}.{name}", setting.name);
         // Version 5 had the option only in its last releases.
         let enabled = consumer.get("enabled").map_or(source.version == 5, |on| !is_disabled(on));
-        let is_table = consumer.get("type").and_then(Value::as_str) == Some("postgresql");
-        match (enabled, is_table) {
+        let is_postgres = consumer.get("type").and_then(Value::as_str) == Some("postgresql");
+        match (enabled, is_postgres) {
             (false, _) => draft.note(&name, DISABLED, false),
             (true, false) => draft.note_breaking(&name, NO_QUEUES),
-            (true, true) if has_table => draft.note_breaking(&name, ONE_TABLE),
+            (true, true) if has_outbox => draft.note_breaking(&name, ONE_TABLE),
             (true, true) => {
-                has_table = true;
+                has_outbox = true;
                 import_outbox_table(&name, consumer, draft);
             }
         }

@@ -37,6 +37,7 @@ pub(super) struct EmbeddedConfig {
     dir: PathBuf,
     /// The error from an embedded file that couldn't be parsed.
     error: Option<String>,
+    /// The major version of Centrifugo whose parser is imitated: 5 or 6.
     version: u8,
     /// Whether to skip other containers, which may have their own `CENTRIFUGO_` variables.
     centrifugo_only: bool,
@@ -105,12 +106,12 @@ impl EmbeddedConfig {
     }
 
     fn search_table(&mut self, key: &str, table: &Tree) {
-        let program = is_centrifugo_container(key, table);
-        if self.centrifugo_only && program == Some(false) {
+        let runs_centrifugo = is_centrifugo_container(key, table);
+        if self.centrifugo_only && runs_centrifugo == Some(false) {
             return;
         }
-        let is_centrifugo = program.is_some();
-        self.starts_centrifugo |= program == Some(true);
+        let is_container = runs_centrifugo.is_some();
+        self.starts_centrifugo |= runs_centrifugo == Some(true);
         let text = |name: &str| table.get(name).and_then(Value::as_str);
         if let Some(name) = text("name").filter(|name| is_centrifugo_variable(name)) {
             return self.add_variable(name, table.get("value"));
@@ -130,7 +131,7 @@ impl EmbeddedConfig {
             let helm_secret = HELM_SECRETS.iter().find(|(own, _)| key == "secrets" && own == name);
             match inner {
                 _ if is_centrifugo_variable(name) => self.add_variable(name, Some(inner)),
-                _ if is_centrifugo && ["command", "args"].contains(&&**name) => {
+                _ if is_container && ["command", "args"].contains(&&**name) => {
                     for (name, value) in from_flags(inner) {
                         self.add_variable(&name, Some(&value));
                     }

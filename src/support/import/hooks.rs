@@ -1,5 +1,6 @@
 //! Imports proxies, which Orbweb calls hooks: backend endpoints that are called about clients. Version 6 has one proxy
-//! per event, plus a list of named proxies. Version 5 has one or the other, with options that all proxies share.
+//! per event (a client action such as connect or publish), plus a list of named proxies. Version 5 has one or the
+//! other, with options that all proxies share.
 use std::time::Duration;
 
 use serde_json::{Map, Value};
@@ -117,6 +118,7 @@ pub(super) fn proxy_for(options: &Tree, event: &str) -> Option<String> {
     }
 }
 
+/// Collects the hooks that replace Centrifugo's proxies.
 struct Proxies<'a> {
     source: &'a OldConfig,
     /// The entries of the new list.

@@ -41,6 +41,7 @@ pub(super) struct OldConfig {
     pub(super) unreadable_files: Vec<String>,
     /// The environment variable that set each key.
     pub(super) variables: BTreeMap<String, String>,
+    /// Whether the file has a version 6 section as a table. This breaks a tie in version detection.
     pub(super) has_tables: bool,
 }
 

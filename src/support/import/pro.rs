@@ -3,7 +3,9 @@ use super::draft::Draft;
 use super::old_config::{OldConfig, OldSetting};
 use super::values::is_disabled;
 
+/// The note for a feature that Orbweb lacks.
 const FEATURE: &str = "a Centrifugo PRO feature that Orbweb doesn't have";
+/// The note for a setting that can be dropped without a replacement.
 const TUNING: &str = "only relevant to Centrifugo PRO, so no replacement is needed";
 const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: in Orbweb, `client.commands_per_second` and `per_user.commands_per_second` limit all commands together";
 const TOKEN_REVOCATION: &str = "a Centrifugo PRO feature: in Orbweb, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";

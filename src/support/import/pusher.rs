@@ -120,13 +120,13 @@ fn limit_connections(app: &mut Table, max: Option<i64>) {
 
 fn from_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {
     let nested = || file.get("appManager")?.get("array")?.get("apps");
-    let old_app = file.get(APPS).or_else(nested)?.as_array()?;
+    let old_apps = file.get(APPS).or_else(nested)?.as_array()?;
     let mut draft = Draft::new("soketi".to_owned(), schema);
     if let Some(port) = file.get("port").and_then(Value::as_u64) {
         draft.set("listen", format!("0.0.0.0:{port}").into(), "port");
     }
     let (mut apps, mut hooks) = (Vec::new(), Vec::new());
-    for old_app in old_app {
+    for old_app in old_apps {
         if old_app["enabled"] == false {
             draft.note("enabled", "disabled apps were left out", false);
             continue;

@@ -16,7 +16,7 @@ const LONGER_HMAC_ALGORITHMS: [(&str, usize); 2] = [("HS384", 48), ("HS512", 64)
 const SECRET_TOO_SHORT_FOR_HASH: &str = "Orbweb needs a secret of 48 bytes for HS384, and of 64 bytes for HS512: if your tokens use these algorithms, sign them with HS256";
 const UNUSED_WITH_JWKS: &str = "Centrifugo ignores it when `jwks_public_endpoint` is set, but Orbweb would accept tokens signed with it: left out";
 const ONE_ISSUER: &str = "the URL can't contain placeholders for parts of the issuer: set `token.jwks_url` to that of one issuer";
-const SHARED_BY_BOTH_KINDS: &str = "`token.jwks_url`, `token.audience` and `token.issuer` apply to both connect tokens and subscription tokens: let your backends sign both so that one value matches";
+const SHARED_BY_BOTH_TOKEN_KINDS: &str = "`token.jwks_url`, `token.audience` and `token.issuer` apply to both connect tokens and subscription tokens: let your backends sign both so that one value matches";
 const CONNECT_KEYS_ALSO_ACCEPTED: &str = "the keys for connect tokens are accepted for subscription tokens, too; subscription-only keys are in `token.keys`, with a `purpose`";
 /// Settings that have an equivalent.
 const EQUIVALENTS: [(&str, &str); 3] = [
@@ -100,7 +100,7 @@ impl VerificationKeys {
                     }
                 }
                 _ if subscription_only && EQUIVALENTS.iter().any(|(name, _)| *name == part) => {
-                    draft.note_breaking(&setting.name, SHARED_BY_BOTH_KINDS);
+                    draft.note_breaking(&setting.name, SHARED_BY_BOTH_TOKEN_KINDS);
                 }
                 _ => import_verification_setting(part, setting, draft),
             }

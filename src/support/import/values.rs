@@ -142,7 +142,7 @@ pub(super) fn find_placeholder(value: &Value) -> Option<&str> {
                 let to = text[from..].find(end)?;
                 text.get(from..from + to + end.len())
             });
-            inner.or_else(|| is_marked_name(text).then_some(text))
+            inner.or_else(|| is_placeholder_name(text).then_some(text))
         }
         Value::Array(list) => list.iter().find_map(find_placeholder),
         _ => None,
@@ -150,7 +150,7 @@ pub(super) fn find_placeholder(value: &Value) -> Option<&str> {
 }
 
 /// Whether a whole string is a placeholder name, such as `__API_KEY__`, `<API_KEY>` or `env:API_KEY`.
-fn is_marked_name(text: &str) -> bool {
+fn is_placeholder_name(text: &str) -> bool {
     let delimiters = [("__", "__"), ("<", ">"), ("env:", "")];
     let strip_delimiters = |(open, end)| text.strip_prefix(open)?.strip_suffix(end);
     let is_name_char = |b: u8| b.is_ascii_uppercase() || b.is_ascii_digit() || b == b'_';

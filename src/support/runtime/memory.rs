@@ -35,9 +35,9 @@ orbweb_protocol::named_enum! {
     }
 }
 
-/// The share of streams, records and pending operations, in sixteenths of the memory that the process and the client
-/// state leave. The unassigned remainder is for replicated data that other nodes send before they learn that this node
-/// is low on memory.
+/// The share of streams, user records and pending operations, in sixteenths of the memory that the process and the
+/// client state leave. The unassigned remainder is for replicated data that other nodes send before they learn that
+/// this node is low on memory.
 const STORAGE_SHARE: u64 = 10;
 /// The share of responses and deliveries that clients haven't read, in the same unit.
 const UNSENT_SHARE: u64 = 2;
@@ -50,7 +50,7 @@ const MESSAGES_SHARE: u64 = 1;
 const PROCESS_SHARE: u64 = 12;
 /// The total usage above which no more client state is accepted, in sixteenths of `memory_max`. The rest is for the
 /// traffic of clients that are already connected.
-const FULL_SHARE: u64 = 14;
+const CLIENT_ADMISSION_SHARE: u64 = 14;
 
 /// The memory budget of one node. Clones share the same budget.
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl MemoryBudget {
         self.0.used[category as usize].store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that streams, records and pending operations may use together.
+    /// Bytes that streams, user records and pending operations may use together.
     pub fn storage_capacity(&self) -> u64 {
         self.share(STORAGE_SHARE)
     }
@@ -165,7 +165,7 @@ impl MemoryBudget {
             |sixteenths: u64, used: u64| (self.max() / 16 * sixteenths).saturating_sub(used);
         let data = sum(&[MemoryCategory::Stored, MemoryCategory::Pending, MemoryCategory::Process]);
         remaining(PROCESS_SHARE, self.used_by(MemoryCategory::Process))
-            .min(remaining(FULL_SHARE, data))
+            .min(remaining(CLIENT_ADMISSION_SHARE, data))
     }
 
     /// Whether the node can keep this many more bytes of client state.

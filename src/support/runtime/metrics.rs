@@ -1,4 +1,4 @@
-//! Prometheus metrics. Each component declares its own with [`metrics!`](crate::metrics!), and the composition root
+//! Prometheus metrics. Each component declares its own with [`metrics!`](crate::metrics!), and the node's startup code
 //! [registers](register) it. Values are encoded only when `/metrics` is requested.
 mod process;
 #[cfg(test)]
@@ -113,7 +113,7 @@ pub struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// Writes a metric, unless it is a `Family` without members. Only a computed name needs a direct call.
+    /// Writes a metric, unless it is a `Family` without any series. Only a computed name needs a direct call.
     pub fn add(&mut self, name: &str, help: &str, value: &impl EncodeMetric) {
         if self.result.is_ok() && !value.is_empty() {
             let metric = self.output.encode_descriptor(name, help, None, value.metric_type());

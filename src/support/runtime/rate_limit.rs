@@ -42,10 +42,10 @@ impl TokenBucket {
     /// Takes a token if a whole one is available. This is for callers that refuse excess events.
     #[inline]
     pub fn try_take(&mut self, now_ns: u64, rate: Rate) -> bool {
-        let empty = now_ns.saturating_add(rate.refill_ns());
+        let full_at_if_empty = now_ns.saturating_add(rate.refill_ns());
         // If the clock jumps back, the bucket is at most empty: nobody waits until the clock catches up.
-        self.full_at_ns = self.full_at_ns.clamp(now_ns, empty);
-        let has_token = empty - self.full_at_ns >= rate.interval_ns;
+        self.full_at_ns = self.full_at_ns.clamp(now_ns, full_at_if_empty);
+        let has_token = full_at_if_empty - self.full_at_ns >= rate.interval_ns;
         if has_token {
             self.full_at_ns += rate.interval_ns;
         }

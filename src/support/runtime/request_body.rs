@@ -14,8 +14,8 @@ use crate::memory::MemoryTracker;
 pub const BASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout grows by one second for each this many bytes received. Phones with poor reception send this slowly.
 pub const BYTES_PER_SECOND_MIN: usize = 4 * 1024;
-/// A body up to this size is always accepted; otherwise a few large bodies would block all others. The request permits
-/// bound how many there are.
+/// A body up to this size is always accepted; otherwise a few large bodies would block all others. The limit on
+/// concurrent requests bounds how many there are.
 pub const SMALL_BODY_BYTES_MAX: u64 = 32 * 1024;
 
 /// Why a request body wasn't read completely.

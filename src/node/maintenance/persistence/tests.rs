@@ -1,4 +1,4 @@
-//! Tests of persistence with a hanging disk, without a mesh, and with a disk that can't be written.
+//! Tests of persistence with a hanging disk, on a standalone node, and with a disk that can't be written.
 use std::fs::{File, read_to_string};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +88,7 @@ async fn a_hung_write_is_reported_until_it_completes() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_mesh_ignores_the_members_in_its_data_directory() {
+async fn a_standalone_node_ignores_the_members_in_its_data_directory() {
     let dir = tempdir().expect("a temporary directory");
     let config = Config { data_dir: Some(dir.path().join("data")), ..Config::default() };
     let open = || {

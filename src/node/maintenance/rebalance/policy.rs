@@ -33,6 +33,7 @@ pub(super) struct Distribution {
     /// Hash of the view, on which all nodes agree.
     view: u64,
     nodes: u64,
+    /// The number of clients on this node.
     local: u64,
     /// The number of clients on all nodes, including this one.
     total: u64,
@@ -97,6 +98,7 @@ impl Distribution {
         self.total / self.nodes
     }
 
+    /// How many more clients this node has than the average.
     fn surplus(&self) -> i64 {
         self.local as i64 - self.average() as i64
     }

@@ -101,7 +101,7 @@ async fn a_node_without_any_key_is_not_ready_for_a_while() {
     jwks_keys.set(jwks_keys.prepare(&config));
     let reason = jwks_keys.not_ready_reason().expect("no client could connect");
     assert!(reason.contains(&failing_url), "{reason}");
-    sleep(KEYLESS_TIMEOUT).await;
+    sleep(FIRST_KEYS_TIMEOUT).await;
     assert_eq!(jwks_keys.not_ready_reason(), None, "a cluster can start without keys");
     assert_eq!(jwks_keys.to_json().expect("JSON"), b"null");
 

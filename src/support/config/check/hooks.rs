@@ -63,7 +63,7 @@ impl Config {
         }
     }
 
-    /// Warns of cross-site WebSocket hijacking: browsers send cookies regardless of which site the page is from.
+    /// Warns of cross-site WebSocket hijacking: browsers send cookies regardless of which site opens the connection.
     pub(super) fn hook_warning(&self) -> Option<String> {
         let hook = self.hook(&self.client.connect_hook)?;
         let has_cookies = hook.http_headers.iter().any(|header| header == "cookie");

@@ -1,4 +1,4 @@
-//! Validates the ports for application processes: their addresses, their passwords and the shared namespace.
+//! Validates the Redis and Workerman ports: their addresses, their passwords and the shared namespace.
 use crate::{Config, GatewayWorkerConfig, PortAddress, PortProtocol, PortsConfig};
 
 impl Config {

@@ -88,6 +88,7 @@ fn version_5() -> Value {
     })
 }
 
+/// A temporary directory for the files that a test imports.
 struct Files(TempDir);
 
 impl Files {

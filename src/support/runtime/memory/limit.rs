@@ -5,31 +5,31 @@ use std::path::{Path, PathBuf};
 
 /// Bytes available to the process.
 pub(super) fn available() -> u64 {
-    let machine = of_machine();
+    let machine = physical_memory();
     let own_cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    of_cgroups(Path::new("/sys/fs/cgroup"), &own_cgroups)
+    cgroup_limit(Path::new("/sys/fs/cgroup"), &own_cgroups)
         .map_or(machine, |limit| limit.min(machine))
 }
 
 #[cfg(target_os = "linux")]
-fn of_machine() -> u64 {
+fn physical_memory() -> u64 {
     let machine = rustix::system::sysinfo();
     (machine.totalram as u64).saturating_mul(u64::from(machine.mem_unit))
 }
 
 /// macOS exposes this only through a C API and the `sysctl` program. If that fails, a small machine is assumed.
 #[cfg(not(target_os = "linux"))]
-fn of_machine() -> u64 {
-    const UNFRAGMENTED_BYTES: u64 = 4 << 30;
+fn physical_memory() -> u64 {
+    const FALLBACK_BYTES: u64 = 4 << 30;
     let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
     let output = output.ok().and_then(|output| String::from_utf8(output.stdout).ok());
-    output.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(UNFRAGMENTED_BYTES)
+    output.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(FALLBACK_BYTES)
 }
 
 /// The smallest limit of the cgroups in `own_cgroups` and of their ancestors. `own_cgroups` has the format of
 /// `/proc/self/cgroup`. If a container mounts only its own cgroup, the named directory is missing, and the limit is at
 /// the root.
-fn of_cgroups(root: &Path, own_cgroups: &str) -> Option<u64> {
+fn cgroup_limit(root: &Path, own_cgroups: &str) -> Option<u64> {
     let limits = own_cgroups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?.trim_start_matches('/'));
@@ -71,14 +71,14 @@ mod tests {
             ("pod/memory.max", "1000\n"),
             ("pod/app/memory.max", "2000\n"),
         ]);
-        assert_eq!(of_cgroups(root.path(), "0::/pod/app\n"), Some(1_000));
-        assert_eq!(of_cgroups(root.path(), "0::/\n"), None);
+        assert_eq!(cgroup_limit(root.path(), "0::/pod/app\n"), Some(1_000));
+        assert_eq!(cgroup_limit(root.path(), "0::/\n"), None);
     }
 
     #[test]
     fn memory_high_counts_like_memory_max() {
         let root = cgroups(&[("app/memory.max", "2000\n"), ("app/memory.high", "1000\n")]);
-        assert_eq!(of_cgroups(root.path(), "0::/app\n"), Some(1_000));
+        assert_eq!(cgroup_limit(root.path(), "0::/app\n"), Some(1_000));
     }
 
     #[test]
@@ -86,12 +86,12 @@ mod tests {
         let root = cgroups(&[("memory/memory.limit_in_bytes", "3000\n")]);
         let own_cgroups = "9:name=systemd:/\n4:cpu,memory:/docker/abc\n0::/\n";
         assert_eq!(
-            of_cgroups(root.path(), own_cgroups),
+            cgroup_limit(root.path(), own_cgroups),
             Some(3_000),
             "the container sees only its own"
         );
-        assert_eq!(of_cgroups(root.path(), "1:cpu:/\n"), None);
-        assert_eq!(of_cgroups(root.path(), ""), None);
+        assert_eq!(cgroup_limit(root.path(), "1:cpu:/\n"), None);
+        assert_eq!(cgroup_limit(root.path(), ""), None);
     }
 
     #[test]

@@ -3,8 +3,8 @@ use std::future::{pending, ready};
 
 use super::*;
 
-fn task_exit(part: &str, panicked: bool) -> TaskExit {
-    TaskExit { name: part.to_owned(), panicked }
+fn task_exit(name: &str, panicked: bool) -> TaskExit {
+    TaskExit { name: name.to_owned(), panicked }
 }
 
 // A single test, because the exit queue is global to the process.

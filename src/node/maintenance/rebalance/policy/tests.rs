@@ -13,6 +13,7 @@ enum Balancer {
     Sticky,
 }
 
+/// A simulated cluster behind a load balancer. The vectors have one entry per node.
 struct Cluster {
     clients: Vec<u64>,
     moved: Vec<u64>,

@@ -4,7 +4,7 @@ use super::*;
 const ORIGINS: &str = "https://a.org https://b.org";
 
 /// Asserts that an import has the keys, origins and namespace that all examples in this file share.
-fn check(imported: &Imported) {
+fn assert_common_settings(imported: &Imported) {
     let config = Config::from_toml(&imported.text).expect(&imported.text);
     let secrets = [&config.token.hmac_secret, &config.api.keys.first().cloned()];
     let secrets = secrets.map(|secret| secret.as_ref().map(|secret| secret.expose()));
@@ -43,13 +43,13 @@ fn variables_are_imported_by_the_names_of_their_version() {
         "new.json",
         "{\"channel\": {\"namespaces\": [{\"name\": \"chat\"}]}}",
     );
-    check(&imported);
+    assert_common_settings(&imported);
     assert!(imported.text.contains("# CENTRIFUGO_HTTP_API_KEY"), "{}", imported.text);
-    check(&files.import_with(&old, "old.json", "{\"log_level\": \"info\"}"));
+    assert_common_settings(&files.import_with(&old, "old.json", "{\"log_level\": \"info\"}"));
     let with_placeholders = format!(
         "{{\"token_hmac_secret_key\": \"${{KEY}}\", \"api_key\": \"{KEY}\", \"allowed_origins\": \"${{ORIGINS:-{ORIGINS}}}\", \"namespaces\": [{{\"name\": \"chat\", \"presence\": true}}]}}"
     );
-    check(&files.import_with(&[("KEY", KEY)], "filled.json", with_placeholders));
+    assert_common_settings(&files.import_with(&[("KEY", KEY)], "filled.json", with_placeholders));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn the_configuration_is_found_in_deployment_files() {
         ("centrifugo.env", variables),
         ("map.json", config_map),
     ] {
-        check(&files.import_with(&[], name, text));
+        assert_common_settings(&files.import_with(&[], name, text));
     }
 }
 
