@@ -210,7 +210,7 @@ fn check_snapshot(snapshot: &SlotSnapshot, slots: u16) -> Result<(), InvalidFram
             ensure(event.subject.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
             check_stamp(&event.stamp)
         })?;
-        check_past_events(watermarks)?;
+        check_event_watermarks(watermarks)?;
     }
     removed.iter().try_for_each(|removed| {
         ensure(removed.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
@@ -222,7 +222,7 @@ fn check_change_range(range: &ChangeRange) -> Result<(), InvalidFrame> {
     ensure(range.after < range.last && range.last < COUNTER_MAX, InvalidFrame::OutOfRange)
 }
 
-fn check_past_events(watermarks: &[EventWatermark]) -> Result<(), InvalidFrame> {
+fn check_event_watermarks(watermarks: &[EventWatermark]) -> Result<(), InvalidFrame> {
     ensure(watermarks.len() <= EVENT_EPOCHS_MAX, InvalidFrame::Snapshot)?;
     let is_in_range =
         |it: &EventWatermark| is_valid_epoch(it.epoch) && it.up_to.max(it.dropped) < COUNTER_MAX;
@@ -266,7 +266,7 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
             channel
         }
         Change::EventsDelivered { subject, watermarks } => {
-            check_past_events(watermarks)?;
+            check_event_watermarks(watermarks)?;
             subject
         }
         Change::ForgetGateways { .. } => return Ok(()),

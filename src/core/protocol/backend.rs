@@ -19,8 +19,8 @@ pub struct EventFilter {
     pub connections: bool,
     /// The namespaces for which each publication is reported.
     pub publications: Option<Arc<BTreeSet<String>>>,
-    /// The namespaces for which channels are reported as occupied or vacated. The empty string stands for channels
-    /// without a namespace. `None` = no channels.
+    /// The namespaces for which channels are reported as occupied (first subscriber) or vacated (no subscriber left).
+    /// The empty string stands for channels without a namespace. `None` = no channels.
     pub namespaces: Option<Arc<BTreeSet<String>>>,
     /// The namespaces for which each user who joins or leaves a channel is reported.
     pub members: Option<Arc<BTreeSet<String>>>,
@@ -61,7 +61,7 @@ impl EventFilter {
         is_in_namespaces(channel, self.members.as_deref())
     }
 
-    /// Whether an event passes the filter. Events that report a gap always do.
+    /// Whether an event passes the filter. `Dropped` events always do.
     pub fn matches(&self, kind: &EventKind) -> bool {
         match kind {
             EventKind::Online { .. } | EventKind::Offline { .. } => self.users,

@@ -139,12 +139,12 @@ fn link_frames_match_released_versions() {
     compare(&link_frames(), &links.join("\n"), encode, decode);
     // The text is for people, so later versions may change it.
     let refuse = |reason| Refuse { text: "why".to_owned(), reason };
-    let refuses: Vec<Refuse> = refusals().into_iter().map(refuse).collect();
+    let refuse_frames: Vec<Refuse> = refusals().into_iter().map(refuse).collect();
     let encode =
         |refuse: &Refuse| rmp_serde::to_vec_named(refuse).expect("refusals can be encoded");
     let decode = |bytes: &[u8]| rmp_serde::from_slice::<Refuse>(bytes).expect("a refusal");
-    compare(&refuses, &refused.join("\n"), encode, decode);
-    let encoded: Vec<Vec<u8>> = refuses.iter().map(encode).collect();
+    compare(&refuse_frames, &refused.join("\n"), encode, decode);
+    let encoded: Vec<Vec<u8>> = refuse_frames.iter().map(encode).collect();
     assert_all_covered::<Refusal>(&encoded);
     let encoded: Vec<Vec<u8>> = link_frames().iter().filter_map(|f| f.encode().ok()).collect();
     assert_all_covered::<LinkFrame>(&encoded);

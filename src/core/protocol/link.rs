@@ -31,9 +31,10 @@ pub const PROTOCOL_MIN: u16 = 4;
 /// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
 ///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
 pub const PROTOCOL_MAX: u16 = 5;
-/// The first version in which values have a history and a replica set.
+/// The first version in which values have a version vector (`ValueHistory`) and a replica set.
 pub const PROTOCOL_OF_REPLICA_SETS: u16 = 5;
-/// Maximum size of a gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds 56,000.
+/// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
+/// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;
 /// Maximum size of a control frame: a gossip message and its envelope.
 pub const LINK_FRAME_BYTES_MAX: usize = GOSSIP_BYTES_MAX + (4 << 10);

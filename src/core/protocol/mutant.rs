@@ -100,11 +100,12 @@ rules! {
     EpochInPosition = "epoch-in-position",
     /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.
     OneNodeReportsLostClients = "one-node-reports-lost-clients",
-    /// A reliable channel delivers a message only once, however often it arrives.
+    /// A reliable channel between two nodes delivers a message only once, however often it arrives.
     ChannelDeliversOnce = "channel-delivers-once",
     /// A reliable channel delivers a message only after all earlier ones have arrived.
     ChannelDeliversInOrder = "channel-delivers-in-order",
-    /// The bus retransmits messages that another node hasn't acknowledged.
+    /// The bus, which carries messages between backend processes, retransmits messages that another node hasn't
+    /// acknowledged.
     BusRetransmits = "bus-retransmits",
     /// A subscription is acknowledged only when all live nodes know of it.
     BusWaitsForAcks = "bus-waits-for-acks",
@@ -172,7 +173,8 @@ rules! {
     CheckGuards = "check-guards",
     /// A job stays in its queue until its worker acknowledges it.
     JobsAreLeased = "jobs-are-leased",
-    /// A joining node immediately counts among the nodes of which a degraded node must see half.
+    /// A joining node immediately counts towards the quorum: a node that serves with too few replicas must see half of
+    /// the counted nodes.
     JoiningNodesCount = "joining-nodes-count",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
@@ -186,15 +188,16 @@ rules! {
     JoinBeforeCounting = "join-before-counting",
     /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
     KeysAreCompared = "keys-are-compared",
-    /// A field isn't resurrected if a replica doesn't have it although the replica's ranges include the field's change.
+    /// A field isn't resurrected if a replica doesn't have it although the replica's change ranges include the field's
+    /// change.
     RangesImplyDeletions = "ranges-imply-deletions",
-    /// When two histories are merged, a conflicting transaction is rolled back as a whole.
+    /// When two diverged value tables are merged, a conflicting transaction is rolled back as a whole.
     AtomicRollback = "atomic-rollback",
     /// A follower installs its owner's value table or keeps its own, and never merges the two by key.
     OnlyOwnersMerge = "only-owners-merge",
     /// A merge by key gives a value table a version that only copies of the result have.
     MergesAreVersioned = "merges-are-versioned",
-    /// A slot that has continued without its replicas retains its tombstones until they return.
+    /// After an unclean failover, a slot retains its tombstones until its missing replicas return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
     UnknownSetWaits = "unknown-set-waits",

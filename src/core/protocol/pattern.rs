@@ -112,7 +112,7 @@ impl Instruction {
 
 fn compile(text: &str) -> Result<Vec<Instruction>, PatternError> {
     let (mut program, mut groups) = (Vec::new(), Vec::<Group>::new());
-    // Where the last list has ended, and how many there are.
+    // Where the last brace group has ended, and how many there are.
     let (mut last_group_end, mut group_count) = (None, 0);
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {

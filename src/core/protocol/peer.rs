@@ -56,7 +56,7 @@ pub const FRAME_BYTES_MAX: usize = 24 << 20;
 /// something.
 pub const UNSOLICITED: u64 = 0;
 
-/// The stream of a link that carries a frame. Frames are ordered within a lane.
+/// The QUIC stream of a link that carries a frame. Frames are ordered within a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
     /// Claims and acknowledgements. They are small, and never wait behind a backlog.
@@ -73,7 +73,7 @@ pub enum PeerFrame {
     // From a gateway to an owner, on the data lane.
     /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
-    /// A publication to an ephemeral channel. The owner forwards it to all nodes with subscribers.
+    /// A publication to an ephemeral channel: one without history. The owner forwards it to all nodes with subscribers.
     Fanout {
         /// The channel's slot.
         slot: Slot,

@@ -6,7 +6,7 @@ use super::ids::{Incarnation, NodeId};
 /// An address that this node should have a link to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DialTarget {
-    /// The node at this address; unknown for seeds and for lost members.
+    /// The node at this address; unknown for seeds and for unreachable members.
     pub id: Option<NodeId>,
     /// The address.
     pub address: SocketAddr,

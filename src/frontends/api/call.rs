@@ -156,6 +156,7 @@ pub(super) fn method_not_found(method: &str) -> ApiError {
     ApiError::MethodNotFound(method.chars().take(64).collect())
 }
 
+/// The name and the value of the single field of a batch command: its method and its body.
 fn only_field(command: &RawValue) -> Result<(String, &RawValue), ApiError> {
     let mut fields = Params::parse(command.get().as_bytes())?.non_null();
     match (fields.next(), fields.next()) {

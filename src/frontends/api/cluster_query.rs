@@ -17,7 +17,8 @@ pub enum ClusterQuery {
     Survey,
     /// Requests the cluster events. The response is a list of [`ClusterEvent`]s.
     Events,
-    /// Requests the channel's subscribers and the user's incidents. The response is a [`FindResponse`].
+    /// Requests the channel's subscribers and the user's incidents (`UserIncident`). The response is a
+    /// [`FindResponse`].
     About {
         /// The id of a user.
         user: String,
@@ -30,8 +31,8 @@ pub enum ClusterQuery {
     TokenKeys,
     /// Makes the node start to drain. The response is `true`.
     Leave,
-    /// Makes the node give up the values that only missing nodes have, so that their slots resume. The response is the
-    /// node's previous [`MissingSlots`](super::MissingSlots).
+    /// Forces an unclean failover: the node accepts the loss of the values that only unreachable nodes have, so that
+    /// their slots resume. The response is the node's previous [`MissingSlots`](super::MissingSlots).
     GiveUpValues,
 }
 
@@ -80,7 +81,7 @@ pub struct NodeStats {
     pub histories: Vec<HistorySize>,
     /// The clients with the largest backlogs.
     pub slow_clients: Vec<SlowClient>,
-    /// Refusals by cause.
+    /// How many clients were refused, by cause.
     pub refusals: Vec<RefusalCount>,
     /// The backend connections that have sent the most commands.
     #[serde(default)]

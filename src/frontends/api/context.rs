@@ -19,7 +19,7 @@ pub trait NodeContext: Send + Sync + 'static {
     fn report(&self) -> NodeReport;
 
     /// Returns the report of this node, followed by those of all other nodes known through gossip. A peer that doesn't
-    /// respond within about a second is reported as silent.
+    /// respond within about a second is reported as unresponsive (`NodeState::Silent`).
     async fn cluster(&self) -> Vec<NodeReport>;
 
     /// Returns the slot of a key (a user id or a channel name) and the nodes that are responsible for it.
@@ -34,7 +34,8 @@ pub trait NodeContext: Send + Sync + 'static {
         QueryResponses::default()
     }
 
-    /// Waits until this node's event count differs from the given one. The default implementation never returns.
+    /// Waits until this node's number of cluster events differs from the given one. The default implementation never
+    /// returns.
     async fn wait_for_events(&self, _seen: u64) {
         std::future::pending().await
     }

@@ -19,7 +19,8 @@ pub enum DrainStage {
     Requested,
     /// `/readyz` reports that the node is leaving. It still serves normally, so that load balancers can react first.
     Announced,
-    /// The node hands over. Each response closes its HTTP connection, so that callers move to other nodes.
+    /// The node hands its slots and clients over to other nodes. Each response closes its HTTP connection, so that
+    /// callers move to other nodes.
     Closing,
     /// The node refuses new calls, so that everything it has acknowledged is on its disk.
     Closed,

@@ -21,7 +21,7 @@ pub enum ApiError {
     #[error("bad request: {0}")]
     Malformed(String),
     /// The body couldn't be read completely.
-    #[error("{words}: {why}", words = unread(*.0).message(), why = .0)]
+    #[error("{words}: {why}", words = body_error_code(*.0).message(), why = .0)]
     BodyRead(BodyError),
     /// The body is JSON, but its parameters are invalid for the method.
     #[error("bad request: {0}")]
@@ -89,7 +89,7 @@ impl ApiError {
                 ErrorCode::BadRequest
             }
             Self::TooManyCommands(_) | Self::LimitExceeded(_) => ErrorCode::LimitExceeded,
-            Self::BodyRead(error) => unread(*error),
+            Self::BodyRead(error) => body_error_code(*error),
             Self::UnknownChannel(_) => ErrorCode::UnknownChannel,
             Self::NotAvailable(_) => ErrorCode::NotAvailable,
             Self::MethodNotFound(_) => ErrorCode::MethodNotFound,
@@ -176,7 +176,7 @@ impl From<BodyError> for ApiError {
 }
 
 /// The error code for a body that couldn't be read completely.
-fn unread(error: BodyError) -> ErrorCode {
+fn body_error_code(error: BodyError) -> ErrorCode {
     match error {
         BodyError::Timeout | BodyError::Truncated => ErrorCode::BadRequest,
         BodyError::TooLarge(_) => ErrorCode::LimitExceeded,

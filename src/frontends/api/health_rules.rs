@@ -64,9 +64,9 @@ pub(super) type Rule = (&'static str, Severity, Condition);
 
 /// The function that finds the problems of a rule.
 pub(super) enum Condition {
-    /// Judges each report on its own.
+    /// Checks each report on its own.
     EachNode(fn(&NodeReport) -> Option<Problem>),
-    /// Judges all reports. The first is that of the queried node.
+    /// Checks all reports. The first is that of the queried node.
     Cluster(fn(&[NodeReport]) -> Vec<Problem>),
 }
 
@@ -96,7 +96,7 @@ impl Problem {
         Self { warning: None, diagnosis: Some(Diagnosis::new(description, remedy)) }
     }
 
-    /// Adds the sentence for the other views.
+    /// Adds the warning, which is shown everywhere except in `orbweb doctor`.
     fn with_warning(self, text: impl Into<Option<String>>) -> Self {
         Self { warning: text.into(), ..self }
     }
@@ -176,6 +176,7 @@ fn low_memory(node: &NodeReport) -> Option<Problem> {
     })
 }
 
+/// Reports a node in this `serving` state, in which it acknowledges with fewer replicas than configured.
 fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
     (node.serving == serving).then(|| {
         Problem::warning(format!("{} is {serving}: it acknowledges with fewer replicas", node.name))

@@ -53,7 +53,7 @@ pub(crate) struct Claim {
     slots: BTreeSet<Slot>,
     request: PrepareRequest,
     acceptors: BTreeMap<Incarnation, AcceptorProgress>,
-    /// Members that weren't asked because this node saw them disappear, although responses list them as live.
+    /// Members that weren't asked because this node saw them become unreachable, although responses list them as live.
     skipped: BTreeSet<Incarnation>,
     started_at: Millis,
     /// How many requests this node had received when the claim started. The responses of gateways are newer than these.
@@ -64,14 +64,15 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    /// Adds a node as an acceptor, and sends it the `Prepare`.
     fn prepare(&mut self, node: Incarnation, now: Millis, out: &mut Output) {
         self.acceptors.insert(node, AcceptorProgress::new(now));
         self.skipped.remove(&node);
         self.request.send(node, 0, out);
     }
 
-    /// Sends the request to the nodes in `live` that haven't got it yet, except those that this node saw disappear. A
-    /// claim that is won does so only while it waits for values.
+    /// Sends the request to the nodes in `live` that haven't got it yet, except those that this node saw become
+    /// unreachable. A claim that is won does so only while a slot may lack its latest values.
     fn add_acceptors(
         &mut self,
         live: &[Incarnation],
@@ -110,6 +111,7 @@ impl Claim {
 pub(crate) struct Claims {
     /// The open claims, by number.
     open: BTreeMap<u64, Claim>,
+    /// How many claims were started. It is also the number of the last one.
     started: u64,
     /// When to scan for slots to claim; `None` = after the next change.
     due: Option<Millis>,
@@ -174,8 +176,8 @@ impl Claims {
         }
     }
 
-    /// Compares a node's digests with the local data. Returns the slots that differ, each with the last positions of
-    /// the local streams. Omits slots that are already being pulled for an earlier response.
+    /// Compares a node's digests (fingerprints of slot data) with the local data. Returns the slots that differ, each
+    /// with the last positions of the local streams. Omits slots that are already being pulled for an earlier response.
     fn slots_to_pull(
         &self,
         from: Incarnation,
@@ -207,8 +209,8 @@ impl Claims {
         }
     }
 
-    /// Finishes a claim that was won, except for the slots that wait for their values. `missing`: the updated deadlines
-    /// for missing nodes, if all acceptors have responded.
+    /// Finishes a claim that was won, except for the slots that wait for their values. `missing`: until when
+    /// unreachable nodes may have data that this node lacks, if all acceptors have responded.
     fn finish(&mut self, number: u64, missing: Option<MissingDataWindow>, slots: &mut Slots) {
         let Some(claim) = self.open.get_mut(&number) else { return };
         for slot in claim.slots.extract_if(.., |slot| !claim.values.undecided.contains(slot)) {
@@ -370,7 +372,7 @@ impl Ownership {
         self.check_claim(number, now, out);
     }
 
-    /// Abandons a slot for which a node has promised a higher epoch.
+    /// Stops claiming a slot for which a node has promised a higher epoch.
     fn lose(&mut self, number: u64, slot: Slot, higher: Epoch, now: Millis, out: &mut Output) {
         if higher <= self.slots.promised(slot) || higher.owner == self.node.me {
             return;

@@ -17,6 +17,7 @@ pub(crate) struct Learner {
     /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
+    /// Whether `Output::caught_up` was already set.
     is_reported: bool,
 }
 

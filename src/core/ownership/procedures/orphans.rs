@@ -1,8 +1,8 @@
 //! Orphaned replicas and their handoff. An *orphaned replica* (or *orphan*) is a node's replica of a slot whose
 //! preferred owner is another node. That includes the replicas of followers. A node doesn't drop a replica because the
 //! ring has changed: the preferred owner may be missing some of its data, for example if other nodes declared it dead
-//! and continued without it. So the node reports the replica's fingerprint to the preferred owner, which pulls what it
-//! is missing.
+//! and continued without it. So the node reports the replica's fingerprint (`digest`) to the preferred owner, which
+//! pulls what it is missing.
 //!
 //! The slot *needs a handoff* until the preferred owner owns it and has all of the node's data. Before that, the node
 //! may have the only replica. Data that came from the preferred owner itself doesn't count.
@@ -100,8 +100,8 @@ impl Orphans {
 
 // The side of the node with the orphan.
 impl Ownership {
-    /// Reports two kinds of replicas to their preferred owners: those that need a handoff, and those that aren't placed
-    /// on this node. It repeats the second kind until enough other nodes have their data.
+    /// Reports two kinds of replicas to their preferred owners: those that need a handoff, and those that the ring
+    /// doesn't assign to this node. It repeats the second kind until enough other nodes have their data.
     pub(crate) fn report_orphans(&mut self, now: Millis, out: &mut Output) {
         if now < self.node.pending.orphan_report.due {
             return;

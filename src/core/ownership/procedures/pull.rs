@@ -19,15 +19,15 @@ pub(crate) use sender::ServedPulls;
 pub(crate) const NO_CLAIM: u64 = 0;
 /// Sent in place of a part's number to cancel the pull.
 const CANCEL_PULL: u64 = 0;
-/// Both sides abandon a pull that has made no progress for this long.
+/// Both sides drop a pull that has made no progress for this long.
 const IDLE_TIMEOUT_MS: u64 = 5_000;
 /// A pull is lost if its first part hasn't arrived after this time and the sender isn't sending it. A round trip takes
 /// less.
 const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
 /// The same timeout once a part has arrived. It is longer, because the next part may be on a slow link.
 const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
-/// While the sender sends parts of other pulls, a pull is abandoned only after this time. It may be queued behind them,
-/// or the sender may never have received the request.
+/// While the sender sends parts of other pulls, a pull times out only after this time. It may be queued behind them, or
+/// the sender may never have received the request.
 const QUEUED_TIMEOUT_MS: u64 = 15_000;
 
 /// A pull that this node has started.
@@ -35,6 +35,7 @@ const QUEUED_TIMEOUT_MS: u64 = 15_000;
 struct Pull {
     from: Incarnation,
     slots: Vec<Slot>,
+    /// The number of the last part that has arrived.
     received: u64,
     assembler: SnapshotAssembler,
     /// The orphaned replicas that it transfers, with their fingerprints.
@@ -145,7 +146,7 @@ impl Pulls {
         }
     }
 
-    /// Abandons incoming and outgoing pulls that make no progress.
+    /// Drops incoming and outgoing pulls that make no progress.
     pub(crate) fn expire(&mut self, slots: &Slots, now: Millis, out: &mut Output) {
         self.served.expire(slots, now, out);
         let mut last_progress: BTreeMap<Incarnation, Millis> = BTreeMap::new();
@@ -213,7 +214,7 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        // This counts even for an abandoned pull: the snapshots that a claim waits for may come after its parts.
+        // This counts even for a pull that was dropped: the snapshots that a claim waits for may come after its parts.
         self.claims.record_transfer(from, now);
         let assembled = match self.pulls.receive_part((from, pull), number, snapshots, now) {
             PartResult::Duplicate => return,
@@ -242,7 +243,8 @@ impl Ownership {
             let is_follower_pull = claim == NO_CLAIM
                 && self.pulls.open.get(&pull).is_some_and(|open| open.orphans.is_empty());
             if merged.is_refused && is_follower_pull {
-                // The other slots of the pull needn't wait. The owner asks again after it has merged this node's table.
+                // The other slots of the pull needn't wait. The owner asks again after it has merged this node's value
+                // table.
                 self.pending_snapshots.refuse(slot, pull);
             }
             if !merged.is_complete || merged.is_refused && !is_follower_pull {

@@ -1,5 +1,7 @@
 //! Registers the replica sets of owned slots with all live nodes. A set is valid once a majority has acknowledged it.
-//! Each acknowledgement is also a promise, so an owner that was replaced can't register anything.
+//! Each acknowledgement is also a promise, so an owner that was replaced can't register anything. The sets are sent in
+//! numbered *batches*. To *reconcile* a slot is to take its next step towards a registered set: see
+//! `slot/values/replicas.rs`.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,7 +44,7 @@ pub(crate) struct Registrations {
     /// How many slots without waiting requests were reconciled since the last tick.
     reconciled_this_tick: usize,
     /// Slots whose reconciliation is postponed to a later tick.
-    backlog: BTreeSet<Slot>,
+    postponed: BTreeSet<Slot>,
 }
 
 impl Registrations {
@@ -80,7 +82,7 @@ impl Ownership {
                 let has_waiters = self.node.pending.blocking_requests.remove(&slot)
                     || self.node.parked.has_requests(slot);
                 if !has_waiters && self.registrations.reconciled_this_tick >= RECONCILES_PER_TICK {
-                    self.registrations.backlog.insert(slot);
+                    self.registrations.postponed.insert(slot);
                     continue;
                 }
                 self.registrations.reconciled_this_tick += usize::from(!has_waiters);
@@ -97,23 +99,23 @@ impl Ownership {
         }
     }
 
-    /// Schedules the reconciliation of the next slots in the backlog, and of those whose wait may have expired. Call
-    /// this at each tick.
+    /// Schedules the reconciliation of the next postponed slots, and of those whose wait may have expired. Call this at
+    /// each tick.
     pub(crate) fn schedule_reconciles(&mut self, now: Millis) {
-        let (pending, Registrations { reconciled_at, reconciled_this_tick, backlog, .. }) =
+        let (pending, Registrations { reconciled_at, reconciled_this_tick, postponed, .. }) =
             (&mut self.node.pending, &mut self.registrations);
         if pending.awaiting_replicas.is_empty()
-            || now.since(*reconciled_at) >= RECONCILE_INTERVAL_MS && backlog.is_empty()
+            || now.since(*reconciled_at) >= RECONCILE_INTERVAL_MS && postponed.is_empty()
         {
             *reconciled_at = now;
-            backlog.extend(&pending.awaiting_replicas);
+            postponed.extend(&pending.awaiting_replicas);
             pending.awaiting_replicas.retain(|slot| self.slots.owns(*slot));
         }
         *reconciled_this_tick = 0;
         pending.to_reconcile.extend(&pending.blocking_requests);
         pending
             .to_reconcile
-            .extend(std::iter::from_fn(|| backlog.pop_first()).take(RECONCILES_PER_TICK));
+            .extend(std::iter::from_fn(|| postponed.pop_first()).take(RECONCILES_PER_TICK));
     }
 
     /// Adapts to a new cluster state.

@@ -28,7 +28,7 @@ pub struct RecoveredState {
     slots: BTreeMap<Slot, ReplayedSlot>,
     /// The length of each file that could be read.
     files: BTreeMap<u64, u64>,
-    /// The first file of the current unbroken sequence of files.
+    /// The first file of the current run: the files that the node wrote without a restart or a failure in between.
     first_file_of_run: u64,
     /// The last corrupt file; 0 = none.
     last_corrupt_file: u64,
@@ -43,12 +43,13 @@ struct ReplayedSlot {
     follower: (Epoch, FollowerState),
     /// The parts of a rewrite that have been read so far.
     rewrite: Option<PartialRewrite>,
-    /// Whether the replica has no gap. Only then may later changes be applied.
+    /// Whether no record of the replica is missing. Only then may later changes be applied.
     is_intact: bool,
     /// The first and the last file that the replica needs. `None` if it has no data from any file.
     files: Option<(u64, u64)>,
 }
 
+/// A full snapshot of a slot, of which only some parts have been read.
 #[derive(Debug, Default)]
 struct PartialRewrite {
     /// The file in which the rewrite starts.
@@ -163,7 +164,7 @@ impl RecoveredState {
             Record::MergedSnapshot { snapshot, from_owner } => {
                 let slot = self.slot(snapshot.slot);
                 if slot.extend_to_file(file) {
-                    // If this leaves a gap, the node had the same gap in memory.
+                    // If this leaves a hole in a stream, the node had the same hole in memory.
                     let _is_complete = slot.data.merge_from(snapshot, from_owner, now);
                 }
             }

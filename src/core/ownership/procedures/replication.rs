@@ -85,7 +85,8 @@ impl ReplicationTimers {
 }
 
 impl Slots {
-    /// Sends new changes to the followers. This runs once after each event, so that changes are batched.
+    /// Sends the *tail* of each log, its new changes, to the followers. This runs once after each event, so that
+    /// changes are batched.
     pub(crate) fn send_tails(&mut self, cx: &mut SlotContext<'_>) {
         if cx.node.pending.unsent.is_empty() {
             return;
@@ -184,6 +185,7 @@ impl Slots {
     }
 }
 
+/// Sends the newest changes of slots to a follower, in frames of about `SNAPSHOT_PART_BYTES`.
 fn send_in_parts(node: Incarnation, tails: Vec<SlotTail>, out: &mut Output) {
     let mut part = Vec::new();
     let mut bytes = 0;

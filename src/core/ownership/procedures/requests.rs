@@ -1,5 +1,5 @@
-//! Routes requests from gateways. The owner of a slot serves them. Other nodes redirect them to the owner, or park them
-//! while they claim the slot.
+//! Routes requests from gateways. The owner of a slot serves them. Other nodes redirect them to the owner, or park
+//! (queue) them while they claim the slot.
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;

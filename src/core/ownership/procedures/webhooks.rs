@@ -21,6 +21,7 @@ pub const BATCHES_MAX: usize = 64;
 /// A batch that the backend hasn't acknowledged.
 #[derive(Debug)]
 struct InFlightBatch {
+    /// The number with which the batch is acknowledged.
     number: u64,
     sent_at: Millis,
     /// The events that all replicas delete once the backend acknowledges the batch.

@@ -1,6 +1,6 @@
 //! Tracks which users are in a channel, if the backend subscribes to these events. A user in a channel has a [presence
-//! entry](Channel::presence_entry), and the entry has a record. So joining and leaving a channel works like going online and
-//! offline.
+//! entry](Channel::presence_entry), and the entry has a record like that of a user. So joining and leaving a channel
+//! works like going online and offline.
 use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
 use super::subscribers::PresenceChange;

@@ -10,7 +10,7 @@ pub struct SlotCounters {
     pub claim_durations: DurationHistogram,
     /// Slots won.
     pub slots_won: u64,
-    /// Slots that this node claimed and abandoned, because a response had a higher epoch.
+    /// Slots that this node claimed and gave up, because a response had a higher epoch.
     pub slots_rejected: u64,
     /// Slots won while a live node was unresponsive.
     pub slots_won_incomplete: u64,

@@ -50,7 +50,7 @@ impl SlotState {
         }
         data.expire(cx.now, is_owner);
         data.prune_gateways(|gateway| cluster.is_live(gateway));
-        // Protocol version 4 compares fingerprints without ranges.
+        // Protocol version 4 compares fingerprints without change ranges (`ChangeRange`).
         let mut dropped = cluster.has_older_nodes && data.drop_ranges();
         if is_replica {
             data.touch(cx.now);
@@ -64,9 +64,13 @@ impl SlotState {
         let keeps_tombstones = must_keep || awaits_absent_replicas && may_keep_tombstones;
         let tombstones =
             if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };
-        let idle_values = if must_keep { vec![] } else { data.values.purgeable_tombstones(cx.now) };
+        let value_tombstones =
+            if must_keep { vec![] } else { data.values.purgeable_tombstones(cx.now) };
         if !is_owner {
-            data.values.existing_mut().into_iter().for_each(|values| values.purge(&idle_values));
+            data.values
+                .existing_mut()
+                .into_iter()
+                .for_each(|values| values.purge(&value_tombstones));
         }
         let idle = data.idle_streams(cx.now);
         if dropped {
@@ -99,7 +103,7 @@ impl SlotState {
             }
         }
         if let Some(mut owned) = self.owned() {
-            OwnedValues(&mut owned).purge_tombstones(&idle_values, cx);
+            OwnedValues(&mut owned).purge_tombstones(&value_tombstones, cx);
             owned.expire_gateways(cx);
             owned.presence().sync_all(cx);
             owned.presence().expire_sessions(cx);

@@ -25,6 +25,7 @@ pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
 /// A follower's progress in the owner's log.
 #[derive(Debug)]
 pub(crate) struct FollowerState {
+    /// This node has the changes after the index `from`, up to and including `index`.
     from: u64,
     index: u64,
     committed: u64,
@@ -107,7 +108,7 @@ impl FollowerState {
         self.commit(data);
     }
 
-    /// Marks the committed changes in the data. Publications that aren't attached to a branch yet stay pending.
+    /// Marks the committed changes in the data. Publications that aren't attached to their stream yet stay pending.
     fn commit(&mut self, data: &mut SlotData) {
         let committed = self.committed;
         self.pending.retain(|(index, target)| match target {
@@ -181,9 +182,9 @@ impl FollowerState {
 }
 
 impl SlotState {
-    /// Applies changes from the owner to which the slot is promised. `awaits_position` returns whether this node waits
-    /// for the owner's response about a channel's position. If it does for a channel with a new publication, the owner
-    /// delivers all of the slot's new publications instead.
+    /// Applies a *tail*: the newest changes from the owner to which the slot is promised. `awaits_position` returns
+    /// whether this node waits for the owner's response about a channel's position. If it does for a channel with a new
+    /// publication, the owner delivers all of the slot's new publications instead.
     pub(crate) fn apply_tail(
         &mut self,
         tail: SlotTail,

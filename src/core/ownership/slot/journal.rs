@@ -108,7 +108,7 @@ impl Journal {
         slot_records: impl Fn(Slot) -> (usize, Vec<Record>),
         applied_range: impl Fn(Slot) -> Option<AppliedRange>,
     ) -> Batch {
-        let mut state = std::mem::take(&mut self.entries);
+        let mut batch_entries = std::mem::take(&mut self.entries);
         self.bytes = 0;
         let (mut bytes, mut priority) = (0, priority.iter());
         let mut next = || {
@@ -121,10 +121,10 @@ impl Journal {
             let (slot_bytes, records) = slot_records(slot);
             bytes += slot_bytes + SLOT_OVERHEAD_BYTES;
             let records = records.into_iter();
-            state.extend(records.map(|record| (slot, Entry::Record(Box::new(record)))));
+            batch_entries.extend(records.map(|record| (slot, Entry::Record(Box::new(record)))));
         }
         let (number, has_waiters) = self.unsynced.start_batch(&self.to_rewrite, applied_range);
-        Batch { entries: state, number, has_waiters, has_more: !self.to_rewrite.is_empty() }
+        Batch { entries: batch_entries, number, has_waiters, has_more: !self.to_rewrite.is_empty() }
     }
 
     fn add(&mut self, slot: Slot, entry: Entry, bytes: usize) {

@@ -92,8 +92,8 @@ impl OwnerState {
             && (confirmed || !has_followers || is_disabled(Rule::LeaseFromReplicas))
     }
 
-    /// Whether reads may be served, without requesting a lease. All inherited changes must be committed, and enough
-    /// nodes must have confirmed recently that this node still owns the slot.
+    /// Whether reads may be served, without requesting a lease. All changes inherited from earlier owners must be
+    /// committed, and enough nodes must have confirmed recently that this node still owns the slot.
     pub(super) fn has_lease(&self, node: &NodeState, now: Millis) -> bool {
         let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
         let confirmed = self.lease.confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);

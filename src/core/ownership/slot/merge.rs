@@ -42,7 +42,7 @@ impl SlotState {
         let promised = self.promised();
         let from_owner = promised.owner == from;
         // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
-        // two tables differently.
+        // two value tables differently.
         let has_table =
             snapshot.extensions.as_ref().is_some_and(|extensions| extensions.table_part.is_some());
         let table = self.data().map(|data| &data.values).filter(|_| has_table);

@@ -13,7 +13,7 @@ use crate::slot::parked::{OwnerRequest, Parked};
 use crate::slot::pending::PendingWork;
 use crate::slot::pending_replies::PendingReplies;
 use crate::slot::presence::SessionTimeouts;
-use crate::slot::refusals::Refusals;
+use crate::slot::refusals::RefusedOperations;
 use crate::slot::registry::ReplicaSetRegistry;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
@@ -37,6 +37,7 @@ pub(crate) struct SlotContext<'a> {
 pub(crate) struct NodeState {
     pub(crate) me: Incarnation,
     pub(crate) cluster: Arc<ClusterState>,
+    /// The nodes that this node saw leave or become unreachable.
     pub(crate) departures: Departures,
     pub(crate) sessions: SessionTimeouts,
     /// The webhook events that the backend subscribes to.
@@ -44,12 +45,15 @@ pub(crate) struct NodeState {
     pub(crate) memory: SlotMemory,
     pub(crate) journal: Journal,
     pub(crate) slots_with_data: BTreeSet<Slot>,
+    /// The requests that wait until this node can serve their slot.
     pub(crate) parked: Parked,
     pub(crate) counters: SlotCounters,
     pub(crate) replies: PendingReplies,
-    pub(crate) refusals: Refusals,
+    /// Refused operations on values, so that their duplicates are refused, too.
+    pub(crate) refusals: RefusedOperations,
     pub(crate) registry: ReplicaSetRegistry,
-    /// Slots that have continued without their latest values, with the replicas that are still missing.
+    /// Slots after an unclean failover, which serve without their latest values, with the replicas that are still
+    /// missing.
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     pub(crate) pending: PendingWork,
     /// When a stall of this process was last detected.
@@ -71,7 +75,7 @@ impl NodeState {
             parked: Parked::default(),
             counters: SlotCounters::default(),
             replies: PendingReplies::new(me),
-            refusals: Refusals::default(),
+            refusals: RefusedOperations::default(),
             registry: ReplicaSetRegistry::default(),
             abandoned: BTreeMap::new(),
             pending: PendingWork::default(),
@@ -99,6 +103,7 @@ impl NodeState {
     }
 
     /// Whether the owner tracks presence: always for users, and for channels if the backend subscribes to their events.
+    /// `subject` is an inbox, a channel or a presence entry.
     pub(crate) fn tracks_presence(&self, subject: &Channel) -> bool {
         subject.inbox_user().is_some() || self.webhook_filter.includes_subject(subject)
     }

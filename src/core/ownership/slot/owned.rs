@@ -17,8 +17,8 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::time::Millis;
 
-/// How long an owner keeps the tombstones of records for absent replicas: one day. Otherwise nodes that never return
-/// would cost memory forever.
+/// How long an owner keeps the tombstones of records for unreachable replicas: one day. Otherwise nodes that never
+/// return would cost memory forever.
 const TOMBSTONE_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// An owner's state for a slot. Most slots of an idle node have neither a log nor subscribers.
@@ -26,7 +26,7 @@ const TOMBSTONE_RETENTION_MS: u64 = 24 * 3_600_000;
 pub(crate) struct OwnerState {
     /// The index of the slot's next change.
     next_index: u64,
-    /// The index of the last change that has a range; 0 = none.
+    /// The index of the last change that has a `ChangeRange`; 0 = none.
     last_tracked: u64,
     /// When this node won the slot.
     pub(crate) won_at: Millis,
@@ -83,14 +83,15 @@ impl OwnerState {
         now < self.missing.committed_missing_until
     }
 
-    /// Whether the slot was won without so many nodes that only they may have some records, and these nodes may still
-    /// return.
+    /// Whether so many nodes were unreachable when the slot was won that only they may have some user records, and
+    /// these nodes may still return.
     pub(crate) fn awaits_absent_replicas(&self, node: &NodeState, now: Millis) -> bool {
         (self.missing.committed_missing_until > self.won_at || node.cluster.may_miss_all_replicas())
             && now.since(self.won_at) < TOMBSTONE_RETENTION_MS
     }
 
-    /// Whether a missing node may have data that this node doesn't have.
+    /// Whether an unreachable node may have any data that this node doesn't have. Unlike with `may_miss_data`, that
+    /// data needn't be committed.
     pub(crate) fn may_miss_replica(&self, now: Millis) -> bool {
         !is_disabled(Rule::NoGapWhileIncomplete) && self.is_incomplete(now)
     }
@@ -175,7 +176,8 @@ impl OwnedSlot<'_> {
         SlotTerm { slot: self.id, term: self.epoch.term }
     }
 
-    /// The range of the next change, which must be a tracked one. Protocol version 4 has no ranges.
+    /// The change range that ends with the next change. That must be a *tracked* change: one of an attribute, a
+    /// subscription or an idempotency key. Protocol version 4 has no change ranges.
     pub(crate) fn next_range(&mut self, node: &NodeState) -> Option<ChangeRange> {
         let (epoch, last) = self.state.peek_index(self.epoch);
         let supports_ranges = !node.cluster.has_older_nodes;

@@ -10,17 +10,19 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
+/// The sequence number and the error of the last refused operation, by slot and gateway.
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 
-/// The refusals of the current period and of the previous one. A period is as long as the TTL of a reply.
+/// A deduplication cache: the refused operations of the current period and of the previous one. A period is as long as
+/// the TTL of a reply.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub(crate) struct RefusedOperations {
     recent: LastRefused,
     previous: LastRefused,
     period_start: Millis,
 }
 
-impl Refusals {
+impl RefusedOperations {
     pub(crate) fn record(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
         self.recent.insert((slot, id.gateway), (id.number, code));
     }

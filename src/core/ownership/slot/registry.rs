@@ -40,7 +40,7 @@ impl ReplicaSetRegistry {
         self.sets.get(slot.index())?.as_ref()
     }
 
-    /// Whether a slot has continued without replicas that may return.
+    /// Whether a slot had an unclean failover, and the replicas that it lacks may return.
     pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
         self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
     }

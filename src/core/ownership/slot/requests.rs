@@ -22,7 +22,7 @@ use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
 use orbweb_protocol::value::ValueQuery;
 
 impl OwnerState {
-    /// Sends an ephemeral publication to the gateways that have subscribers.
+    /// Sends an ephemeral publication, which no history stores, to the gateways that have subscribers.
     pub(super) fn fan_out(
         &self,
         slot: Slot,
@@ -36,15 +36,15 @@ impl OwnerState {
     }
 
     /// Whether another node may know a position that this node doesn't: a node that was missing when the slot was won,
-    /// or one that has returned since and may have continued on its own.
+    /// or one that has returned since and may have kept serving on its own.
     pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
         let has_returned = cx.node.departures.has_recent_rejoin(cx.now);
         has_returned && !is_disabled(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
     }
 
     /// Whether another node may know a position that a gateway sent and that this owner doesn't know. That is also
-    /// possible if the gateway had disappeared and sends frames again, but isn't in the cluster state yet: it may come
-    /// from a side of a partition that continued on its own.
+    /// possible if the gateway was unreachable and sends frames again, but isn't in the cluster state yet: it may come
+    /// from a side of a partition that kept serving on its own.
     pub(crate) fn peers_or_sender_may_be_ahead(
         &self,
         gateway: Incarnation,

@@ -275,13 +275,13 @@ impl SlotState {
     pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
         let Self { promised, role, data, .. } = self;
         let Some(data) = data.as_mut().filter(|data| data.detached_count() > 0) else { return };
-        let log_position = match role {
+        let in_owner_log = match role {
             Role::Follower(follower) => follower.pending_publications(),
             _ => HashSet::new(),
         };
         let before = data.detached_count();
-        data.drop_detached(|channel, name| {
-            name.epoch.epoch < *promised && !log_position.contains(&(channel, name))
+        data.drop_detached(|channel, position| {
+            position.epoch.epoch < *promised && !in_owner_log.contains(&(channel, position))
         });
         if data.detached_count() != before {
             node.journal.mark_for_rewrite(self.id);

@@ -89,8 +89,8 @@ impl Subscribers {
         })
     }
 
-    /// Adds a gateway to a channel, and a client to its presence. Returns the join to broadcast, if the client is new
-    /// and the channel has join and leave events.
+    /// Adds a gateway to a channel, and a client to its presence. Returns the join event to broadcast, if the client is
+    /// new and the channel has join and leave events.
     pub fn subscribe(
         &mut self,
         gateway: Incarnation,
@@ -113,7 +113,7 @@ impl Subscribers {
     }
 
     /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with all its
-    /// clients. Returns the leaves to broadcast.
+    /// clients. Returns the leave events to broadcast.
     pub fn unsubscribe(
         &mut self,
         gateway: Incarnation,
@@ -145,7 +145,7 @@ impl Subscribers {
         changes
     }
 
-    /// Replaces a gateway's interest within one span of the slot. Returns the joins and the leaves to broadcast.
+    /// Replaces a gateway's interest within one span of the slot. Returns the join and the leave events to broadcast.
     pub fn replace(
         &mut self,
         gateway: Incarnation,
@@ -172,7 +172,7 @@ impl Subscribers {
         (joined, left)
     }
 
-    /// Removes a gateway with all its clients. Returns the leaves to broadcast.
+    /// Removes a gateway with all its clients. Returns the leave events to broadcast.
     pub fn remove_gateway(&mut self, gateway: Incarnation) -> Vec<PresenceChange> {
         self.retain(gateway, |_, _| None)
     }
@@ -264,7 +264,7 @@ pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInteres
         let mut reserve =
             |part: &mut Vec<ChannelInterest>, bytes: &mut usize, added_bytes: usize| {
                 if *bytes > 0 && *bytes + added_bytes > PART_BYTES {
-                    let up_to = part.last().map(end_mark);
+                    let up_to = part.last().map(upper_bound);
                     let span =
                         InterestSpan { after: std::mem::replace(&mut after, up_to.clone()), up_to };
                     parts.push((std::mem::take(part), span));
@@ -297,7 +297,7 @@ pub(crate) fn interest_bytes(interest: &[ChannelInterest]) -> usize {
 }
 
 /// The end of a part, given its last channel.
-fn end_mark(last: &ChannelInterest) -> InterestBound {
+fn upper_bound(last: &ChannelInterest) -> InterestBound {
     let client = last.present.last().map(|info| info.client);
     InterestBound { channel: last.channel.clone(), client }
 }

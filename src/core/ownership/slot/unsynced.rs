@@ -49,7 +49,7 @@ pub(crate) struct UnsyncedAcks {
     last_synced: u64,
     /// The number of the last batch that couldn't be written.
     last_failed: u64,
-    /// Whether a write has stalled.
+    /// Whether a disk write has stalled.
     is_stalled: bool,
 }
 

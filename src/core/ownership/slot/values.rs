@@ -37,7 +37,7 @@ pub(super) struct SequencedOperation {
     pub(super) id: OperationId,
     /// Its gateway waits for no operation below this number.
     pub(super) lowest: u64,
-    /// Whether this operation or a later one of its gateway was already decided.
+    /// Whether this operation or a later one of its gateway was already applied or refused.
     pub(super) is_retry: bool,
 }
 
@@ -59,7 +59,8 @@ impl OwnedValues<'_, '_> {
         accepts
     }
 
-    /// Whether an operation can be served at once. A slot's first operation starts the history of its values.
+    /// Whether an operation can be served at once. A slot's first operation starts the version vector (`ValueHistory`)
+    /// of its values.
     pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
         if !self.0.state.may_miss_values(cx.now) && !cx.node.cluster.has_older_nodes {
             self.take_over(cx);
@@ -158,6 +159,7 @@ impl OwnedValues<'_, '_> {
         }
     }
 
+    /// Applies and logs a change of values. `lowest`: the number of the gateway's oldest pending operation.
     pub(super) fn log(&mut self, change: ValuesSnapshot, lowest: u64, cx: &mut SlotContext<'_>) {
         let (change, (_, index)) = (Arc::new(change), self.0.state.peek_index(self.0.epoch));
         let link = self.table().next_link(index).filter(|_| !cx.node.cluster.has_older_nodes);

@@ -281,6 +281,7 @@ pub(super) fn link_frames() -> Vec<LinkFrame> {
     ]
 }
 
+/// Each reason for which a node refuses a link.
 pub(super) fn refusals() -> Vec<Refusal> {
     let holder = NodeId { name: "n1".parse().expect("a name"), incarnation: NODE };
     let [yours, theirs] =

@@ -1,4 +1,4 @@
-//! Samples of what version 5 adds: the history of values, their replica sets, and ranges of changes.
+//! Samples of what version 5 adds: the version vectors of values, their replica sets, and change ranges.
 use super::*;
 
 const RANGE: ChangeRange = ChangeRange { term: 7, owner: 5, after: 2, last: 10 };

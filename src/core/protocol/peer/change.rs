@@ -114,7 +114,8 @@ pub enum Change {
         operation: Option<OperationId>,
         /// The change.
         stamped: StampedChange,
-        /// The range from the owner's last tracked change to this one, if this one is tracked and new (version 5).
+        /// The change range from the owner's last tracked change to this one, if this one is new and
+        /// [`is_tracked`](crate::user::UserChange::is_tracked) (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },
@@ -156,8 +157,8 @@ pub enum Change {
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
-        /// The range from the owner's last tracked change to this one, if the cluster has no node of version 4 (version
-        /// 5).
+        /// The change range from the owner's previous one to this change, if the cluster has no node of version 4
+        /// (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },
@@ -169,11 +170,11 @@ pub enum Change {
         change: Arc<ValuesSnapshot>,
         /// The gateways of these operations have no pending operation below this number.
         lowest_pending: u64,
-        /// The position of the change in the history of the values (version 5).
+        /// Links the change to the previous change of values (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         link: Option<ChangeLink>,
     },
-    /// The owner purges tombstones of values that have no history.
+    /// The owner purges tombstones of a value table that has no version vector.
     #[serde(rename = "ForgetValues")]
     PurgeValueTombstones {
         /// The keys.

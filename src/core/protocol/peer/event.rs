@@ -36,7 +36,7 @@ pub struct PendingEvent {
     pub is_present: bool,
     /// Milliseconds since it happened.
     pub ago_ms: u64,
-    /// The subject of the event, if that isn't the user or the channel itself.
+    /// The connection or the publication that the event is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<Box<EventDetail>>,
 }

@@ -16,7 +16,7 @@ pub struct ReplicaSet {
     pub number: u64,
     /// The owner and its followers; none if the cluster has never had values.
     pub replicas: Vec<NodeId>,
-    /// Former replicas whose values the slot has had to continue without.
+    /// Former replicas whose values the slot has lacked since an unclean failover.
     pub missing: Vec<NodeId>,
 }
 

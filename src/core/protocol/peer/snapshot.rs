@@ -51,7 +51,7 @@ pub struct SnapshotExtensions {
     /// Values and jobs (version 4).
     #[serde(default)]
     pub values: Option<ValuesSnapshot>,
-    /// Only sent together with `values`, if these have a history (version 5).
+    /// Only sent together with `values`, if these have a version vector (version 5).
     #[serde(default)]
     pub table_part: Option<TablePart>,
     /// Only sent in the parts with records and idempotency keys, if the slot data has change ranges (version 5).
@@ -83,7 +83,8 @@ pub enum RecordsPart {
     Last(Vec<ChangeRange>),
 }
 
-/// The changes of attributes, subscriptions and idempotency keys that one owner has made between two indexes.
+/// The *tracked* changes that one owner has made between two indexes: those of attributes, subscriptions and
+/// idempotency keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct ChangeRange {
     /// The term of the owner's epoch.

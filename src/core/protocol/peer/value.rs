@@ -79,7 +79,7 @@ impl ValuesSnapshot {
     }
 }
 
-/// An old tombstone to purge from a table without a history.
+/// An old tombstone to purge from a value table without a [`ValueHistory`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PurgedKey {
     /// The key.
@@ -88,7 +88,7 @@ pub struct PurgedKey {
     pub stamp: Stamp,
 }
 
-/// Describes which changes a value table includes.
+/// A version vector: it describes which changes a *value table*, all values of one slot, includes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ValueHistory {
     /// The origins of the table, sorted by id. A table has several after it was merged with another one.
@@ -101,7 +101,7 @@ pub struct ValueHistory {
     pub merge_id: Option<NonZeroU64>,
 }
 
-/// The origin of a value table.
+/// The origin of a value table: the event of its creation, which all copies of the table share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryOrigin {
     /// Tables with a common origin have the same id.

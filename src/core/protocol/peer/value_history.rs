@@ -1,6 +1,6 @@
 //! The history of a value table records which changes the table has applied. It is a version vector with one entry per
 //! epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones don't have to
-//! wait for absent nodes.
+//! wait for unreachable nodes.
 use std::num::NonZeroU64;
 
 use xxhash_rust::xxh3::Xxh3;
@@ -10,8 +10,9 @@ use crate::mutant::{Rule, is_disabled};
 use crate::peer::{EpochChanges, HistoryOrigin, ValueHistory};
 use crate::user::Stamp;
 
-/// Maximum number of epochs in a history. It claims to have all changes of earlier epochs. So if a slot changes owner
-/// more often than this on one side of a partition, changes that the other side committed in such an epoch are dropped.
+/// Maximum number of epochs in a history. A history counts as having all changes of earlier epochs. So if a slot
+/// changes owner more often than this on one side of a partition, changes that the other side committed in such an
+/// epoch are dropped.
 pub const HISTORY_EPOCHS_MAX: usize = 16;
 /// Maximum number of origins in a history. It gains one when it is merged with a table that was created elsewhere.
 pub const HISTORY_ORIGINS_MAX: usize = 16;
@@ -47,8 +48,8 @@ impl ValueHistory {
         self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
     }
 
-    /// Returns the term before which this history has all changes of `other`. A change may come from any origin of
-    /// `other`, and terms of different origins aren't comparable.
+    /// Returns the *horizon*: the term before which this history has all changes of `other`. A change may come from any
+    /// origin of `other`, and terms of different origins aren't comparable.
     pub fn horizon_for(&self, other: &Self) -> u64 {
         let horizon = |theirs: &HistoryOrigin| {
             self.origins.iter().find(|ours| ours.id == theirs.id).map_or(0, |ours| ours.horizon)

@@ -1,5 +1,5 @@
-//! Ownership announcements. An owner announces its slots after a claim to all affected nodes, to each node that
-//! appears, and periodically to the preferred owner if that is another node. So two owners of one slot discover each
+//! Ownership announcements. An owner announces its slots after a claim to all affected nodes, to each node that becomes
+//! reachable, and periodically to the preferred owner if that is another node. So two owners of one slot discover each
 //! other.
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use orbweb_protocol::time::Millis;
 
 /// How often a node announces the slots that it owns without being their preferred owner, while its view doesn't
 /// change.
-const ANNOUNCE_MISPLACED_MS: u64 = 1_000;
+const ANNOUNCE_NON_PREFERRED_MS: u64 = 1_000;
 
 impl Ownership {
     /// Handles the announcement that `from` owns slots. This node promises them to `from`, so its own next claim gets a
@@ -66,7 +66,7 @@ impl Ownership {
     /// Announces to their preferred owners the slots that this node owns instead of them. Either they never learned of
     /// this node's ownership, or they also own the slots and this node never learned of that.
     pub(crate) fn announce_non_preferred(&mut self, now: Millis, out: &mut Output) {
-        if now.since(self.claims.announced_at) < ANNOUNCE_MISPLACED_MS {
+        if now.since(self.claims.announced_at) < ANNOUNCE_NON_PREFERRED_MS {
             return;
         }
         self.claims.announced_at = now;

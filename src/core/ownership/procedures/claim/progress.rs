@@ -26,7 +26,9 @@ pub(super) struct AcceptorProgress {
     /// Incomplete responses, by attempt. Over a slow link, a response may arrive after the next attempt was sent.
     responses: BTreeMap<u32, PartialResponse>,
     pub(super) promised: bool,
+    /// The numbers of the open pulls from it.
     pub(super) pulls: BTreeSet<u64>,
+    /// Whether it has timed out, so that the claim can be won without it.
     pub(super) missing: bool,
     /// Whether its last response says that it needs no announcement when the slots are won.
     pub(super) skips_announcement: bool,
@@ -48,6 +50,7 @@ impl AcceptorProgress {
         }
     }
 
+    /// Whether it has promised, and its data has been pulled.
     pub(super) fn is_done(&self) -> bool {
         self.promised && self.pulls.is_empty()
     }

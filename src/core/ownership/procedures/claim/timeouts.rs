@@ -1,5 +1,5 @@
 //! Timeouts and retries of claims. An unresponsive acceptor gets retries, and finally counts as missing. A claim
-//! doesn't wait for a node that has departed. A node that is sending snapshots counts as responsive.
+//! doesn't wait for a node that has left or failed. A node that is sending snapshots counts as responsive.
 use super::Claims;
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
@@ -77,7 +77,7 @@ impl Ownership {
 
     /// Adapts the open claims to a new cluster state. They stop waiting for nodes that have departed. Until they are
     /// won, they also ask nodes that are new or have returned, because a previous owner may commit with these. A claim
-    /// with too few promises abandons the slots that have a new preferred owner, because another node may own them
+    /// with too few promises releases the slots that have a new preferred owner, because another node may own them
     /// already.
     pub(crate) fn update_claims(&mut self, now: Millis, out: &mut Output) {
         let required = self.node.cluster.required_replicas().max(1);

@@ -3,7 +3,8 @@
 //! prevents further ones. Until then the owner refuses requests for the slot's values, and the claim stays open.
 //!
 //! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
-//! abandons the missing values. Otherwise the owner continues with the values that it has after a few seconds.
+//! accepts the loss of the missing values. Otherwise the owner does an *unclean failover* after a few seconds: it
+//! serves the values that it has.
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -29,10 +30,11 @@ const MISSING_MAX: usize = 16;
 pub struct MissingValues {
     /// Owned slots for which requests for values are refused.
     pub waiting: u32,
-    /// Slots that have continued without their latest values. They count until a missing replica returns, or an
-    /// operator abandons the missing values.
+    /// Slots after an unclean failover: they serve without their latest values. They count until a missing replica
+    /// returns, or an operator accepts the loss.
     pub abandoned: u32,
-    /// The missing replicas of both kinds of slots, sorted. If a slot's replicas are unknown, the absent nodes.
+    /// The missing replicas of both kinds of slots, sorted. If a slot's replicas are unknown, the known nodes that this
+    /// node has not seen (`ClusterState::absent`).
     pub nodes: Vec<String>,
 }
 
@@ -114,15 +116,15 @@ impl ValueRecovery {
         leased.copied().unwrap_or_default()
     }
 
-    /// The nodes that may have values which a slot is missing when it continues.
-    fn abandoned_replicas(
+    /// The nodes that may have values which a slot is missing after an unclean failover.
+    fn replicas_with_missing_values(
         &self,
         set: Option<&ReplicaSet>,
         is_complete: bool,
         cluster: &ClusterState,
     ) -> Vec<NodeId> {
         let Some(set) = set else {
-            // All nodes have restarted, so any of the absent ones may be the replicas.
+            // All nodes have restarted, so any of the unreachable ones may be the replicas.
             let names = cluster.absent.iter().filter(|_| cluster.may_miss_all_replicas());
             let names = names.filter_map(|name| name.parse().ok()).take(MISSING_MAX);
             return names.map(|name| NodeId { name, incarnation: Incarnation(0) }).collect();
@@ -131,6 +133,7 @@ impl ValueRecovery {
         newly_missing.chain(&set.missing).take(MISSING_MAX).cloned().collect()
     }
 
+    /// The replicas of a set that have not responded.
     fn missing<'a>(
         &'a self,
         set: &'a ReplicaSet,
@@ -141,7 +144,8 @@ impl ValueRecovery {
 }
 
 impl Ownership {
-    /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them continue.
+    /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them serve,
+    /// even if that is an unclean failover.
     pub(super) fn decide_values(&mut self, number: u64, force: bool, now: Millis) {
         let Some(Claim { values, acceptors, won_at: Some(won_at), .. }) =
             self.claims.open.get_mut(&number)
@@ -154,7 +158,7 @@ impl Ownership {
         let NodeState { cluster, registry, pending, abandoned, .. } = &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
         let is_overdue = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
-        let must_continue =
+        let must_serve =
             force || is_disabled(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
@@ -164,15 +168,16 @@ impl Ownership {
             };
             let set = registry.get(slot).map(|known| &*known.set);
             let is_complete = values.is_complete(slot, set, cluster);
-            // Without the majority rule, nodes that disappeared recently may have continued with another set.
+            // Without `partition = "majority"`, nodes that became unreachable recently may have kept serving with
+            // another replica set.
             let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
-            if (is_early || !is_complete && !is_overdue) && !must_continue {
+            if (is_early || !is_complete && !is_overdue) && !must_serve {
                 values.undecided.insert(slot);
                 continue;
             }
             abandoned.remove(&slot);
-            let mut missing = values.abandoned_replicas(set, is_complete, cluster);
-            if !must_continue && are_still_missing(&mut missing, cluster) {
+            let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
+            if !must_serve && are_still_missing(&mut missing, cluster) {
                 abandoned.insert(slot, missing);
             }
             owned.state.values.source = match set {
@@ -187,7 +192,7 @@ impl Ownership {
         }
     }
 
-    /// Makes all slots that wait for missing replicas continue, and stops reporting those that have continued.
+    /// Forces an unclean failover of all slots that wait for missing replicas, and stops reporting earlier ones.
     pub fn abandon_missing_values(&mut self, now: Millis) {
         for number in self.claims.open.keys().copied().collect::<Vec<_>>() {
             self.decide_values(number, true, now);

@@ -10,6 +10,7 @@ use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;
 
 impl Ownership {
+    /// Makes this node the owner of the slots of a claim. `complete`: all acceptors have responded.
     pub(super) fn win(&mut self, number: u64, complete: bool, now: Millis, out: &mut Output) {
         let Some(claim) = self.claims.open.get_mut(&number) else { return };
         let slots = claim.slots.clone();
@@ -54,7 +55,7 @@ impl Ownership {
         for slot in &slots {
             let mut interest = self.slots.win(*slot, now, missing);
             // A gateway's interest counts even if this node doesn't know the gateway yet, but not if this node saw it
-            // disappear.
+            // become unreachable.
             interest.retain(|(gateway, _)| !self.node.departures.has(*gateway));
             if let Some(mut owned) = self.slots.owned(*slot) {
                 owned.state.unreported_gateways.clone_from(&unreported);

@@ -12,8 +12,8 @@ use orbweb_protocol::time::Millis;
 /// The maximum number of unacknowledged parts per node. The byte budget is this times
 /// [`SNAPSHOT_PART_BYTES`](crate::data::slot_data::SNAPSHOT_PART_BYTES).
 pub const PARTS_IN_FLIGHT: u64 = 16;
-/// The lower limit for background pulls, which no claim waits for. It leaves capacity for the snapshots that a claim
-/// waits for.
+/// The smaller maximum for background pulls, which no claim waits for. It leaves capacity for the snapshots that a
+/// claim waits for.
 const BACKGROUND_PARTS_IN_FLIGHT: u64 = 4;
 /// The maximum number of pulls served at once. A node whose pull isn't served retries.
 const PULLS_MAX: usize = 1_024;
@@ -183,13 +183,13 @@ impl ServedPulls {
         }
     }
 
-    /// Abandons pulls whose parts aren't acknowledged in time, and sends parts of other pulls instead.
+    /// Drops pulls whose parts aren't acknowledged in time, and sends parts of other pulls instead.
     pub(super) fn expire(&mut self, slot_table: &Slots, now: Millis, out: &mut Output) {
         let mut unblocked = BTreeSet::new();
         self.0.retain(|(node, _), pull| {
-            let abandoned = now.since(pull.last_progress_at) >= IDLE_TIMEOUT_MS;
-            unblocked.extend(abandoned.then_some(*node));
-            !abandoned
+            let timed_out = now.since(pull.last_progress_at) >= IDLE_TIMEOUT_MS;
+            unblocked.extend(timed_out.then_some(*node));
+            !timed_out
         });
         for node in unblocked {
             self.send_parts(node, (slot_table, now), out);

@@ -22,6 +22,7 @@ pub(crate) struct FollowerProgress {
     /// The follower has the changes after this index, up to `acked`. A full replica also has everything before them.
     pub(crate) from: u64,
     pub(crate) acked: u64,
+    /// The index of the last change that was sent to it.
     pub(crate) sent: u64,
     /// The ID of the snapshot that the follower must have, and of the one that it has. A log never reuses an ID: a node
     /// that was declared dead and has returned may still respond to an earlier request.

@@ -40,8 +40,8 @@ impl Log {
         }
     }
 
-    /// Returns why an operation was refused, if it was. Also drops the gateway's refusals below `lowest`, because the
-    /// gateway has stopped waiting for those.
+    /// Returns why an operation was refused, if it was. Also drops the gateway's refusals below `lowest`, its oldest
+    /// pending operation, because the gateway has stopped waiting for those.
     pub(crate) fn refusal(&mut self, operation: OperationId, lowest: u64) -> Option<ErrorCode> {
         let OperationId { gateway, .. } = operation;
         let id_of = |number| OperationId { gateway, number };

@@ -43,6 +43,7 @@ pub(crate) struct UncommittedChange {
     pub(crate) index: u64,
     /// The data that becomes visible when the change is committed; `None` if nothing does.
     pub(crate) target: Option<ChangeTarget>,
+    /// The operations that get their result when it is committed.
     pub(crate) waiters: Waiters,
     /// Requests that are served when it is committed.
     pub(crate) queries: Vec<OwnerRequest>,

@@ -182,7 +182,7 @@ impl Log {
             all_complete = false;
             let recent =
                 follower.snapshot_requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS);
-            // A follower that has not received the takeover change yet might pull a snapshot that it doesn't need.
+            // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
             let is_early = follower.acked < takeover_index
                 && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
             if !recent && !is_early && !is_sending(*node) {

@@ -1,6 +1,6 @@
 //! The owner's record of each gateway's interest. A gateway compares its interest with the owner's by fingerprint, and
-//! replaces it span by span if they differ. The owner sends a gateway the publications that it has missed in the
-//! streams that it subscribes to.
+//! replaces it span by span (`InterestSpan`: a range of its sorted channels and clients) if they differ. The owner
+//! sends a gateway the publications that it has missed in the streams that it subscribes to.
 use super::delivery_frame;
 use crate::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
 use crate::data::user::{combine_user_digests, user_digest};
@@ -65,7 +65,7 @@ impl OwnedSlot<'_> {
         self.catch_up(gateway, &positions, cx);
     }
 
-    /// Removes a dead gateway, and broadcasts the leaves of its clients.
+    /// Removes a dead gateway, and broadcasts a leave event for each of its clients.
     pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
         let Some(subscribers) = self.state.subscribers.as_deref_mut() else { return };
         let tracked = tracked_channels(subscribers, gateway, cx.node);

@@ -140,7 +140,7 @@ impl OwnedSlot<'_> {
     }
 
     /// Publishes to a channel that stores publications, or at least their idempotency keys. `is_retry`: this operation
-    /// or a later one of its gateway was already decided.
+    /// or a later one of its gateway was already applied or refused.
     fn publish(
         &mut self,
         (id, is_retry): (OperationId, bool),

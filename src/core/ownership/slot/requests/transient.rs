@@ -45,7 +45,7 @@ impl OwnerState {
 
 impl OwnedSlot<'_> {
     /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its gateway
-    /// was already decided. `None`: the sender gets the result once the key is committed.
+    /// was already applied or refused. `None`: the sender gets the result once the key is committed.
     pub(super) fn publish_transient(
         &mut self,
         (id, is_retry): (OperationId, bool),

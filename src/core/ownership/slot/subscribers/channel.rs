@@ -29,6 +29,7 @@ pub struct ChannelSubscribers {
 // Keep this type small: each idle client has one for its inbox.
 const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<GatewayNodes>() + 16);
 
+/// The clients in a channel: those that presence lists, and those that are only counted.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct ChannelClients {
     present: SmallMap<ClientId, Box<(Incarnation, ClientInfo)>>,

@@ -86,6 +86,7 @@ impl OwnerState {
         })
     }
 
+    /// Whether a follower has the values that this owner took over.
     fn has_values(&self, follower: &FollowerProgress) -> bool {
         follower.is_full_replica() && follower.acked >= self.values.takeover_index
             || is_disabled(Rule::TakeOverFirst)
@@ -138,7 +139,8 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Starts or continues the history of the values under this owner's epoch, unless that is already done.
+    /// Starts or continues the version vector (`ValueHistory`) of the values under this owner's epoch, unless that is
+    /// already done.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         if self.table().is_taken_over_in(epoch) {
@@ -232,7 +234,7 @@ impl OwnedValues<'_, '_> {
             OwnerValueState { source: ValueSource::Unregistered, ..OwnerValueState::default() };
         if self.table().has_history() {
             self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
-            // A change without a link makes the followers drop their histories, too.
+            // A change without a `ChangeLink` makes the followers drop their histories, too.
             self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
             self.log_inherited(cx);
         }
