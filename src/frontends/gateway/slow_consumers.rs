@@ -53,7 +53,8 @@ pub(super) fn slowest(mut consumers: Vec<SlowConsumer>) -> Vec<SlowConsumer> {
     consumers
 }
 
-/// Scans one batch of connections, starting at index `from`.
+/// Scans one batch of connections, starting at index `from`. `get` returns the user, ID, unread bytes and `stalled`
+/// flag of the connection at an index.
 pub(super) fn scan<'a>(
     from: usize,
     len: usize,

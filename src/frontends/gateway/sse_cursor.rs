@@ -104,7 +104,8 @@ fn hash(channel: &Channel) -> u64 {
     xxh3_64(channel.as_str().as_bytes()) >> (64 - 8 * HASH_BYTES)
 }
 
-/// Encodes positions as an id. Each stream owner is listed only once, because a few nodes own all streams.
+/// Encodes positions as an id. The owner in each epoch is stored as an index into one list, because a few nodes own all
+/// streams.
 fn encode(positions: &BTreeMap<u64, Position>) -> String {
     let mut owners: Vec<Incarnation> = positions.values().map(|it| it.epoch.epoch.owner).collect();
     owners.sort_unstable();

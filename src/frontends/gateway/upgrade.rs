@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_may_have_several_lines() {
+    fn the_connection_header_may_span_several_lines() {
         let sent = "dGhlIHNhbXBsZSBub25jZQ==";
         let with = |connection: &[&str]| {
             let mut headers = HeaderMap::new();

@@ -91,7 +91,7 @@ impl WireFormat {
         }
     }
 
-    /// The name of that format.
+    /// The name of the message format.
     pub(super) fn protocol(self) -> &'static str {
         match self.format() {
             Format::Json => "json",
@@ -109,7 +109,8 @@ impl WireFormat {
         matches!(self, Self::JsonStream | Self::ProtobufStream | Self::Sse | Self::UniSse)
     }
 
-    /// Whether the client sends its commands to the emulation endpoint.
+    /// Whether the client sends its commands to the emulation endpoint: in separate POST requests, as in Centrifugo's
+    /// bidirectional emulation.
     pub(super) fn uses_emulation(self) -> bool {
         self.is_streaming_response() && !self.is_unidirectional()
     }

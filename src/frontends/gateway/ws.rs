@@ -12,9 +12,9 @@ mod header;
 use deflate::decompress_message;
 use header::{FrameHeader, unmask};
 
-/// Maximum size of a client message, over all its fragments and after decompression. SDKs subscribe to all channels of
-/// a page in one message, with a token for each; this fits a thousand. One command may use at most a quarter of it, so
-/// that an oversized command can still be parsed and get an error reply.
+/// Maximum size of a client message, over all its fragments and after decompression. SDKs subscribe to all their
+/// channels in one message, with a token for each; this fits a thousand. One command may use at most a quarter of it,
+/// so that an oversized command can still be parsed and get an error reply.
 pub const MESSAGE_BYTES_MAX: usize = 16 * DATA_BYTES_MAX;
 /// Maximum fragments in a message. Real clients send one, and empty fragments cost CPU time without counting toward the
 /// size limit.
@@ -106,6 +106,7 @@ pub struct SizedDecoder<const BYTES_MAX: usize> {
     fragments: Option<Box<Fragments>>,
 }
 
+/// A fragmented message whose last frame has yet to arrive.
 #[derive(Debug)]
 struct Fragments {
     text: bool,

@@ -51,7 +51,7 @@ impl Cluster {
         nodes.chain(self.gateways.iter().copied()).collect()
     }
 
-    /// The nodes that share an address. Each worker reaches the node next to it at that address.
+    /// The nodes that share an address. Each worker reaches its local node at that address.
     pub fn nodes_at(&self, address: SocketAddrV4) -> BTreeSet<Incarnation> {
         let matching = self.nodes.iter().filter(|(_, node)| node.address == address);
         matching.map(|(node, _)| *node).collect()
@@ -79,7 +79,7 @@ impl Cluster {
     }
 }
 
-/// A backup node's record of a client.
+/// The state that a backup node stores for a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientBackup {
     /// The client's ID.
@@ -88,7 +88,7 @@ pub struct ClientBackup {
     pub port: u16,
     /// Its remote address.
     pub from: SocketAddr,
-    /// The last session that a worker wrote for it.
+    /// The last session (PHP's serialized `$_SESSION`) that a worker wrote for it.
     pub session: Bytes,
 }
 

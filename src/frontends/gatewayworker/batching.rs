@@ -1,5 +1,6 @@
-//! Decides when it pays for the thread to linger; see [`orbweb_runtime::linger`]. The thread then reads, forwards and writes in
-//! batches: many messages for a client, or for another node, cost little more than one.
+//! Decides when the thread lingers, which means that it waits briefly for more input; see [`orbweb_runtime::linger`].
+//! The thread then reads, forwards and writes in batches: many messages for a client, or for another node, cost little
+//! more than one.
 use std::time::Duration;
 
 use orbweb_runtime::linger;

@@ -187,13 +187,13 @@ impl Bridge {
 
     /// Resubscribes a client to its groups if their members are visible, so that others see its current user.
     fn refresh_presence(&mut self, directory: &Directory, client: u32) {
-        let exposed = self
+        let members_visible = self
             .config
             .channels
             .namespaces
             .get(&self.config.namespace)
             .is_some_and(exposes_members);
-        if exposed {
+        if members_visible {
             let channels = directory.groups(client).filter_map(|group| self.group_channel(group));
             let subscriptions: Vec<Subscription> =
                 channels.map(|channel| (channel, client)).collect();
@@ -232,7 +232,7 @@ impl Bridge {
             return Ok(());
         };
         let info = exposes_members(namespace).then(|| ClientInfo {
-            user: directory.user(client).map_or("".into(), |user| lossy(user)),
+            user: directory.user(client).map_or("".into(), |user| to_str_lossy(user)),
             client: self.client_id(client),
             conn_info: Bytes::new(),
             chan_info: Bytes::new(),
@@ -312,13 +312,13 @@ impl Bridge {
         self.subscriptions.get(channel).into_iter().flat_map(BTreeMap::keys).copied().collect()
     }
 
-    /// Resubscribes after the state machines have dropped all subscriptions to a channel that they can't continue.
+    /// Resubscribes after the state machines have dropped all subscriptions to a channel whose stream was lost.
     pub(super) fn resubscribe(&mut self, channel: &Channel) {
         self.dirty
             .extend(self.subscribers(channel).into_iter().map(|client| (channel.clone(), client)));
     }
 
-    /// Resubscribes to all channels after unknown messages from the state machines were lost.
+    /// Resubscribes to all channels after the mailbox has overflowed, which loses messages from the state machines.
     pub(super) fn resubscribe_all(&mut self) {
         let reason =
             "this node is overloaded: GatewayWorker clients miss publications from other clients";
@@ -341,10 +341,11 @@ pub(super) fn is_from_php(message: &Message) -> bool {
     message.tags.get(ORIGIN_TAG.0).is_some_and(|from| from == ORIGIN_TAG.1)
 }
 
+/// Whether others can see a channel's subscribers, through presence or through joins and leaves.
 fn exposes_members(namespace: &Namespace) -> bool {
     namespace.presence || namespace.join_leave
 }
 
-fn lossy(name: &[u8]) -> Arc<str> {
+fn to_str_lossy(name: &[u8]) -> Arc<str> {
     String::from_utf8_lossy(name).into()
 }

@@ -52,12 +52,12 @@ impl ConnectHookCall {
         let decision = self.response.await.ok().and_then(Result::ok);
         match decision {
             None if self.backend.is_skipped_on_failure() => Ok(()),
-            decision => verdict_to_result(decision),
+            decision => decision_to_result(decision),
         }
     }
 }
 
-fn verdict_to_result(decision: Option<Decision>) -> Result<(), AdmissionError> {
+fn decision_to_result(decision: Option<Decision>) -> Result<(), AdmissionError> {
     let (status, reason) = match decision {
         Some(Decision::Allowed(..)) => return Ok(()),
         Some(Decision::Refused(BackendError { message, temporary: true, .. })) => {
@@ -77,12 +77,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_allowed_verdict_admits_a_client() {
+    fn only_an_allowed_decision_admits_a_client() {
         let refused = |message: &str, temporary| {
             Decision::Refused(BackendError { code: 403, message: message.to_owned(), temporary })
         };
         let closed = Decision::Disconnect { code: 4501, reason: "banned".to_owned() };
-        assert_eq!(verdict_to_result(Some(Decision::Allowed(None, None))), Ok(()));
+        assert_eq!(decision_to_result(Some(Decision::Allowed(None, None))), Ok(()));
         for (decision, status, expected) in [
             (Some(refused("no token", false)), StatusCode::FORBIDDEN, "no token"),
             (Some(refused("", false)), StatusCode::FORBIDDEN, "backend refused"),
@@ -90,7 +90,7 @@ mod tests {
             (Some(closed), StatusCode::FORBIDDEN, "banned"),
             (None, StatusCode::SERVICE_UNAVAILABLE, "did not respond"),
         ] {
-            let rejection = verdict_to_result(decision).expect_err("refused");
+            let rejection = decision_to_result(decision).expect_err("refused");
             assert!(
                 rejection.status == status && rejection.message.contains(expected),
                 "{rejection:?}"

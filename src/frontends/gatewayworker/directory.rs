@@ -1,5 +1,5 @@
-//! The directory of this node's clients, each with its user, groups and session. It resolves the recipients of a
-//! message and answers queries. It does no I/O.
+//! The directory of this node's clients, each with its user, groups and session. A session in this crate is PHP's
+//! serialized `$_SESSION`. It resolves the recipients of a message and answers queries. It does no I/O.
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -177,12 +177,12 @@ impl Directory {
     }
 
     /// The clients that get a message. A client that is in two of the groups is listed twice.
-    pub(super) fn recipients(&self, subscribers: &Recipients) -> ClientList {
+    pub(super) fn recipients(&self, recipients: &Recipients) -> ClientList {
         let excluding = |except: &[u32]| {
             let except: BTreeSet<u32> = except.iter().copied().collect();
             move |client: &u32| !except.contains(client)
         };
-        match subscribers {
+        match recipients {
             Recipients::One(client) => {
                 self.contains(*client).then_some(*client).into_iter().collect()
             }

@@ -25,6 +25,7 @@ pub(super) enum Envelope {
     /// Requests a vote on whether the sender may send `onClose` for the clients of a dead node. `generation` is that of
     /// the node's last update to the sender.
     Died { request_id: u64, node: Incarnation, generation: u64 },
+    /// The response to `Update` or `Died`: whether the update was stored, or the vote granted.
     #[serde(rename = "Answer")]
     Response { request_id: u64, accepted: bool },
 }

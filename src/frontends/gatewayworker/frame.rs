@@ -1,5 +1,6 @@
-//! GatewayWorker's binary frames between this node and PHP processes: a 28-byte header, the `ext` field, and the body.
-//! Integers are big-endian. This module parses frames from PHP, and encodes events for workers.
+//! GatewayWorker's binary frames between this node and PHP processes: a 28-byte header, the `ext` field
+//! (GatewayWorker's `ext_data`: a session, or the arguments of a command), and the body. Integers are big-endian. This
+//! module parses frames from PHP, and encodes events for workers.
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use bytes::{BufMut as _, Bytes, BytesMut};

@@ -1,5 +1,6 @@
 //! Serves applications built on GatewayWorker, a PHP framework, and replaces its Register and Gateway processes.
-//! Clients connect over WebSocket; workers and GatewayClients connect to a second address.
+//! Clients connect over WebSocket; workers (its BusinessWorker processes) and GatewayClients (other PHP code that sends
+//! commands) connect to a second address.
 //!
 //! - Without I/O: [`frame`] and `request` (the protocol that PHP speaks), [`directory`] (users, groups, and the
 //!   recipients of a message), `router` (which worker gets a client's events), `register` (the addresses of all
@@ -56,7 +57,7 @@ use bridge::{Bridge, BridgeConfig, BridgeContext};
 use event_loop::{
     EventLoop, EventLoopRef, all_clients_closed, backup_synced, flush_after_turns, flush_all,
     peers_synced, receive_from_state_machines, run_turn, send_backup_updates, serve_client,
-    serve_link, serve_shortcut, watch_for_dead_nodes,
+    serve_direct_link, serve_php_connection, watch_for_dead_nodes,
 };
 use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
@@ -156,11 +157,11 @@ impl GatewayWorker {
         let (envelopes, envelope_rx) = mpsc::channel(ENVELOPES_MAX);
         let (started_tx, started) = sync_channel(1);
         tasks::spawn_critical_thread("gatewayworker".to_owned(), move || {
-            let (started, error) = match build_runtime(sockets, settings.linger) {
+            let (started, result) = match build_runtime(sockets, settings.linger) {
                 Ok(started) => (Some(started), Ok(())),
                 Err(error) => (None, Err(error)),
             };
-            let _sent = started_tx.send(error);
+            let _sent = started_tx.send(result);
             if let Some((runtime, listeners)) = started {
                 runtime.block_on(serve(
                     settings,
@@ -307,7 +308,7 @@ async fn serve(
             1.. = envelope_rx.recv_many(&mut envelopes, ENVELOPE_BATCH_LEN) => run_turn(&event_loop, |event_loop| {
                 envelopes.drain(..).for_each(|(from, envelope)| event_loop.handle_envelope(from, &envelope));
             }),
-            Some(direct_link) = direct_links.recv() => serve_shortcut(&event_loop, direct_link),
+            Some(direct_link) = direct_links.recv() => serve_direct_link(&event_loop, direct_link),
             command = commands.recv() => match command {
                 Some(ThreadCommand::Reconfigure(config)) => {
                     if let Some(bridge) = &mut event_loop.borrow_mut().bridge {
@@ -360,7 +361,7 @@ async fn run_periodically(
 /// Accepts PHP processes once this node knows its peers. Before that, their commands would reach only local clients.
 async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
     let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
-    accept(listener, event_loop, serve_link).await;
+    accept(listener, event_loop, serve_php_connection).await;
 }
 
 /// Closes the connections of all clients.

@@ -1,6 +1,7 @@
-//! Peer gateways: the other nodes that workers reach at the same address, each next to its own PHP processes. PHP sees
-//! all of them as one gateway. So a node executes a command on its own clients, and forwards it to the peers whose
-//! clients it affects. For that, each node advertises the IDs, users and groups of its clients to its peers.
+//! Peer gateways: the other nodes that workers reach at the same address, such as a loopback address, where each PHP
+//! process reaches its local node. PHP sees all of them as one gateway. So a node executes a command on its own
+//! clients, and forwards it to the peers whose clients it affects. For that, each node advertises the IDs, users and
+//! groups of its clients to its peers.
 //!
 //! This module holds the routing tables and the outgoing queues. It does no I/O; see `event_loop/peer_gateways.rs`.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -27,14 +28,14 @@ mod tests;
 use client_ids::IdAllocator;
 pub(super) use client_ids::block_of;
 pub(super) use message::{PeerMessage, WorkerStatus};
-use pending_tags::PendingTags;
+use pending_tags::PendingNameHashes;
 
 /// With a larger backlog for a peer, the backlog is dropped and a full sync starts.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// On a reliable transport, a peer should acknowledge something within this time, however busy it is.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of tags in one message.
-const TAGS_PER_MESSAGE: usize = 16 * 1024;
+/// Maximum number of name hashes in one message.
+const NAME_HASHES_PER_MESSAGE: usize = 16 * 1024;
 
 /// The hash of a user or group name. On a collision, a peer gets a command that it doesn't need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -56,20 +57,20 @@ pub(super) type PeerPacket = Packet<PeerMessage>;
 /// A list of peers. Most commands affect a single client.
 pub(super) type NodeList = SmallVec<[Incarnation; 2]>;
 
-/// The routing state and the channels for all peer gateways.
+/// The routing state and the reliable channels for all peer gateways.
 #[derive(Debug)]
 pub(super) struct PeerGateways {
     local_node: Incarnation,
-    /// The last generation given to any channel.
+    /// The last generation given to any reliable channel. Each reset takes a new one.
     last_generation: u64,
     peers: BTreeMap<Incarnation, PeerGateway>,
     ids: IdAllocator,
     /// The peer that owns each block of client IDs.
     block_owners: BTreeMap<u16, Incarnation>,
     /// The peers that have clients with a user or group.
-    peers_by_tag: HashMap<NameHash, NodeList>,
-    /// For each tag, how many users and groups of local clients have it.
-    local_tags: HashMap<NameHash, u32>,
+    peers_by_name_hash: HashMap<NameHash, NodeList>,
+    /// For each name hash, how many users and groups of local clients have it.
+    local_name_hashes: HashMap<NameHash, u32>,
     /// The status of the local workers, as last advertised.
     workers: WorkerStatus,
 }
@@ -78,12 +79,12 @@ pub(super) struct PeerGateways {
 struct PeerGateway {
     channel: ReliableChannel<PeerMessage>,
     workers: WorkerStatus,
-    pending_tags: PendingTags,
+    pending_hashes: PendingNameHashes,
 }
 
 /// The result of handling a packet from a peer.
 #[derive(Debug, Default)]
-pub(super) struct PeerEvent {
+pub(super) struct PacketOutcome {
     /// The messages for the caller to handle. Those that describe the peer itself are already applied.
     pub(super) messages: Vec<PeerMessage>,
     /// Blocks of client IDs that this node must release, because the peer uses them, too.
@@ -100,8 +101,8 @@ impl PeerGateways {
             peers: BTreeMap::new(),
             ids: IdAllocator::default(),
             block_owners: BTreeMap::new(),
-            peers_by_tag: HashMap::new(),
-            local_tags: HashMap::new(),
+            peers_by_name_hash: HashMap::new(),
+            local_name_hashes: HashMap::new(),
             workers: WorkerStatus::default(),
         }
     }
@@ -136,13 +137,15 @@ impl PeerGateways {
         }
         if was_alone != nodes.is_empty() {
             directory.track_names(!nodes.is_empty());
-            self.local_tags.clear();
+            self.local_name_hashes.clear();
         }
         self.reserve_id_block();
         for node in &nodes {
             if !self.peers.contains_key(node) {
-                let (workers, pending_tags) = (WorkerStatus::default(), PendingTags::default());
-                let peer = PeerGateway { channel: ReliableChannel::new(0), workers, pending_tags };
+                let (workers, pending_hashes) =
+                    (WorkerStatus::default(), PendingNameHashes::default());
+                let peer =
+                    PeerGateway { channel: ReliableChannel::new(0), workers, pending_hashes };
                 self.peers.insert(*node, peer);
                 self.start_full_sync(*node);
             }
@@ -153,7 +156,7 @@ impl PeerGateways {
     /// Removes a peer's entries from the routing tables.
     fn forget(&mut self, node: Incarnation) {
         self.block_owners.retain(|_, owner| *owner != node);
-        self.peers_by_tag.retain(|_, nodes| {
+        self.peers_by_name_hash.retain(|_, nodes| {
             nodes.retain(|it| *it != node);
             !nodes.is_empty()
         });
@@ -164,12 +167,12 @@ impl PeerGateways {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         self.last_generation += 1;
         peer.channel.reset(self.last_generation);
-        peer.pending_tags = PendingTags::default();
+        peer.pending_hashes = PendingNameHashes::default();
         let (acquired, released) = (self.ids.blocks(), Vec::new());
         peer.channel.push(PeerMessage::Blocks { acquired, released });
         peer.channel.push(PeerMessage::Workers(self.workers));
-        let tags: Vec<NameHash> = self.local_tags.keys().copied().collect();
-        for chunk in tags.chunks(TAGS_PER_MESSAGE) {
+        let hashes: Vec<NameHash> = self.local_name_hashes.keys().copied().collect();
+        for chunk in hashes.chunks(NAME_HASHES_PER_MESSAGE) {
             peer.channel.push(PeerMessage::Names { added: chunk.to_vec(), removed: Vec::new() });
         }
     }
@@ -209,20 +212,21 @@ impl PeerGateways {
         let groups =
             groups.into_iter().map(|NameChange { name, added }| (NameHash::group(&name), added));
         let mut changed = BTreeSet::new();
-        for (tag, added) in users.chain(groups) {
-            let names = self.local_tags.entry(tag).or_default();
+        for (hash, added) in users.chain(groups) {
+            let names = self.local_name_hashes.entry(hash).or_default();
             match added {
                 true => *names += 1,
                 false => *names -= 1,
             }
             if *names == 0 {
-                self.local_tags.remove(&tag);
+                self.local_name_hashes.remove(&hash);
             }
-            changed.insert(tag);
+            changed.insert(hash);
         }
         let changed: Vec<NameHash> = changed.into_iter().collect();
-        for chunk in changed.chunks(TAGS_PER_MESSAGE) {
-            let (added, removed) = chunk.iter().partition(|tag| self.local_tags.contains_key(tag));
+        for chunk in changed.chunks(NAME_HASHES_PER_MESSAGE) {
+            let (added, removed) =
+                chunk.iter().partition(|hash| self.local_name_hashes.contains_key(hash));
             self.broadcast(&PeerMessage::Names { added, removed });
         }
     }
@@ -259,10 +263,10 @@ impl PeerGateways {
         let seq = peer.channel.push(PeerMessage::Command(frame));
         match request {
             PhpRequest::Change(_, ClientChange::BindUser(user)) => {
-                peer.pending_tags.add(seq, NameHash::user(user));
+                peer.pending_hashes.add(seq, NameHash::user(user));
             }
             PhpRequest::Change(_, ClientChange::Join(group)) => {
-                peer.pending_tags.add(seq, NameHash::group(group));
+                peer.pending_hashes.add(seq, NameHash::group(group));
             }
             _ => {}
         }
@@ -302,13 +306,13 @@ impl PeerGateways {
         from: Incarnation,
         packet: PeerPacket,
         now: Instant,
-    ) -> PeerEvent {
-        let Some(peer) = self.peers.get_mut(&from) else { return PeerEvent::default() };
+    ) -> PacketOutcome {
+        let Some(peer) = self.peers.get_mut(&from) else { return PacketOutcome::default() };
         let ChannelEvent { messages, peer_reset, peer_lost_state } =
             peer.channel.handle_packet(packet, now);
         let processed = peer.channel.processed();
         let mut event =
-            PeerEvent { was_reset: peer_reset || peer_lost_state, ..PeerEvent::default() };
+            PacketOutcome { was_reset: peer_reset || peer_lost_state, ..PacketOutcome::default() };
         if peer_reset {
             peer.workers = WorkerStatus::default();
             self.forget(from);
@@ -328,7 +332,7 @@ impl PeerGateways {
             }
         }
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.pending_tags.remove_before(processed);
+            peer.pending_hashes.remove_before(processed);
         }
         if peer_lost_state {
             self.start_full_sync(from);
@@ -366,17 +370,17 @@ impl PeerGateways {
     }
 
     fn apply_names(&mut self, from: Incarnation, added: &[NameHash], removed: &[NameHash]) {
-        for tag in added {
-            let nodes = self.peers_by_tag.entry(*tag).or_default();
+        for hash in added {
+            let nodes = self.peers_by_name_hash.entry(*hash).or_default();
             if !nodes.contains(&from) {
                 nodes.push(from);
             }
         }
-        for tag in removed {
-            if let Some(nodes) = self.peers_by_tag.get_mut(tag) {
+        for hash in removed {
+            if let Some(nodes) = self.peers_by_name_hash.get_mut(hash) {
                 nodes.retain(|node| *node != from);
                 if nodes.is_empty() {
-                    self.peers_by_tag.remove(tag);
+                    self.peers_by_name_hash.remove(hash);
                 }
             }
         }

@@ -25,7 +25,7 @@ pub(super) struct FilteredSubscribers {
     /// The last publication of each channel that has delta subscribers.
     delta_bases: HashMap<Channel, DeltaBase>,
     /// The sequence number of the latest delta base, across all channels.
-    last_number: u64,
+    last_base_number: u64,
     memory: MemoryBudget,
     /// Accounts for the memory of the delta bases.
     memory_tracker: MemoryTracker,
@@ -33,11 +33,13 @@ pub(super) struct FilteredSubscribers {
 
 #[derive(Debug)]
 struct FilteredSubscriber {
+    /// The tags filter; `None` = the subscriber uses delta compression.
     filter: Option<Arc<TrackedFilter>>,
     /// The sequence number of the client's delta base; 0 = none.
     base_number: u64,
 }
 
+/// A channel's last publication, against which the next delta is computed.
 #[derive(Debug, Default)]
 struct DeltaBase {
     message: Option<Arc<Message>>,
@@ -56,7 +58,7 @@ impl FilteredSubscribers {
         Self {
             subscribers: Slab::new(),
             delta_bases: HashMap::new(),
-            last_number: 0,
+            last_base_number: 0,
             memory: memory.clone(),
             memory_tracker: memory.tracker(MemoryCategory::Clients),
         }
@@ -94,17 +96,17 @@ impl FilteredSubscribers {
         &mut self,
         filter_id: FilterId,
         channel: &Channel,
-        (push, mark): (&'p OutgoingPush<'_>, DropPolicy),
+        (push, drop_policy): (&'p OutgoingPush<'_>, DropPolicy),
         wire: WireFormat,
     ) -> Option<(&'p Bytes, DropPolicy)> {
-        let Some(message) = push.message() else { return Some((push.frame(wire), mark)) };
+        let Some(message) = push.message() else { return Some((push.frame(wire), drop_policy)) };
         let subscriber = &mut self.subscribers[slab_index(filter_id)];
         if let Some(filter) = &subscriber.filter {
-            return filter.filter.matches(&message.tags).then(|| (push.frame(wire), mark));
+            return filter.filter.matches(&message.tags).then(|| (push.frame(wire), drop_policy));
         }
         let base = self.delta_bases.get(channel);
         let client_base = base.filter(|base| base.number == subscriber.base_number);
-        subscriber.base_number = self.last_number + 1;
+        subscriber.base_number = self.last_base_number + 1;
         // The next publication may be a delta against this one. So this one must not be dropped, even if the channel
         // was reconfigured to allow drops after the client subscribed.
         Some((
@@ -119,8 +121,8 @@ impl FilteredSubscribers {
             return;
         }
         if let Some(base) = self.delta_bases.get_mut(channel) {
-            self.last_number += 1;
-            base.number = self.last_number;
+            self.last_base_number += 1;
+            base.number = self.last_base_number;
             self.memory_tracker.sub(base.bytes());
             // Without a base, the subscribers get the next publication in full.
             base.message =

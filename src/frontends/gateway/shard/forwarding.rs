@@ -49,6 +49,7 @@ impl ForwardingTable {
 impl<S: Socket> Shard<S> {
     /// Passes forwarded commands to their connection. A draining connection accepts none, as with commands from a
     /// socket.
+    /// Empty `commands` mean that the request was too large, which closes the connection.
     pub(super) fn handle_forwarded(&mut self, forwarded: &ForwardedCommands, ack: AckCallback) {
         let now = self.wheel.now();
         let connection =

@@ -42,8 +42,8 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    /// Replays a command with its hook response. Then executes the commands queued behind it, if no other command is
-    /// pending.
+    /// Executes a suspended command again, with its hook response. Then executes the commands queued behind it, if no
+    /// other command is pending.
     fn replay_command(&mut self, key: ConnectionKey, number: u32, response: HookResult) {
         let Some(connection) = self.connections.get_open(key) else { return };
         let Some(command) = connection.session.hooks.resume(number, response) else {

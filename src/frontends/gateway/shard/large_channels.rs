@@ -24,6 +24,7 @@ pub(super) struct LargeChannelQueue {
     writes_left: usize,
     /// The class that last got a round-robin slice.
     round_robin_class: u32,
+    /// Whether the current time slice goes to the smallest non-empty class. It alternates.
     serves_smallest: bool,
 }
 

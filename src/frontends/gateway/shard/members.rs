@@ -1,7 +1,8 @@
-//! Member lists, for subscribers that see presence per user rather than per connection. A shard keeps one list for each
-//! channel with such subscribers. A list starts from the owner's presence and is updated by join and leave events. If
-//! the owner dies, no leave events are sent for the clients on its node. So the shard periodically compares its count
-//! with the owner's, and less often the full list.
+//! Member lists, for subscribers that see presence per user rather than per connection, as in Pusher's presence
+//! channels. A member here is a user in a channel, not a node. A shard keeps one list for each channel with such
+//! subscribers. A list starts from the owner's presence and is updated by join and leave events. If the owner dies, no
+//! leave events are sent for the clients on its node. So the shard periodically compares its count with the owner's,
+//! and less often the full list.
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ const FULL_SYNC_TICKS: u64 = 60 * TICKS_PER_SECOND;
 pub(super) struct PendingMember {
     pub(super) key: ConnectionKey,
     pub(super) subscription: NewSubscription,
-    /// Messages to send after the list. Empty unless the client requested the last event.
+    /// Messages to send after the list. Empty unless the client requested the channel's last publication.
     pub(super) trailing: Vec<u8>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct PendingMember {
 #[derive(Debug, Default)]
 pub(super) struct PendingMembers {
     pub(super) waiting: Vec<PendingMember>,
-    /// The latest event since the first of them subscribed.
+    /// The latest publication (an event, in Pusher's terms) since the first of them subscribed.
     pub(super) last_event: Option<Arc<Message>>,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct PendingMembers {
 #[derive(Debug)]
 pub(super) struct SyncedList {
     pub(super) channel: Channel,
-    /// The users who joined or left without an event.
+    /// The users who joined or left without a join or leave event.
     pub(super) missed: Vec<MemberChange>,
 }
 
@@ -68,6 +69,7 @@ pub(super) struct MemberLists {
     memory_tracker: MemoryTracker,
 }
 
+/// A channel's member list, with its local subscribers and its sync schedule.
 #[derive(Debug, Default)]
 struct WatchedChannel {
     list: MemberList,
@@ -155,8 +157,8 @@ impl MemberLists {
         self.update_list(channel, |list| list.record_change(info, is_join)).unwrap_or(false)
     }
 
-    /// Records an event that pending members would miss. They are guaranteed only the last event that is stored in the
-    /// history.
+    /// Records a publication that pending members would miss. They are guaranteed only the last one that is stored in
+    /// the history.
     pub(super) fn record_event(
         &mut self,
         channel: &Channel,

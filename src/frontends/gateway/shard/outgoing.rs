@@ -18,7 +18,7 @@ const FIELDS_BYTES: usize = 256;
 /// The index of the delta in the frame cache that shards share. The entries before it hold one frame for each kind of
 /// content and each transport.
 const DELTA_INDEX: usize = 3 * WireFormat::COUNT;
-/// The index of the frame for clients that use another protocol.
+/// The index of the frame for clients that use a dialect.
 const TRANSLATED_INDEX: usize = DELTA_INDEX + 1;
 const _: () = assert!(TRANSLATED_INDEX < FrameCache::CAPACITY);
 
@@ -30,15 +30,16 @@ pub(super) struct OutgoingPush<'a> {
     /// The approximate size of the encoded message.
     size_hint: usize,
     shared: Option<&'a FrameCache>,
+    /// The frames for clients without delta compression or a dialect.
     plain: Encodings,
     delta: OnceCell<Box<DeltaEncodings>>,
     translated: OnceCell<Translated>,
 }
 
-/// The push for clients that use another protocol.
+/// The push for clients that use a dialect.
 #[derive(Debug)]
 struct Translated {
-    /// Empty if their protocol has no such push.
+    /// Empty if their dialect has no such push.
     frame: Bytes,
     /// The connection to exclude.
     except: Option<ClientId>,
@@ -87,8 +88,9 @@ impl Encodings {
         };
         let text = || {
             let make = || WireFormat::Text.frame(&message(Format::Json));
-            self.text
-                .get_or_init(|| shared_or_make(shared, index + WireFormat::Text as usize, make))
+            self.text.get_or_init(|| {
+                get_or_encode_shared(shared, index + WireFormat::Text as usize, make)
+            })
         };
         if wire == WireFormat::Text {
             return text();
@@ -99,12 +101,13 @@ impl Encodings {
             Format::Json => wire.frame(payload(text())),
             Format::Protobuf => wire.frame(binary.get_or_init(|| message(Format::Protobuf))),
         };
-        frames[wire as usize].get_or_init(|| shared_or_make(shared, index + wire as usize, make))
+        frames[wire as usize]
+            .get_or_init(|| get_or_encode_shared(shared, index + wire as usize, make))
     }
 }
 
 /// Gets bytes from the cache that shards share, or builds them.
-fn shared_or_make(
+fn get_or_encode_shared(
     shared: Option<&FrameCache>,
     index: usize,
     make: impl FnOnce() -> Bytes,
@@ -148,8 +151,8 @@ impl<'a> OutgoingPush<'a> {
         self.plain.frame(&self.push, self.size_hint, wire, (self.shared, 0))
     }
 
-    /// The frame for a client that uses another protocol; `None` if it doesn't get the push. The first such client
-    /// triggers the translation. The sessions of the others are read only if a connection is excluded.
+    /// The frame for a client that uses a dialect; `None` if it doesn't get the push. The first such client triggers
+    /// the translation. The sessions of the others are read only if a connection is excluded.
     pub(super) fn translated(&self, session: &Session) -> Option<&Bytes> {
         let Translated { frame, except } = match self.translated.get() {
             Some(translated) => translated,
@@ -164,14 +167,14 @@ impl<'a> OutgoingPush<'a> {
 
     fn translate(&self, dialect: &dyn Dialect) -> Translated {
         let make = || match &self.push {
-            // These protocols have no stream positions.
+            // Dialects have no stream positions.
             Push::Subscribe { .. } => Bytes::new(),
             push => Some(dialect.encode_push(push))
                 .filter(|it| !it.is_empty())
                 .map_or_else(Bytes::new, |it| text(&it)),
         };
         let except = self.message().and_then(|message| dialect.excluded_client(message));
-        Translated { frame: shared_or_make(self.shared, TRANSLATED_INDEX, make), except }
+        Translated { frame: get_or_encode_shared(self.shared, TRANSLATED_INDEX, make), except }
     }
 
     /// The frame for delta subscribers whose previous payload is `base`. All recipients of this push that have a base
@@ -184,7 +187,7 @@ impl<'a> OutgoingPush<'a> {
         let delta = base.map(|base| {
             let make =
                 || compute_delta(&base.data, &publication.message.data).unwrap_or_default().into();
-            &**cache.delta.get_or_init(|| shared_or_make(shared, DELTA_INDEX, make))
+            &**cache.delta.get_or_init(|| get_or_encode_shared(shared, DELTA_INDEX, make))
         });
         let (encodings, content, index) = match delta {
             Some(delta_bytes) if !delta_bytes.is_empty() => {

@@ -15,9 +15,9 @@ use orbweb_protocol::channel::Channel;
 impl<S: Socket> Shard<S> {
     /// Handles the reply to a presence query for a member list.
     pub(super) fn handle_member_reply(&mut self, request_number: u64, reply: &Reply) {
-        let refreshed = self.members.handle_reply(request_number, reply, self.wheel.now());
+        let synced = self.members.handle_reply(request_number, reply, self.wheel.now());
         self.members.request_lists(&mut self.requests, &self.rules);
-        if let Some(SyncedList { channel, missed }) = refreshed {
+        if let Some(SyncedList { channel, missed }) = synced {
             self.activate_members(&channel, missed);
         }
     }

@@ -150,7 +150,9 @@ impl<S: Socket> Shard<S> {
             (Incoming::Binary(frame), WireFormat::Binary) => {
                 self.handle_message(key, frame, protobuf_commands(frame));
             }
-            (Incoming::Text(text), WireFormat::UniText) => self.handle_one_way_message(key, text),
+            (Incoming::Text(text), WireFormat::UniText) => {
+                self.handle_unidirectional_message(key, text)
+            }
             (Incoming::Text(_) | Incoming::Binary(_), wire) => {
                 let reason = match wire {
                     WireFormat::Binary => "unexpected text message; use Protobuf",
@@ -174,9 +176,9 @@ impl<S: Socket> Shard<S> {
         Flow::Continue
     }
 
-    /// Handles a message from a one-way client. The first message is its connect request, unless the handshake included
-    /// one. Other messages are ignored.
-    fn handle_one_way_message(&mut self, key: ConnectionKey, text: &str) {
+    /// Handles a message from a unidirectional client. The first message is its connect request, unless the handshake
+    /// included one. Other messages are ignored.
+    fn handle_unidirectional_message(&mut self, key: ConnectionKey, text: &str) {
         let Some(connection) = self.connections.get_open(key) else { return };
         let session = &connection.session;
         if session.is_connecting() || session.is_connected() || session.hooks.has_pending() {
@@ -188,7 +190,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Counts a frame without commands as one command.
+    /// Counts a frame without commands as one command toward the rate limit.
     fn count_frame(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_open(key) else { return };
         if let Err(exceeded) = connection.count_command(self.wheel.now(), &self.rules.client_limits)
@@ -203,14 +205,14 @@ impl<S: Socket> Shard<S> {
         &mut self,
         key: ConnectionKey,
         frame: &[u8],
-        stream: Commands<'_>,
+        commands: Commands<'_>,
     ) -> usize {
         let rules = self.rules.clone();
         let ctx = Context::new(&rules);
         let Some(connection) = self.connections.get_open(key) else { return frame.len() };
         let mut effects = connection.new_effects();
         let progress =
-            connection.process_commands(frame, stream, &mut self.wheel, ctx, &mut effects);
+            connection.process_commands(frame, commands, &mut self.wheel, ctx, &mut effects);
         self.stats.commands.add(progress.commands);
         self.apply_effects(key, effects, ctx);
         if progress.commands == 0 && !progress.has_uncounted {

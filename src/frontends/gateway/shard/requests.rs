@@ -23,7 +23,7 @@ pub(super) struct StateMachineClient {
     stats: Arc<GatewayStats>,
     /// The requests that are waiting for a reply, by request number.
     pub(super) pending: HashMap<u64, (ConnectionKey, ExpectedReply)>,
-    last_number: u64,
+    last_request_number: u64,
     /// Notifications that must not be lost but didn't fit in the mailbox. While any are queued, the shard sends no new
     /// requests, so their number is bounded by the number of subscriptions.
     unsent: VecDeque<Request>,
@@ -38,7 +38,7 @@ impl StateMachineClient {
             sender,
             stats,
             pending: HashMap::new(),
-            last_number: 0,
+            last_request_number: 0,
             unsent: VecDeque::new(),
             publish_latencies: DurationHistogram::default(),
         }
@@ -56,6 +56,7 @@ impl StateMachineClient {
         self.flush();
     }
 
+    /// Sends the queued notifications, until the mailbox is full.
     pub(super) fn flush(&mut self) {
         while let Some(request) = self.unsent.front() {
             if self.sender.try_push(Event::Request(request.clone())).is_err() {
@@ -65,7 +66,8 @@ impl StateMachineClient {
         }
     }
 
-    /// Sends a client's request. A request for a large reply may wait until the client has read earlier ones.
+    /// Sends a client's request. A request for a large reply (history or presence) may wait until the client has read
+    /// earlier ones.
     pub(super) fn send<S>(
         &mut self,
         connection: &mut Connection<S>,
@@ -114,12 +116,12 @@ impl StateMachineClient {
         request_kind: RequestKind,
     ) -> Option<u64> {
         self.flush();
-        let number = self.last_number + 1;
+        let number = self.last_request_number + 1;
         let id = RequestId { shard: self.shard, number };
         let event = Event::Request(Request { id, channel, options, kind: request_kind });
         let is_sent = self.unsent.is_empty() && self.sender.try_push(event).is_ok();
         is_sent.then(|| {
-            self.last_number = number;
+            self.last_request_number = number;
             number
         })
     }

@@ -1,5 +1,5 @@
-//! Throttles the unsubscribe pushes with code 2500 that make clients resubscribe. Each push causes a subscribe command
-//! with recovery, so the shard sends only a limited number per tick.
+//! Throttles the unsubscribe pushes with code 2500 (insufficient state) that make clients resubscribe. Each push causes
+//! a subscribe command with recovery, so the shard sends only a limited number per tick.
 use std::collections::VecDeque;
 
 use crate::connection::ConnectionKey;

@@ -16,14 +16,14 @@ use orbweb_protocol::codes::DisconnectCode;
 pub(super) const BACKLOG_FULL: &str = "the client's backlog exceeds its limit";
 
 impl<S: Socket> Shard<S> {
-    /// Queues an unsolicited frame. If the backlog is full, drops older publications whose channels allow that.
-    pub(super) fn push(&mut self, key: ConnectionKey, frame: Bytes, mark: DropPolicy) {
+    /// Queues a push frame. If the backlog is full, drops older publications whose channels allow that.
+    pub(super) fn push(&mut self, key: ConnectionKey, frame: Bytes, drop_policy: DropPolicy) {
         let Some(connection) = self.connections.get_open(key) else { return };
-        if connection.delivery_backlog().try_push(frame.clone(), mark).is_ok() {
+        if connection.delivery_backlog().try_push(frame.clone(), drop_policy).is_ok() {
             return self.queue.push(connection);
         }
         let dropped = connection.delivery_backlog().drop_oldest(frame.len());
-        let pushed = connection.delivery_backlog().try_push(frame, mark);
+        let pushed = connection.delivery_backlog().try_push(frame, drop_policy);
         self.stats.dropped_oldest.add(dropped as u64);
         match pushed {
             Ok(()) => self.queue.push(connection),

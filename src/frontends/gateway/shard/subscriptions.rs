@@ -24,7 +24,7 @@ pub(super) struct ShardSubscriptions {
     /// Accounts for the memory of the subscriptions.
     memory_tracker: MemoryTracker,
     /// Whether any namespace drops publications for slow consumers.
-    may_drop: bool,
+    has_dropping_namespace: bool,
 }
 
 /// Determines which frame of a delivery a subscriber gets.
@@ -42,13 +42,13 @@ impl ShardSubscriptions {
             hub: Hub::default(),
             filters: FilteredSubscribers::new(&rules.memory),
             memory_tracker: rules.memory.tracker(MemoryCategory::Clients),
-            may_drop: any_namespace_drops(&rules.channels),
+            has_dropping_namespace: any_namespace_drops(&rules.channels),
         }
     }
 
     /// Applies a reloaded channel configuration.
     pub(super) fn apply_config(&mut self, channels: &Channels) {
-        self.may_drop = any_namespace_drops(channels);
+        self.has_dropping_namespace = any_namespace_drops(channels);
     }
 
     /// Adds or replaces a subscription.
@@ -74,7 +74,7 @@ impl ShardSubscriptions {
 
     /// Whether and how a queued publication of this channel may be dropped.
     pub(super) fn drop_policy(&self, channel: &Channel, rules: &Rules) -> DropPolicy {
-        if !self.may_drop {
+        if !self.has_dropping_namespace {
             return DropPolicy::KEEP;
         }
         match rules.channels.of(channel).map(|namespace| namespace.slow_reader) {

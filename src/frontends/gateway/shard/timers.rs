@@ -28,7 +28,7 @@ impl<S: Socket> Shard<S> {
                 .get_mut(key)
                 .is_some_and(|connection| connection.deadlines.armed == now)
             {
-                self.handle_due(key, now);
+                self.handle_deadlines(key, now);
                 if let Some(connection) = self.connections.get_mut(key) {
                     connection.arm_timer(&mut self.wheel, &self.rules);
                 }
@@ -52,7 +52,8 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    fn handle_due(&mut self, key: ConnectionKey, now: u64) {
+    /// Acts on those deadlines of a connection that have passed.
+    fn handle_deadlines(&mut self, key: ConnectionKey, now: u64) {
         let unix_seconds = self.rules.unix_ms() / 1000;
         let Some(connection) = self.connections.get_mut(key) else { return };
         let reached = |tick: u64| tick != 0 && tick <= now;
@@ -122,19 +123,19 @@ impl<S: Socket> Shard<S> {
     }
 
     fn ping(&mut self, key: ConnectionKey, now: u64) {
-        let times = self.rules.timeouts;
+        let timeouts = self.rules.timeouts;
         let Some(connection) = self.connections.get_open(key) else { return };
         if std::mem::replace(&mut connection.stalled, connection.writer.is_some()) {
             // Pings are predictable, so a client can send timely pongs without reading anything.
             return self.refuse(key, DisconnectCode::Slow, Cause::Slow, "it reads nothing");
         }
-        connection.deadlines.ping = now + ticks(times.ping_interval);
+        connection.deadlines.ping = now + ticks(timeouts.ping_interval);
         if connection.deadlines.pong != 0 {
             // The previous ping is still outstanding.
             return;
         }
         if connection.wire.sends_pongs() {
-            connection.deadlines.pong = now + ticks(times.pong_timeout);
+            connection.deadlines.pong = now + ticks(timeouts.pong_timeout);
         }
         let frame = match connection.session.frame_pings {
             true => Bytes::from_static(b"\x89\x00"),

@@ -230,8 +230,8 @@ fn is_large(backlog: &Backlog) -> bool {
     backlog.bytes() > WRITE_BYTES_MAX || backlog.reply_bytes() > LARGE_REPLY_BACKLOG_BYTES
 }
 
-/// Whether a close is recorded as an incident of the user. Clients that close the connection themselves give no reason,
-/// and migrated clients reconnect immediately.
+/// Whether a close is recorded as an incident: a problem of the user that operators can look up. Clients that close the
+/// connection themselves give no reason, and migrated clients reconnect immediately.
 fn is_incident(code: u16, reason: &str) -> bool {
     let migration_codes = [DisconnectCode::Shutdown, DisconnectCode::ForceReconnect];
     !reason.is_empty() && !migration_codes.map(DisconnectCode::code).contains(&code)

@@ -1,5 +1,6 @@
-//! Schedules a shard's socket writes. Most connections are written at the end of the batch. Subscribers of large
-//! channels and connections with a large backlog are written in time slices, so that other work can run in between.
+//! Schedules a shard's socket writes. Most connections are written at the end of the batch, which is the input that the
+//! shard handles without yielding. Subscribers of large channels and connections with a large backlog are written in
+//! time slices, so that other work can run in between.
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 
@@ -35,12 +36,18 @@ impl WriteQueue {
     }
 
     /// Queues a subscriber of a channel. `size_class` is set if the channel is large.
-    pub(super) fn push_subscriber<S>(&mut self, it: &mut Connection<S>, size_class: Option<usize>) {
+    pub(super) fn push_subscriber<S>(
+        &mut self,
+        connection: &mut Connection<S>,
+        size_class: Option<usize>,
+    ) {
         match size_class {
-            Some(size_class) => {
-                self.large_channels.push(size_class, it.key, &mut it.queue_flags.size_classes)
-            }
-            None => self.push(it),
+            Some(size_class) => self.large_channels.push(
+                size_class,
+                connection.key,
+                &mut connection.queue_flags.size_classes,
+            ),
+            None => self.push(connection),
         }
     }
 

@@ -22,6 +22,7 @@ pub struct MemorySocket {
     outgoing: Arc<Mutex<MemoryPipe>>,
 }
 
+/// One direction of a socket pair.
 #[derive(Debug)]
 struct MemoryPipe {
     bytes: VecDeque<u8>,

@@ -43,8 +43,10 @@ struct State {
 
 struct ChannelState {
     epoch: StreamEpoch,
+    /// Whether the next publication is the first of a new epoch.
     epoch_changed: bool,
-    announce_epoch: bool,
+    /// Whether the next publication includes its epoch.
+    include_epoch: bool,
     publications: Vec<Publication>,
     subscribers: BTreeMap<ClientId, (ShardId, Option<ClientInfo>)>,
 }
@@ -55,7 +57,7 @@ impl Default for ChannelState {
         Self {
             epoch: StreamEpoch { epoch, index: 1 },
             epoch_changed: false,
-            announce_epoch: false,
+            include_epoch: false,
             publications: Vec::new(),
             subscribers: BTreeMap::new(),
         }
@@ -81,12 +83,12 @@ impl FakeCore {
             control_tx: None,
             attributes: BTreeMap::new(),
         };
-        let core = Self(Arc::new(Mutex::new(state)));
-        let handle = core.clone();
+        let fake = Self(Arc::new(Mutex::new(state)));
+        let handle = fake.clone();
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 if let Event::Request(request) = event {
-                    core.state().handle(request);
+                    fake.state().handle(request);
                 }
             }
         });
@@ -97,11 +99,11 @@ impl FakeCore {
         self.0.lock().expect("no test panics with the lock held")
     }
 
-    /// Publishes as the server API would. `stream` says whether the channel keeps a history.
-    pub(crate) fn publish(&self, channel: &str, data: &'static str, stream: bool) {
+    /// Publishes as the server API would. `has_history` says whether the channel has a stream.
+    pub(crate) fn publish(&self, channel: &str, data: &'static str, has_history: bool) {
         let channel = Channel::parse(channel).expect("a channel");
         let message = Message { data: data.as_bytes().into(), ..Message::default() };
-        self.state().publish(&channel, Arc::new(message), stream);
+        self.state().publish(&channel, Arc::new(message), has_history);
     }
 
     /// Publishes to a channel with a history, with one tag.
@@ -195,11 +197,12 @@ impl FakeCore {
         let channel = Channel::parse(channel).expect("a channel");
         let mut state = self.state();
         let channel_state = state.channels.entry(channel.clone()).or_default();
-        channel_state.announce_epoch = true;
+        channel_state.include_epoch = true;
         let epoch = channel_state.epoch;
         state.deliver(&channel, DeliveryBody::PositionAdvanced(Position { epoch, offset }));
     }
 
+    /// Notifies the subscribers that the channel's stream can't be continued from their positions.
     pub(crate) fn lose_stream(&self, channel: &str) {
         let channel = Channel::parse(channel).expect("a channel");
         self.state().deliver(&channel, DeliveryBody::StreamLost);
@@ -210,10 +213,12 @@ impl FakeCore {
         self.state().subscribe_error = code;
     }
 
+    /// Holds back all requests for a channel until [`FakeCore::resume`] is called.
     pub(crate) fn stall(&self, channel: &str) {
         self.state().stalled_channel = Channel::parse(channel).ok();
     }
 
+    /// Handles the requests that [`FakeCore::stall`] has held back.
     pub(crate) fn resume(&self) {
         let mut state = self.state();
         state.stalled_channel = None;
@@ -227,6 +232,7 @@ impl FakeCore {
         self.state().stalled_requests.len()
     }
 
+    /// The number of publications in a channel's stream.
     pub(crate) fn published(&self, channel: &str) -> usize {
         let channel = Channel::parse(channel).expect("a channel");
         self.state()
@@ -264,7 +270,7 @@ impl State {
 
     fn reply_to(&mut self, request: &Request) -> Option<Reply> {
         let Request { id, channel, options, kind } = request;
-        let stream = options.is_stream();
+        let has_history = options.is_stream();
         let subscribe_error = self.subscribe_error;
         let channel_state = self.channels.entry(channel.clone()).or_default();
         match kind {
@@ -283,7 +289,7 @@ impl State {
                         None => UserState::Subscriptions(subscriptions),
                     },
                 };
-                Some(subscribe_reply(channel_state, *recover, stream, user))
+                Some(subscribe_reply(channel_state, *recover, has_history, user))
             }
             RequestKind::Unsubscribe { client } => {
                 let info = channel_state.subscribers.remove(client).and_then(|(_, info)| info);
@@ -293,7 +299,7 @@ impl State {
                 None
             }
             RequestKind::Operation(OperationBody::Publish { message, .. }) => {
-                let position = self.publish(channel, message.clone(), stream);
+                let position = self.publish(channel, message.clone(), has_history);
                 Some(Reply::Published { position, copies: u8::from(position.is_some()) })
             }
             RequestKind::Fanout(message) => {
@@ -353,17 +359,17 @@ impl State {
         &mut self,
         channel: &Channel,
         message: Arc<Message>,
-        stream: bool,
+        has_history: bool,
     ) -> Option<Position> {
         let channel_state = self.channels.entry(channel.clone()).or_default();
         let mut new_epoch_after = None;
         let mut position = None;
-        if stream {
+        if has_history {
             let epoch_changed = std::mem::take(&mut channel_state.epoch_changed);
             let mut old = channel_state.last_position();
             if epoch_changed {
                 old.epoch.epoch.term -= 1;
-                // The abandoned branch had more publications.
+                // The losing branch of the fork had more publications.
                 old.offset += 5;
             }
             new_epoch_after = epoch_changed.then_some(old);
@@ -376,13 +382,8 @@ impl State {
             });
             position = Some(Position { epoch, offset });
         }
-        let announce_epoch = std::mem::take(&mut channel_state.announce_epoch);
-        let body = DeliveryBody::Publication {
-            message,
-            position,
-            new_epoch_after,
-            include_epoch: announce_epoch,
-        };
+        let include_epoch = std::mem::take(&mut channel_state.include_epoch);
+        let body = DeliveryBody::Publication { message, position, new_epoch_after, include_epoch };
         self.deliver(channel, body);
         position
     }
@@ -399,10 +400,10 @@ impl State {
 fn subscribe_reply(
     channel_state: &ChannelState,
     recover: Recover,
-    stream: bool,
+    has_history: bool,
     user: UserState,
 ) -> Reply {
-    let position = stream.then(|| channel_state.last_position());
+    let position = has_history.then(|| channel_state.last_position());
     let (recovered, publications) = match recover {
         Recover::From(from) if from.epoch.epoch.owner == channel_state.epoch.epoch.owner => {
             (true, channel_state.publications.iter().skip(from.offset as usize).cloned().collect())

@@ -23,8 +23,10 @@ use orbweb_protocol::ids::Incarnation;
 const SOCKET_BYTES: usize = 256 * 1024;
 pub(crate) const SECRET: &[u8] = b"a secret for tests";
 
+/// A running gateway, with the means to connect clients to it.
 pub(crate) struct Harness {
     pub(crate) gateway: Gateway<MemoryListener>,
+    /// The fake state machines behind the gateway.
     pub(crate) core: FakeCore,
     dialer: MemoryDialer,
     /// Connects to the admin listener.
@@ -42,6 +44,7 @@ pub(crate) enum Received {
     Eof,
 }
 
+/// A test client that reads and writes raw bytes.
 pub(crate) struct Client {
     socket: MemorySocket,
     buffer: Vec<u8>,
@@ -87,14 +90,14 @@ async fn run_on<F: AsyncFnOnce(Harness)>(separate_admin: bool, config: GatewayCo
     LocalSet::new()
         .run_until(async {
             let (senders, receivers) = shards(2);
-            let (core, events) = EngineSender::channel();
+            let (engine, events) = EngineSender::channel();
             let fake = FakeCore::spawn(senders, events);
             let (listener, dialer) = MemoryListener::bind(16);
             let (admin_listener, admin) = MemoryListener::bind(16);
             let listeners = (listener, separate_admin.then_some(admin_listener));
-            let (core_handles, threads) = ((core, Arc::new(NoPeers) as _), Threads::Shared);
+            let (node_handles, threads) = ((engine, Arc::new(NoPeers) as _), Threads::Shared);
             let gateway =
-                Gateway::start(config, listeners, routes(), core_handles, receivers, threads)
+                Gateway::start(config, listeners, routes(), node_handles, receivers, threads)
                     .expect("a valid configuration");
             test(Harness { gateway, core: fake, dialer, admin }).await;
         })
@@ -124,6 +127,7 @@ pub(crate) fn config() -> GatewayConfig {
     config
 }
 
+/// A JWT with these claims, signed with [`SECRET`].
 pub(crate) fn token(claims: &Value) -> String {
     orbweb_testing::jwt::hs256(SECRET, claims)
 }
@@ -357,6 +361,7 @@ impl Client {
         }
     }
 
+    /// Reads more bytes into the buffer. Returns false at EOF.
     async fn fill(&mut self) -> bool {
         let read_timeout = Duration::from_secs(120);
         let ready = tokio::time::timeout(read_timeout, self.socket.readable()).await;

@@ -60,13 +60,12 @@ async fn commands_wait_for_the_previous_one() {
 #[tokio::test(start_paused = true)]
 async fn a_waiting_client_can_still_answer_pings() {
     let backend = unresponsive_backend();
-    let times = Timeouts {
+    let timeouts = Timeouts {
         ping_interval: Duration::from_secs(5),
         pong_timeout: Duration::from_secs(2),
         ..Timeouts::default()
     };
-    let config =
-        GatewayConfig { timeouts: times, ..with_subscribe_hook(&backend, r#"timeout = "30s""#) };
+    let config = GatewayConfig { timeouts, ..with_subscribe_hook(&backend, r#"timeout = "30s""#) };
     run(config, async |harness| {
         let mut client = harness.connect("u").await;
         let refused = client.request(json!({"id": 2, "subscribe": {"channel": "chat:a"}})).await;
@@ -151,8 +150,8 @@ async fn the_connect_timeout_does_not_fire_during_the_connect_hook() {
     let mut node = node_config(&backend, r#"timeout = "2s""#);
     node.client.connect_hook = hook_name();
     let hooks = Hooks::new(&node, &HookStats::default()).expect("no TLS");
-    let times = Timeouts { connect_timeout: Duration::from_millis(500), ..Timeouts::default() };
-    run(GatewayConfig { hooks, timeouts: times, ..config() }, async |harness| {
+    let timeouts = Timeouts { connect_timeout: Duration::from_millis(500), ..Timeouts::default() };
+    run(GatewayConfig { hooks, timeouts, ..config() }, async |harness| {
         let mut client = harness.open("").await;
         let refused = client.request(json!({"id": 1, "connect": {}})).await;
         assert_eq!(refused["error"]["code"], 100, "{refused}");

@@ -444,10 +444,10 @@ async fn a_token_is_enough_for_unidirectional_websocket() {
             assert_eq!(status(&head), 101);
             client
         };
-        let at_once = handshake(&format!("?cf_connect={}", percent_encode(&request))).await;
+        let request_in_url = handshake(&format!("?cf_connect={}", percent_encode(&request))).await;
         let later = handshake("").await;
         later.send_text(&request).await;
-        let mut clients = [at_once, later];
+        let mut clients = [request_in_url, later];
         for client in &mut clients {
             let connect = client.message().await["connect"].take();
             assert!(connect["subs"]["news"].is_object(), "{connect}");

@@ -364,7 +364,7 @@ async fn cross_origin_and_malformed_handshakes_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_routes_of_the_caller_are_served() {
+async fn routes_passed_to_the_gateway_are_served() {
     run(config(), async |harness| {
         let (response, _) = harness.get("/hello").await;
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");

@@ -13,7 +13,7 @@ const BUDGET: u64 = MEMORY_MAX / 16;
 /// The number of bytes that a client sends of a message that is one byte longer.
 const PARTIAL_BYTES: usize = 200_000;
 
-fn limited() -> (GatewayConfig, MemoryBudget) {
+fn with_memory_limit() -> (GatewayConfig, MemoryBudget) {
     let mut config = config();
     config.memory = MemoryBudget::new(MEMORY_MAX);
     let chat = config.channels.namespaces.get_mut("chat").expect("it is configured");
@@ -40,7 +40,7 @@ async fn stalled_clients(harness: &Harness, count: usize) -> Vec<Client> {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_unauthenticated_connections_are_evicted_for_others() {
-    let (config, memory) = limited();
+    let (config, memory) = with_memory_limit();
     run(config, async |harness| {
         let mut authenticated = harness.connect("known").await;
         send_partial_message(&authenticated).await;
@@ -67,7 +67,7 @@ async fn stalled_unauthenticated_connections_are_evicted_for_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_at_its_memory_limit_refuses_new_client_state() {
-    let (config, memory) = limited();
+    let (config, memory) = with_memory_limit();
     run(config, async |harness| {
         let mut client = harness.connect("u").await;
         let subscribe = |id, channel| json!({"id": id, "subscribe": {"channel": channel}});
@@ -96,7 +96,7 @@ async fn a_node_at_its_memory_limit_refuses_new_client_state() {
 
 #[tokio::test(start_paused = true)]
 async fn client_state_counts_as_memory_until_the_client_disconnects() {
-    let (config, memory) = limited();
+    let (config, memory) = with_memory_limit();
     run(config, async |harness| {
         let used = || memory.used_by(MemoryCategory::Clients);
         let mut client = harness.open("").await;

@@ -229,7 +229,7 @@ async fn dev_mode_accepts_only_loopback_host_names() {
     run(dev, async |harness| {
         let same_origin = "Origin: http://a.org\r\n";
         assert!(harness.handshake("", same_origin).await.0.starts_with("HTTP/1.1 403 "));
-        // A browser sends no origin here, because it considers the page same-origin with the node.
+        // A browser sends no origin here, because it considers the web page same-origin with the node.
         let request = "GET /connection/sse?cf_connect=%7B%7D HTTP/1.1\r\nHost: a.org\r\n\r\n";
         let (response, mut refused) = harness.http_request(request).await;
         assert!(response.starts_with("HTTP/1.1 403 "), "{response}");

@@ -13,7 +13,7 @@ const PAYLOAD_BYTES: usize = 60_000;
 
 /// A configuration with two namespaces that drop publications: `game:` drops the oldest, and `board:` all but the
 /// latest.
-fn dropping() -> GatewayConfig {
+fn with_drop_policies() -> GatewayConfig {
     let mut config = config();
     for (name, policy) in
         [("game", SlowConsumerPolicy::DropOldest), ("board", SlowConsumerPolicy::Latest)]
@@ -60,7 +60,7 @@ async fn read_all(client: &mut Client) -> Vec<Value> {
 
 #[tokio::test(start_paused = true)]
 async fn the_oldest_publications_are_dropped_and_nothing_else() {
-    run(dropping(), async |harness| {
+    run(with_drop_policies(), async |harness| {
         let (mut slow, mut healthy) =
             (harness.connect("slow").await, harness.connect("good").await);
         subscribe(&mut slow, &["game:a", "seen:b"]).await;
@@ -95,7 +95,7 @@ async fn the_oldest_publications_are_dropped_and_nothing_else() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_latest_publication_of_each_channel_is_queued() {
-    run(dropping(), async |harness| {
+    run(with_drop_policies(), async |harness| {
         let (mut slow, mut healthy) =
             (harness.connect("slow").await, harness.connect("good").await);
         for client in [&mut slow, &mut healthy] {
@@ -312,7 +312,7 @@ async fn under_memory_pressure_clients_with_the_largest_backlog_are_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn operators_can_find_slow_consumers() {
-    run(dropping(), async |harness| {
+    run(with_drop_policies(), async |harness| {
         let (mut slow, mut healthy) =
             (harness.connect("slow").await, harness.connect("good").await);
         subscribe(&mut slow, &["game:a"]).await;

@@ -40,7 +40,7 @@ async fn a_subscription_recovers_from_its_position() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn foreign_positions_are_not_recovered() {
+async fn positions_with_an_unknown_epoch_are_not_recovered() {
     run(config(), async |harness| {
         harness.core.publish("chat:x", "1", true);
         for epoch in ["_", "", "xyz"] {
@@ -323,7 +323,7 @@ async fn an_inbox_that_is_not_ready_reports_its_recovery_result_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mass_resubscribe_is_announced_within_a_second() {
+async fn a_mass_resubscribe_is_requested_within_a_second() {
     run(config(), async |harness| {
         let channels: Vec<String> = (0..100).map(|n| format!("chat:{n}")).collect();
         let mut clients = Vec::new();

@@ -55,16 +55,16 @@ async fn clients_subscribe_and_publish_over_tcp() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let (senders, receivers) = shards(2);
-    let (core, events) = EngineSender::channel();
+    let (engine, events) = EngineSender::channel();
     let _fake = FakeCore::spawn(senders, events);
     let mut config = config();
     config.threading.clients_per_shard = 0;
-    let (routes, core_handles) = (Routes::default(), (core, Arc::new(NoPeers) as _));
+    let (routes, node_handles) = (Routes::default(), (engine, Arc::new(NoPeers) as _));
     let gateway = Gateway::start(
         config,
         (listener, None),
         routes,
-        core_handles,
+        node_handles,
         receivers,
         Threads::Dedicated,
     )

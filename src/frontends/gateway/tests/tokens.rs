@@ -21,7 +21,7 @@ fn wall_clock() -> Duration {
 }
 
 /// Channels that begin with `$` need a token.
-fn with_prefix() -> GatewayConfig {
+fn with_private_prefix() -> GatewayConfig {
     let mut config = config();
     config.tokens.private_prefix = Some("$".to_owned());
     config.channels.private_prefix = "$".to_owned();
@@ -41,7 +41,7 @@ async fn connect(harness: &Harness, claims: Value) -> (Client, Value) {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_grants_access_to_restricted_channels() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let mut alice = harness.connect("alice").await;
         for channel in ["quiet:x", "$secret", "dm#bob"] {
             let without_token = json!({"id": 2, "subscribe": {"channel": channel}});
@@ -69,7 +69,7 @@ async fn a_token_grants_access_to_restricted_channels() {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_may_identify_its_connection_in_uuid_format() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let (mut alice, reply) = connect(&harness, json!({"sub": "alice"})).await;
         let id = reply["client"].as_str().expect("an id");
         let parts = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]];
@@ -81,7 +81,7 @@ async fn a_token_may_identify_its_connection_in_uuid_format() {
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_expiry_is_capped_to_a_ttl_that_sdks_can_handle() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         for exp in [NOW + 30 * 86_400, 9_999_999_999, NOW * 1000] {
             let (mut alice, reply) = connect(&harness, json!({"sub": "alice", "exp": exp})).await;
             assert_eq!(reply["ttl"], 2_000_000, "{exp}");
@@ -95,7 +95,7 @@ async fn a_distant_expiry_is_capped_to_a_ttl_that_sdks_can_handle() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_token_makes_the_client_fetch_another() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let forged = format!("{}x", token(&json!({"sub": "alice"})));
         let invalid = [forged, token(&json!({"sub": "alice", "channels": ["none:x"]}))];
         for invalid in &invalid {
@@ -117,7 +117,7 @@ async fn an_invalid_token_makes_the_client_fetch_another() {
 
 #[tokio::test(start_paused = true)]
 async fn private_channels_have_the_options_of_their_namespace() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let listed = json!({"sub": "alice", "channels": ["$chat:a"]});
         let (mut alice, reply) = connect(&harness, listed).await;
         assert_eq!(reply["subs"]["$chat:a"]["recoverable"], true, "{reply}");
@@ -142,7 +142,7 @@ async fn private_channels_have_the_options_of_their_namespace() {
 
 #[tokio::test(start_paused = true)]
 async fn others_see_the_channel_info_of_a_subscription_token() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let mut alice = harness.connect("alice").await;
         let claims = json!({"sub": "alice", "channel": "chat:x", "info": {"role": "host"}});
         subscribe(&mut alice, "chat:x", claims).await;
@@ -162,7 +162,7 @@ async fn others_see_the_channel_info_of_a_subscription_token() {
 
 #[tokio::test(start_paused = true)]
 async fn others_see_the_info_of_refreshed_tokens() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let claims = |n: u32| json!({"sub": "alice", "info": {"n": n}});
         let in_channel = |n: u32| json!({"sub": "alice", "channel": "chat:x", "info": {"n": n}});
         let (mut alice, _) = connect(&harness, claims(1)).await;
@@ -181,7 +181,7 @@ async fn others_see_the_info_of_refreshed_tokens() {
 
 #[tokio::test(start_paused = true)]
 async fn the_tokens_options_apply_after_the_client_unsubscribes() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let mut alice = harness.connect("alice").await;
         alice.request(json!({"id": 2, "subscribe": {"channel": "chat:x"}})).await;
         let hidden = json!({"chat:x": {"override": {"presence": {"value": false}}}});
@@ -200,7 +200,7 @@ async fn the_tokens_options_apply_after_the_client_unsubscribes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_subscription_expires_with_its_token_unless_refreshed() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let claims_until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": NOW + exp});
         let refresh = |exp: u64| json!({"channel": "$x", "token": token(&claims_until(exp))});
         let mut alice = harness.connect("alice").await;
@@ -223,7 +223,7 @@ async fn a_subscription_expires_with_its_token_unless_refreshed() {
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_token_in_a_refresh_makes_the_client_resubscribe() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let claims_until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": exp});
         let mut alice = harness.connect("alice").await;
         subscribe(&mut alice, "$x", claims_until(NOW + 60)).await;
@@ -237,7 +237,7 @@ async fn an_expired_token_in_a_refresh_makes_the_client_resubscribe() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refreshed_token_replaces_the_tokens_channels() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let claims = |channels: Value| json!({"sub": "alice", "channels": channels});
         let (mut alice, reply) = connect(&harness, claims(json!(["chat:a", "chat:b"]))).await;
         assert!(reply["subs"]["chat:a"].is_object() && reply["subs"]["chat:b"].is_object());
@@ -267,7 +267,7 @@ async fn a_refreshed_token_replaces_the_tokens_channels() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refreshed_token_without_info_keeps_the_previous_info() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let (mut alice, _) =
             connect(&harness, json!({"sub": "alice", "info": {"name": "A"}})).await;
         let next = json!({"id": 2, "refresh": {"token": token(&json!({"sub": "alice"}))}});
@@ -289,7 +289,7 @@ fn token_with_unknown_key(id: &str) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn clients_stay_connected_while_the_keys_of_their_new_tokens_cannot_be_fetched() {
-    let mut config = with_prefix();
+    let mut config = with_private_prefix();
     let keys = KeySet::default();
     keys.record_failure();
     config.tokens.jwks = Some(keys);
@@ -317,7 +317,7 @@ async fn clients_stay_connected_while_the_keys_of_their_new_tokens_cannot_be_fet
 
 #[tokio::test(start_paused = true)]
 async fn forged_key_ids_do_not_postpone_expiry_while_keys_can_be_fetched() {
-    let mut config = with_prefix();
+    let mut config = with_private_prefix();
     config.tokens.jwks = Some(KeySet::default());
     run(config, async |harness| {
         let (mut mallory, _) = connect(&harness, json!({"sub": "m", "exp": NOW + 60})).await;
@@ -336,7 +336,7 @@ async fn forged_key_ids_do_not_postpone_expiry_while_keys_can_be_fetched() {
 
 #[tokio::test(start_paused = true)]
 async fn a_unidirectional_client_can_use_a_subscription_token() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let claims = json!({"sub": "alice", "channel": "$x", "data": 7});
         let token = |claims: &Value| token(claims);
         let request = json!({
@@ -359,7 +359,7 @@ async fn a_unidirectional_client_can_use_a_subscription_token() {
 
 #[tokio::test(start_paused = true)]
 async fn token_verification_is_rate_limited() {
-    run(with_prefix(), async |harness| {
+    run(with_private_prefix(), async |harness| {
         let mut alice = harness.connect("alice").await;
         let burst = ClientLimits::DEFAULT.tokens_burst();
         for sent in 1..=burst {
@@ -376,7 +376,7 @@ async fn token_verification_is_rate_limited() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_may_send_a_token_for_each_of_its_channels() {
-    let mut many = with_prefix();
+    let mut many = with_private_prefix();
     many.client_limits.channels_max = 600;
     run(many, async |harness| {
         let mut alice = harness.connect("alice").await;
@@ -392,12 +392,12 @@ async fn a_client_may_send_a_token_for_each_of_its_channels() {
 #[tokio::test(start_paused = true)]
 async fn the_grace_period_after_token_expiry_is_configurable() {
     let [expired, expired_subscription] = [20, 5].map(Duration::from_secs);
-    let times = Timeouts {
+    let timeouts = Timeouts {
         expiry_grace: expired,
         subscription_expiry_grace: expired_subscription,
         ..Timeouts::default()
     };
-    run(GatewayConfig { timeouts: times, ..with_prefix() }, async |harness| {
+    run(GatewayConfig { timeouts, ..with_private_prefix() }, async |harness| {
         let mut late = harness.open("").await;
         let old = token(&json!({"sub": "alice", "exp": NOW - 25}));
         let reply = late.request(json!({"id": 1, "connect": {"token": old}})).await;

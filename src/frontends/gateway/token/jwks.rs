@@ -129,7 +129,8 @@ impl KeySet {
         count
     }
 
-    /// Records that a fetch failed. Until one succeeds, clients whose key is missing aren't penalized.
+    /// Records that a fetch failed. Until one succeeds, clients whose key is missing get a temporary error, and their
+    /// expiry is postponed.
     pub fn record_failure(&self) {
         self.0.is_failing.store(true, Ordering::Relaxed);
     }

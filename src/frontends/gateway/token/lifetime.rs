@@ -15,7 +15,7 @@ const RETRY_SECONDS: u64 = 10;
 pub struct Lifetime {
     /// The expiry time; `None` = never.
     pub expires_at: Option<u64>,
-    /// Whether a backend set the expiry. The client then has no token to refresh.
+    /// Whether a hook response of the backend set the expiry. The client then has no token to refresh.
     pub by_backend: bool,
     /// The token's own expiry time, if the lifetime was extended because a new token can't be verified.
     original_expiry: Option<u64>,

@@ -102,6 +102,7 @@ impl BackupSender {
 struct Changes {
     /// How many full syncs have been started.
     generation: u64,
+    /// Whether the next update starts a full sync.
     reset: bool,
     clients: BTreeSet<u32>,
 }

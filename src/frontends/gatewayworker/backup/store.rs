@@ -10,15 +10,15 @@ use super::{BackupUpdate, ClientBackup, Cluster};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
-/// A node that is missing for this long counts as dead. If its process is known to have exited, it counts as dead at
-/// once.
+/// A node that is unreachable for this long counts as dead. If its process is known to have exited, it counts as dead
+/// at once.
 pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
 /// code in `onClose` may query all gateways, which fails if one of them is dead.
 const CLOSE_EVENT_DELAY: Duration = Duration::from_secs(1);
-/// A gap this long between two polls means that this node was stalled, so its knowledge of other nodes is stale.
+/// An interval this long between two polls means that this node was stalled, so its knowledge of other nodes is stale.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// Maximum number of handled dead nodes to remember. Their last updates are only moments late.
+/// Maximum number of handled dead nodes to remember. Their last updates can arrive only moments after their death.
 const HANDLED_MAX: usize = 1_000;
 
 /// Stores the client backups of other nodes, and decides when to send `onClose` for them.
@@ -37,13 +37,14 @@ struct NodeBackup {
     address: SocketAddrV4,
     /// See [`BackupUpdate::generation`].
     generation: u64,
+    /// Whether the full sync has finished, so that the backup has all clients.
     complete: bool,
     clients: BTreeMap<u32, ClientBackup>,
     /// The memory that the clients use.
     bytes: usize,
     /// Whether the node was draining when it was last seen.
     is_draining: bool,
-    missing_since: Option<Instant>,
+    unreachable_since: Option<Instant>,
 }
 
 /// A dead node for whose clients `onClose` is still to be sent.
@@ -83,7 +84,7 @@ impl BackupStore {
                 clients: BTreeMap::new(),
                 bytes: 0,
                 is_draining: false,
-                missing_since: None,
+                unreachable_since: None,
             };
             self.nodes.insert(from, fresh);
         }
@@ -116,7 +117,7 @@ impl BackupStore {
     ) -> Vec<(Incarnation, BackupAction)> {
         let last_poll = self.last_poll.replace(now);
         if last_poll.is_some_and(|last_poll| now.duration_since(last_poll) >= STALL_THRESHOLD) {
-            self.nodes.values_mut().for_each(|backup| backup.missing_since = None);
+            self.nodes.values_mut().for_each(|backup| backup.unreachable_since = None);
             for dead_node in self.dead_nodes.values_mut() {
                 dead_node.since = now;
                 dead_node.votes.clear();
@@ -213,10 +214,10 @@ impl NodeBackup {
         now: Instant,
     ) -> Option<Incarnation> {
         if let Some(seen) = cluster.nodes.get(&node) {
-            (self.is_draining, self.missing_since) = (seen.is_draining, None);
+            (self.is_draining, self.unreachable_since) = (seen.is_draining, None);
             return None;
         }
-        let since = *self.missing_since.get_or_insert(now);
+        let since = *self.unreachable_since.get_or_insert(now);
         let timed_out = now.duration_since(since) >= DEAD_NODE_TIMEOUT;
         (timed_out || cluster.dead.contains(&node)).then_some(node)
     }

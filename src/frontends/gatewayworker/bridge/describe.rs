@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{Bridge, inbox, lossy};
+use super::{Bridge, inbox, to_str_lossy};
 use crate::directory::Directory;
 use orbweb_protocol::peer::ConnectionSelector;
 
@@ -48,7 +48,7 @@ impl Bridge {
         let channels = group_channels.chain(user.and_then(|user| inbox(user)));
         let description = Description {
             client: self.client_id(client).to_string(),
-            user: &user.map_or("".into(), |user| lossy(user)),
+            user: &user.map_or("".into(), |user| to_str_lossy(user)),
             app_name: "gatewayworker",
             app_version: "",
             transport: "websocket",

@@ -51,8 +51,8 @@ impl PublishError {
 impl Bridge {
     /// Publishes a message that PHP sent to users or groups. PHP sends it to all nodes, and only one of them publishes
     /// it.
-    pub(crate) fn publish(&mut self, subscribers: &Recipients, message: PhpMessage<'_>) {
-        let mut channels: Vec<Option<Channel>> = match subscribers {
+    pub(crate) fn publish(&mut self, recipients: &Recipients, message: PhpMessage<'_>) {
+        let mut channels: Vec<Option<Channel>> = match recipients {
             Recipients::Users(users) => users.iter().map(|user| inbox(user.as_ref())).collect(),
             Recipients::Groups { groups, .. } => {
                 groups.iter().map(|group| self.group_channel(group.as_ref())).collect()

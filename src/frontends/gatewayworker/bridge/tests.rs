@@ -253,7 +253,7 @@ proptest! {
         }
         let mut expected = BTreeMap::new();
         for client in (0..3).filter(|client| fixture.directory.contains(*client)) {
-            let user = fixture.directory.user(client).map(|user| lossy(user).to_string());
+            let user = fixture.directory.user(client).map(|user| to_str_lossy(user).to_string());
             if let Some(user) = &user {
                 expected.insert((channel(&format!("#{user}")), fixture.bridge.client_id(client)), None);
             }

@@ -39,6 +39,7 @@ pub(crate) enum PhpResponse {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SerializedEntries {
     count: u64,
+    /// The serialized entries, in chunks.
     written: Vec<Bytes>,
 }
 
@@ -98,10 +99,10 @@ impl PhpResponse {
             }
             (
                 Self::Entries { complete, incomplete },
-                Self::Entries { complete: c, incomplete: l },
+                Self::Entries { complete: other_complete, incomplete: other_incomplete },
             ) => {
-                complete.append(c);
-                incomplete.append(l);
+                complete.append(other_complete);
+                incomplete.append(other_incomplete);
             }
             (result, other @ (Self::Value(_) | Self::TooLong)) => *result = other,
             // A node of another version may return a different variant.

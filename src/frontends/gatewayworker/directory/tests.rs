@@ -239,10 +239,10 @@ proptest! {
             };
             let users = directory.recipients(&Recipients::Users(named()));
             prop_assert_eq!(users.to_vec(), matching(|(user, _), name| *user == Some(name)));
-            let subscribers = Recipients::Groups { groups: named(), except: vec![except] };
+            let recipients = Recipients::Groups { groups: named(), except: vec![except] };
             let members: Vec<_> = matching(|(_, groups), name| groups.contains(&name));
             let others = members.iter().copied().filter(|client| *client != except);
-            prop_assert_eq!(directory.recipients(&subscribers).to_vec(), others.collect::<Vec<_>>());
+            prop_assert_eq!(directory.recipients(&recipients).to_vec(), others.collect::<Vec<_>>());
         }
         for index in [&directory.users, &directory.groups] {
             prop_assert!(index.names().all(|name| index.count(name) > 0));

@@ -212,7 +212,8 @@ impl EventLoop {
         let ids = clients.by_id.keys().chain(outage.closed_clients.keys()).copied();
         backup_updates.sender.set_cluster(cluster, local_node, ids);
         backup_updates.sender.next_update(settings.node_address, |id| {
-            let Some(client) = clients.by_id.get(&id).filter(|client| client.announced) else {
+            let Some(client) = clients.by_id.get(&id).filter(|client| client.connect_event_sent)
+            else {
                 return outage.closed_clients.get(&id).cloned();
             };
             let session = Bytes::copy_from_slice(directory.session(id));

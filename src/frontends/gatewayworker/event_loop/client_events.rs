@@ -1,5 +1,5 @@
-//! Accepts and reads client connections, sends their events to workers here or at a peer gateway, and closes them.
-//! Their handshakes are in `handshake`.
+//! Accepts and reads client connections, sends their events to workers here or at a peer gateway, and closes them. The
+//! module `handshake` runs their handshakes.
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -50,7 +50,7 @@ pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAd
 /// Reads from a client until it disconnects.
 async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u32) {
     let mut decoder = MessageDecoder::default();
-    let is_new = |client: &Client| !client.announced;
+    let is_new = |client: &Client| !client.connect_event_sent;
     if event_loop.borrow().clients.by_id.get(&id).is_some_and(is_new) {
         let _timed_out =
             timeout(WORKER_TIMEOUT, wait_until(&event_loop, EventLoop::has_workers)).await;
@@ -70,7 +70,7 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u32) {
         // one yields to other tasks.
         let _closed = Socket::readable(&*socket).await;
         run_turn(&event_loop, |event_loop| {
-            event_loop.read_worker_of(id);
+            event_loop.read_from_worker_of(id);
             // The worker may have disconnected in the meantime.
             if event_loop.has_backpressure(id) {
                 return;
@@ -130,14 +130,14 @@ impl EventLoop {
             return self.drop_client(id);
         }
         if let Some(client) = self.clients.by_id.get_mut(&id) {
-            client.announced = true;
+            client.connect_event_sent = true;
         }
         self.backup_updates.mark_dirty(id);
     }
 
     /// Reads the pending input from a client's worker. Otherwise the client's reply could reach the worker with an
     /// older session than the one that the worker has written in the meantime.
-    fn read_worker_of(&mut self, id: u32) {
+    fn read_from_worker_of(&mut self, id: u32) {
         let client = self.clients.by_id.get(&id);
         let route = client.and_then(|client| {
             self.php_connections.router.current_route(&client.worker, &self.peers)
@@ -269,14 +269,14 @@ impl EventLoop {
         let Some(mut client) = self.clients.remove(id, &mut self.writes) else { return };
         let session = self.directory.remove(id).unwrap_or_default();
         match self.php_connections.router.route(&mut client.worker, &self.peers) {
-            None if client.announced => {
+            None if client.connect_event_sent => {
                 let (port, from) = (self.settings.port, client.from);
                 let backup = ClientBackup { id, port, from, session: session.into() };
                 if !self.outage.buffer_closed_client(backup, &mut self.writes) {
                     self.backup_updates.mark_dirty(id);
                 }
             }
-            Some(route) if client.announced => {
+            Some(route) if client.connect_event_sent => {
                 let origin = client.origin(&self.settings);
                 let event = origin.encode_event(ON_CLOSE, BodyFormat::Raw, &session, b"");
                 self.send_event_via(route, id, event);

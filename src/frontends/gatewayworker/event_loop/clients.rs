@@ -36,7 +36,7 @@ pub(super) struct Clients {
     pub(super) by_id: HashMap<u32, Client>,
     /// Clients that haven't finished their handshake.
     pub(super) unauthenticated: Unauthenticated<u32>,
-    /// Counts the rejected clients that may still read the reason. Each holds a reference.
+    /// The reference count is the number of rejected clients that are still connected to read their error response.
     rejected: Rc<()>,
     /// Whether new clients are refused.
     pub(super) is_draining: bool,
@@ -52,7 +52,7 @@ pub(super) struct Client {
     pub(super) worker: Assignment,
     pub(super) state: ClientState,
     /// Whether a worker has got `onConnect` for it.
-    pub(super) announced: bool,
+    pub(super) connect_event_sent: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
     /// The size of a partially received message.
@@ -115,7 +115,7 @@ impl Clients {
             output: WriteBuffer::corked(socket.clone()),
             worker: Assignment::default(),
             state: ClientState::Handshaking,
-            announced: false,
+            connect_event_sent: false,
             idle_checks: 0,
             partial_bytes: 0,
             permit: AdmissionPermit::default(),

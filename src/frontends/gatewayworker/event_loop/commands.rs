@@ -197,10 +197,10 @@ impl EventLoop {
                 for peer in self.peers.command_targets(&command) {
                     self.peers.forward_command(peer, &command, bytes.clone());
                 }
-                if let PhpRequest::Send(subscribers, message) = &command
+                if let PhpRequest::Send(recipients, message) = &command
                     && let Some(bridge) = &mut self.bridge
                 {
-                    bridge.publish(subscribers, *message);
+                    bridge.publish(recipients, *message);
                 }
                 self.execute(&command);
             }
@@ -218,8 +218,8 @@ impl EventLoop {
     /// Executes a command on the local clients.
     pub(super) fn execute(&mut self, command: &PhpRequest<'_>) {
         match command {
-            PhpRequest::Send(subscribers, message) => {
-                let clients = self.directory.recipients(subscribers);
+            PhpRequest::Send(recipients, message) => {
+                let clients = self.directory.recipients(recipients);
                 if !clients.is_empty()
                     && let Some(frame) = self.encode_for_clients(*message)
                 {

@@ -30,17 +30,17 @@ pub(super) struct DirectLinks {
 /// This node's endpoint of a direct link.
 pub(super) struct DirectLinkEndpoint {
     pub(super) output: WriteBuffer,
-    cipher: DirectLinkCodec,
+    codec: DirectLinkCodec,
 }
 
 /// Starts using a direct link.
 pub(crate) fn serve(event_loop: &EventLoopRef, direct_link: DirectLink) {
-    let DirectLink { node, socket, codec: cipher } = direct_link;
+    let DirectLink { node, socket, codec } = direct_link;
     let socket = match TcpStream::from_std(socket) {
         Ok(socket) => Rc::new(socket),
         Err(error) => return tracing::debug!(%node, %error, "gatewayworker.no_shortcut"),
     };
-    let endpoint = DirectLinkEndpoint { output: WriteBuffer::new(socket.clone()), cipher };
+    let endpoint = DirectLinkEndpoint { output: WriteBuffer::new(socket.clone()), codec };
     run_turn(event_loop, |event_loop| {
         // The other node may have just left, or may not be known yet. It retries.
         if event_loop.peers.contains(node) {
@@ -78,13 +78,13 @@ impl DirectLinkEndpoint {
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok((Vec::new(), false)),
             read => read?,
         };
-        self.cipher.decrypt(&buffer[..read])?;
-        let envelopes = std::iter::from_fn(|| self.cipher.next_packet().transpose());
+        self.codec.decrypt(&buffer[..read])?;
+        let envelopes = std::iter::from_fn(|| self.codec.next_packet().transpose());
         Ok((envelopes.collect::<io::Result<_>>()?, read < buffer.len()))
     }
 
     fn write(&mut self, envelope: &[u8]) -> io::Result<()> {
-        let encrypted = self.cipher.encrypt(envelope)?;
+        let encrypted = self.codec.encrypt(envelope)?;
         self.output.push(encrypted).map_err(io::Error::other)
     }
 }

@@ -6,7 +6,7 @@ use super::queries::PeerQuery;
 use super::{EventLoop, EventLoopRef, wait_until};
 use crate::envelope::Envelope;
 use crate::frame::{Frame, is_close_event};
-use crate::peer_gateways::{PeerEvent, PeerMessage, PeerPacket, block_of};
+use crate::peer_gateways::{PacketOutcome, PeerMessage, PeerPacket, block_of};
 use crate::request::PhpRequest;
 use orbweb_gateway::ws;
 use orbweb_protocol::ids::Incarnation;
@@ -27,9 +27,9 @@ impl EventLoop {
     }
 
     /// Handles a packet from a peer gateway.
-    pub(super) fn handle_peer_packet(&mut self, from: Incarnation, messages: PeerPacket) {
-        let PeerEvent { messages, lost_blocks, was_reset } =
-            self.peers.handle_packet(from, messages, Instant::now());
+    pub(super) fn handle_peer_packet(&mut self, from: Incarnation, packet: PeerPacket) {
+        let PacketOutcome { messages, lost_blocks, was_reset } =
+            self.peers.handle_packet(from, packet, Instant::now());
         if was_reset {
             self.forget_peer(from);
         }

@@ -12,7 +12,7 @@ use crate::request::{PhpQuery, PhpRequest};
 use orbweb_protocol::ids::Incarnation;
 
 /// With a larger backlog for a peer gateway, its queries are deferred. Otherwise a few large responses would overflow
-/// the channel to it, and commands would be lost with them.
+/// the reliable channel to it, and commands would be lost with them.
 const DEFER_THRESHOLD_BYTES: usize = 8 << 20;
 
 /// The queries that aren't answered yet.
@@ -156,7 +156,7 @@ impl EventLoop {
         self.process_input(id);
     }
 
-    /// Stops waiting for a peer gateway that is gone, and finishes the queries that are then complete.
+    /// Stops waiting for a peer gateway that was removed or reset, and finishes the queries that are then complete.
     pub(super) fn finish_queries_without(&mut self, peer: Incarnation) {
         for id in self.queries.remove_peer(peer) {
             self.finish_query_if_complete(id);

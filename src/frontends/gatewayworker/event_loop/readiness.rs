@@ -82,11 +82,11 @@ mod system {
     pub(super) struct Poller;
 
     impl Poller {
-        pub(super) fn add(&mut self, _link: u64, _socket: &TcpStream) {}
+        pub(super) fn add(&mut self, _connection: u64, _socket: &TcpStream) {}
 
         pub(super) fn remove(&self, _socket: &TcpStream) {}
 
-        pub(super) fn ready(&mut self, _most: usize) -> Option<Vec<u64>> {
+        pub(super) fn ready(&mut self, _limit: usize) -> Option<Vec<u64>> {
             None
         }
     }

@@ -14,16 +14,18 @@ impl PeerGateways {
             PhpRequest::Send(Recipients::One(client), _)
             | PhpRequest::Kick(client, _)
             | PhpRequest::Destroy(client)
-            | PhpRequest::Change(client, _) => self.with_clients(&[*client]),
+            | PhpRequest::Change(client, _) => self.peers_with_clients(&[*client]),
             PhpRequest::Send(Recipients::All { .. }, _) => self.all(),
-            PhpRequest::Send(Recipients::Listed(clients), _) => self.with_clients(clients),
+            PhpRequest::Send(Recipients::Listed(clients), _) => self.peers_with_clients(clients),
             PhpRequest::Send(Recipients::Users(users), _) => {
-                self.with_tags(tags(users, NameHash::user))
+                self.peers_with_names(hash_names(users, NameHash::user))
             }
             PhpRequest::Send(Recipients::Groups { groups, .. }, _) => {
-                self.with_tags(tags(groups, NameHash::group))
+                self.peers_with_names(hash_names(groups, NameHash::group))
             }
-            PhpRequest::Ungroup(group) => self.with_tags([NameHash::group(group)].into_iter()),
+            PhpRequest::Ungroup(group) => {
+                self.peers_with_names([NameHash::group(group)].into_iter())
+            }
         }
     }
 
@@ -31,20 +33,30 @@ impl PeerGateways {
     pub(crate) fn query_targets(&self, query: &PhpQuery<'_>) -> NodeList {
         match query {
             PhpQuery::Sessions | PhpQuery::Groups | PhpQuery::CountOfGroup(b"") => self.all(),
-            PhpQuery::Session(client) | PhpQuery::IsOnline(client) => self.with_clients(&[*client]),
-            PhpQuery::SessionsOfGroup(group) | PhpQuery::CountOfGroup(group) => {
-                self.with_tags([NameHash::group(group)].into_iter())
+            PhpQuery::Session(client) | PhpQuery::IsOnline(client) => {
+                self.peers_with_clients(&[*client])
             }
-            PhpQuery::ClientsOfUser(user) => self.with_tags([NameHash::user(user)].into_iter()),
-            PhpQuery::ClientsOfUsers(users) => self.with_tags(tags(users, NameHash::user)),
-            PhpQuery::CountsOfGroups(groups) => self.with_tags(tags(groups, NameHash::group)),
+            PhpQuery::SessionsOfGroup(group) | PhpQuery::CountOfGroup(group) => {
+                self.peers_with_names([NameHash::group(group)].into_iter())
+            }
+            PhpQuery::ClientsOfUser(user) => {
+                self.peers_with_names([NameHash::user(user)].into_iter())
+            }
+            PhpQuery::ClientsOfUsers(users) => {
+                self.peers_with_names(hash_names(users, NameHash::user))
+            }
+            PhpQuery::CountsOfGroups(groups) => {
+                self.peers_with_names(hash_names(groups, NameHash::group))
+            }
             PhpQuery::Select(select) => match &select.filter {
                 None => self.all(),
                 Some(SelectFilter { groups, uid, clients }) => {
-                    let named =
-                        tags(&groups.0, NameHash::group).chain(tags(&uid.0, NameHash::user));
+                    let named = hash_names(&groups.0, NameHash::group)
+                        .chain(hash_names(&uid.0, NameHash::user));
                     deduplicated(
-                        self.with_tags(named).into_iter().chain(self.with_clients(&clients.0)),
+                        self.peers_with_names(named)
+                            .into_iter()
+                            .chain(self.peers_with_clients(&clients.0)),
                     )
                 }
             },
@@ -55,28 +67,31 @@ impl PeerGateways {
         self.peers.keys().copied().collect()
     }
 
-    fn with_clients(&self, clients: &[u32]) -> NodeList {
+    fn peers_with_clients(&self, clients: &[u32]) -> NodeList {
         deduplicated(
             clients.iter().filter_map(|client| self.block_owners.get(&block_of(*client))).copied(),
         )
     }
 
-    fn with_tags(&self, tags: impl Iterator<Item = NameHash>) -> NodeList {
+    fn peers_with_names(&self, hashes: impl Iterator<Item = NameHash>) -> NodeList {
         // Without peers, no name needs to be hashed.
         if self.peers.is_empty() {
             return NodeList::new();
         }
-        let tags: SmallVec<[NameHash; 4]> = tags.collect();
+        let hashes: SmallVec<[NameHash; 4]> = hashes.collect();
         let advertised =
-            tags.iter().filter_map(|tag| self.peers_by_tag.get(tag)).flatten().copied();
+            hashes.iter().filter_map(|hash| self.peers_by_name_hash.get(hash)).flatten().copied();
         let pending = self
             .peers
             .iter()
-            .filter(|(_, peer)| tags.iter().any(|tag| peer.pending_tags.contains(tag)));
+            .filter(|(_, peer)| hashes.iter().any(|hash| peer.pending_hashes.contains(hash)));
         deduplicated(advertised.chain(pending.map(|(node, _)| *node)))
     }
 }
 
-fn tags<N: AsRef<[u8]>>(names: &[N], tag: fn(&[u8]) -> NameHash) -> impl Iterator<Item = NameHash> {
-    names.iter().map(move |name| tag(name.as_ref()))
+fn hash_names<N: AsRef<[u8]>>(
+    names: &[N],
+    hash: fn(&[u8]) -> NameHash,
+) -> impl Iterator<Item = NameHash> {
+    names.iter().map(move |name| hash(name.as_ref()))
 }

@@ -112,12 +112,12 @@ impl Cluster {
         let frame = php_frame(22, 0, 1, ext.as_bytes(), b"");
         let parsed = Frame::parse(&frame).expect("a frame");
         let request = PhpRequest::parse(&parsed).expect("a request");
-        let PhpRequest::Send(subscribers, PhpMessage { .. }) = &request else {
+        let PhpRequest::Send(recipients, PhpMessage { .. }) = &request else {
             panic!("{request:?}")
         };
         let targets = self.nodes[node_index].peers.command_targets(&request).into_iter();
         let has_members =
-            |index: &usize| !self.nodes[*index].directory.recipients(subscribers).is_empty();
+            |index: &usize| !self.nodes[*index].directory.recipients(recipients).is_empty();
         [
             targets.map(|node| node.0 as usize - 1).collect(),
             (0..COUNT).filter(|index| *index != node_index).filter(has_members).collect(),

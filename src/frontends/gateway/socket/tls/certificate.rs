@@ -86,11 +86,11 @@ impl Certificate {
     }
 
     /// Logs a warning once a day if clients would refuse the certificate, or if it expires soon.
-    pub fn warn_about_expiry(&self, reminder: &mut WarningThrottle) {
+    pub fn warn_about_expiry(&self, throttle: &mut WarningThrottle) {
         let (current, now) = (self.current.load(), (self.clock)());
-        let (invalid, ending) = (current.check(now).err(), expiring_soon(&current.validity, now));
-        let expires_soon = ending.map(|_| CertWarning::Expiring);
-        if !reminder
+        let (invalid, expiring) = (current.check(now).err(), expiring_soon(&current.validity, now));
+        let expires_soon = expiring.map(|_| CertWarning::Expiring);
+        if !throttle
             .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expires_soon), now)
         {
             return;
@@ -98,7 +98,7 @@ impl Certificate {
         if let Some(problem) = invalid {
             let error = CertificateError::Invalid(problem);
             tracing::error!(%error, "client_certificate.unfit");
-        } else if let Some(Validity { certificate, not_after: until, .. }) = ending {
+        } else if let Some(Validity { certificate, not_after: until, .. }) = expiring {
             tracing::warn!(certificate, %until, "client_certificate.ending");
         }
     }

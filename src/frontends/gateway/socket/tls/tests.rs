@@ -81,6 +81,7 @@ impl Client {
     }
 }
 
+/// Adapts a [`MemorySocket`] to `Read` and `Write`.
 struct StdIo<'a>(&'a MemorySocket);
 
 impl Read for StdIo<'_> {
